@@ -1,4 +1,4 @@
-"""What all tests share: their environment, their distribution over processes, and the settings of hypothesis."""
+"""Shared test setup: environment, distribution over worker processes, and Hypothesis settings."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:  # tests/wheel runs without Ottla in its own environment
     from ottla.testing.broker import EmbeddedBroker
     from tests.kit.wire import Wire
 
-# Both would measure what else the machine is doing.
+# Both checks depend on the load of the host.
 settings.register_profile("beside others", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("beside others")
 
@@ -25,14 +25,14 @@ ORDER: Final = ("systems", "compat", "wheel", "integration", "simulation", "prop
 """Kinds of tests, longest first. Unit tests come last and fill the gaps."""
 
 TERMINAL_VARIABLES: Final = ("COLUMNS", "LINES", "FORCE_COLOR", "NO_COLOR", "PY_COLORS", "GITHUB_ACTIONS")
-"""They change what Rich and Typer print."""
+"""Environment variables that change the output of Rich and Typer."""
 
 APART: Final = "golden"
-"""Each process has a broker of its own for these, and none of them needs another."""
+"""These tests are independent of each other, and each worker has a dedicated broker for them."""
 
 
 def pytest_configure() -> None:
-    """Undo what the tests and their child processes would inherit from whatever started them."""
+    """Reset the state that tests and their subprocesses would inherit from the parent process."""
     for name in ("OTTLA_BOOTSTRAP_SERVER", "OTTLA_CLIENT_CONFIG", *TERMINAL_VARIABLES):
         os.environ.pop(name, None)
     # A script's `&` ignores SIGINT and SIGQUIT, and nohup SIGHUP. A child inherits that, but not a handler.
@@ -81,9 +81,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 class ByModule(LoadScopeScheduling):
-    """Tests of a module stay together, as they share what is dear to make.
+    """Scheduler that keeps the tests of a module together, because they share expensive fixtures.
 
-    xdist's own `--dist loadgroup` leaves every test alone: it writes groups into a field that pytest 9.2 has no more.
+    xdist's `--dist loadgroup` groups nothing: it writes groups to a field that pytest 9.2 has removed.
     """
 
     def _split_scope(self, nodeid: str) -> str:
@@ -94,5 +94,5 @@ class ByModule(LoadScopeScheduling):
 
 @pytest.hookimpl(tryfirst=True, optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> ByModule:
-    config.option.loadscopereorder = False  # the modules have their order
+    config.option.loadscopereorder = False  # the modules are already ordered
     return ByModule(config, log)

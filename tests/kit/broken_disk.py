@@ -1,4 +1,4 @@
-"""A directory of which every use fails, whoever asks, as with a disk that is dead."""
+"""Simulates a failed disk: a directory on which every operation fails, for any user."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def take_away(disk: Path) -> None:
-    """As when it is not mounted; nothing is in its place."""
+    """Remove the directory, as if its disk were not mounted."""
     disk.rename(disk.with_suffix(".away"))
 
 

@@ -1,4 +1,4 @@
-"""Workers of Connect for tests, in processes of their own."""
+"""Connect workers for tests, in separate processes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TEXT = "org.apache.kafka.connect.storage.StringConverter"
 
 
 class ConnectWorker:
-    """`ottla connect ...`, from the line that says where it listens."""
+    """An `ottla connect ...` process that has printed its listen address."""
 
     def __init__(self, command: Sequence[str], directory: Path) -> None:
         self._log = (directory / "worker.log").open("ab")
@@ -51,7 +51,7 @@ class ConnectWorker:
 
 @contextmanager
 def distributed(servers: str, directory: Path, **settings: str) -> Iterator[ConnectWorker]:
-    """A worker of a group."""
+    """Start a worker in distributed mode."""
     properties = {
         "bootstrap.servers": servers,
         "group.id": "connect",

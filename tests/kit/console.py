@@ -1,4 +1,4 @@
-"""The console as a process, and a cluster with something to see."""
+"""The console as a subprocess, and sample data for it."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def fill(servers: str) -> None:
 
 
 def hang_transaction(servers: str, topic: str) -> int:
-    """Write in a transaction without telling its coordinator; returns the producer id."""
+    """Write in a transaction without registering it with the coordinator. Return the producer id."""
     with Admin(servers) as admin:
         admin.transactions.fence("checkout")  # waits until there is a coordinator
     with Wire(int(servers.rpartition(":")[2])) as wire:

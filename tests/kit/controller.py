@@ -1,4 +1,4 @@
-"""Verbs for the tests of the controller: a cluster whose log commits at once."""
+"""Controller test helpers: a cluster whose metadata log commits immediately."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class Cluster:
         return MetadataDelta(image).replay_all(self.log[image.offset + 1 :]).image(offset=len(self.log) - 1, epoch=1)
 
     def image(self) -> MetadataImage:
-        """What a reader of the log knows."""
+        """Return the metadata image built from the log."""
         return self._commit_to(EMPTY_IMAGE, ())
 
     def take(self, records: Iterable[MetadataRecord]) -> None:
@@ -72,7 +72,7 @@ class Cluster:
         return result.response
 
     def change_leader(self, *, through_snapshot: bool = False) -> None:
-        """Another controller takes over from what is committed."""
+        """Fail over to a new controller, which starts from the committed records."""
         image = self.image()
         if through_snapshot:
             rebuilt = MetadataDelta().replay_all(decode_record(encode_record(record)) for record in image.records())
@@ -120,7 +120,7 @@ class Cluster:
         return self
 
     def tick(self, now_ms: int) -> None:
-        """Let time pass; everything due happens."""
+        """Advance the clock and fire all due timers."""
         self.now_ms = now_ms
         while (deadline_ms := self.controller.next_deadline_ms()) is not None and deadline_ms <= now_ms:
             self.take(self.controller.on_tick(now_ms))

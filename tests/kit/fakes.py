@@ -1,4 +1,4 @@
-"""What shells are tested on in place of a data plane: a clock, a coordinator's log, and a native partition."""
+"""Fakes that replace the data plane in runtime tests: a clock, a coordinator log, and a native partition."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def instant() -> Instant:
 
 @dataclass
 class FakeBatch:
-    """What a read of a log in a list returns: one batch a record."""
+    """A batch read from an in-memory log, which has one batch per record."""
 
     base_offset: int
     records: list[tuple[int, int, bytes | None, bytes | None, tuple[()]]]
@@ -42,7 +42,7 @@ class FakeBatch:
 
 @dataclass
 class FakeLog:
-    """A partition's log. It commits at once, or when told to."""
+    """A partition log that commits immediately or on demand."""
 
     records: list[CoordinatorRecord] = field(default_factory=list)
     high_watermark: int = 0
@@ -55,7 +55,7 @@ class FakeLog:
     read_delay_s: float = 0
     lost: LostTail | None = None
     batch_sizes: list[int] = field(default_factory=list)
-    """How many records each append brought."""
+    """The number of records in each append."""
 
     def append(self, batch: Batch) -> None:
         if self.error is not None:
@@ -80,7 +80,7 @@ class FakeLog:
         self.on_moved()
 
     def lose(self, end_offset: int, *, is_reloaded: bool = False) -> None:
-        """Lose what lies behind, before anybody is told."""
+        """Drop the end of the log without notifying any reader."""
         del self.records[end_offset:]
         self.lost = LostTail(end_offset, is_reloaded)
 
@@ -103,7 +103,7 @@ class FakeLog:
 
 @dataclass
 class FakePending:
-    """An append that is committed, or fails, when the test says so."""
+    """An append that the test commits or fails explicitly."""
 
     committed: bool = False
     error: ErrorCode | None = None
@@ -125,7 +125,7 @@ class FakePartition:
         self.log_start_offset = 0
         self.high_watermark = len(records) if high_watermark is None else high_watermark
         self.epoch_ends: dict[int, int] = {}
-        """Where leader epochs have ended; others are not known."""
+        """End offsets by leader epoch. Other epochs are unknown."""
         self.open_producers: list[tuple[int, int]] = []
         self.markers: list[dict[str, Any]] = []
         self.pending: list[FakePending] = []

@@ -1,4 +1,4 @@
-"""Clients that do nothing wrong, while others attack."""
+"""Well-behaved clients that run during an attack."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PAUSE_S = 0.005
 
 
 def memory_bytes(broker: BrokerProcess, what: str = "VmRSS") -> int:
-    """What a broker's process holds; `VmHWM`: the most it held since `forget_peak`."""
+    """Return the memory use of a broker process. `VmHWM` is the peak since `forget_peak`."""
     status = Path(f"/proc/{broker.pid}/status").read_text()
     return next(int(line.split()[1]) << 10 for line in status.splitlines() if line.startswith(what))
 
@@ -26,7 +26,7 @@ def forget_peak(broker: BrokerProcess) -> None:
 
 
 class Innocent:
-    """Produces a record, again and again, and keeps the longest time that it had to wait for an answer.
+    """Produces records in a loop and records the worst response time.
 
     ```
     with Innocent(broker) as innocent:
@@ -44,7 +44,7 @@ class Innocent:
         self.waits_s: list[float] = []
         self.failure: Exception | None = None
         self.grown_bytes = 0
-        """How far the broker's memory went above what it was at the start, at most."""
+        """The broker's peak memory growth since the start."""
 
     @property
     def worst_s(self) -> float:
@@ -56,7 +56,7 @@ class Innocent:
                 wire.create(self._topic)
                 is_last = False
                 while not is_last:
-                    is_last = self._stopping.wait(PAUSE_S)  # one more, which waits for all that the attack left
+                    is_last = self._stopping.wait(PAUSE_S)  # one last request, which queues after the attack's backlog
                     began_s = time.monotonic()
                     answer = wire.produce(self._topic, b"innocent")
                     self.waits_s.append(time.monotonic() - began_s)
@@ -85,7 +85,7 @@ class Innocent:
 
 
 class Repeating(threading.Thread):
-    """Does one thing on a connection of its own, again and again, and keeps how long each time took."""
+    """Repeats one action on a dedicated connection and records each duration."""
 
     def __init__(self, broker: BrokerProcess, act: Callable[[Wire, int], None]) -> None:
         super().__init__(daemon=True)

@@ -37,7 +37,7 @@ TOKENS: Final = {
     "OAUTHBEARER": [b"n,a=node,\x01auth=Bearer e30.e30.AAAA\x01key=value\x01\x01", b"\x01"],
 }
 SERVED: Final = b"!srv"
-"""The correlation id of a request that only an authenticated client may have answered."""
+"""The correlation id of a request that must be served only after authentication."""
 
 
 def _frame(api: ApiKey, version: int, message: Any, correlation_id: int = 1) -> bytes:
@@ -61,7 +61,7 @@ CONVERSATIONS: Final = [
 
 
 def mutated(chance: random.Random) -> list[bytes]:
-    """The frames of one conversation, with some bytes changed or cut, or a frame out of place."""
+    """Return the frames of one exchange, with bytes changed or removed, or a frame out of order."""
     frames = [bytearray(frame) for frame in chance.choice(CONVERSATIONS)]
     for _ in range(chance.randint(1, 2)):
         frame, kind = chance.choice(frames), chance.randrange(6)
@@ -93,7 +93,7 @@ async def _nothing(*_: object) -> None:
 
 
 class _Provider:
-    """Knows no token: the signatures are joserfc's business."""
+    """Rejects every token: signatures are left to joserfc."""
 
     wait = _nothing
     has_tried = property(lambda self: self)
@@ -112,7 +112,7 @@ _AUTHENTICATION.providers["FUZZ"] = _Provider()
 
 
 def knock(data: bytes) -> None:
-    """Send bytes to an authenticator. It must raise nothing and admit nobody."""
+    """Send bytes to an authenticator. It must neither raise nor authenticate the client."""
     authenticator, client = (
         _GateWithoutDelay(_AUTHENTICATION, ListenerSecurity(name="FUZZ", protocol="SASL_SSL")),
         _Stranger(),

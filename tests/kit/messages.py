@@ -1,4 +1,4 @@
-"""Random messages of any API and version, built from the wire's own description."""
+"""Random messages of any API and version, built from the protocol schemas."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ottla.errors import ErrorCode
 
 _BITS = {f"{sign}int{bits}": bits for sign in ("", "u") for bits in (8, 16, 32, 64)}
 KNOWN_TO_KIO = tuple(code for code in ErrorCode if code < ErrorCode.GROUP_DELETION_FAILED)
-"""The codes of Kafka 4.3, where `kio` ends."""
+"""The error codes of Kafka 4.3, the last version that `kio` covers."""
 _TEXTS = ("", "a", "topic-1", "grüße", "x" * 127, "y" * 300)
 
 

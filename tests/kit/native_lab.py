@@ -1,4 +1,4 @@
-"""A data plane on a real directory, and one client that speaks bytes to it over a socket pair."""
+"""A data plane on a real directory, and a raw client connected by a socket pair."""
 
 from __future__ import annotations
 
@@ -72,12 +72,12 @@ class NativeLab:
         return bool(closed), [request for _, request in requests]
 
     def reply(self, request_id: int, response: bytes | None) -> None:
-        """Answer a request, and have that leave."""
+        """Respond to a request and flush the response."""
         self.plane.reply(self.session_id, request_id, response)
         self.plane.step(now_ms(), wall_ms())
 
     def turn(self, *, wait_seconds: float = 0.02) -> list[Request]:
-        """Do what a shell does: wait for the descriptor, and poll."""
+        """Run one iteration as the runtime does: wait for the descriptor, then poll."""
         self.wait(wait_seconds)
         is_over, owed = self.poll()
         assert not is_over, self.close_reason

@@ -1,4 +1,4 @@
-"""What an operator does to a cluster of real processes, and looks at."""
+"""Operator actions and checks on a cluster of real processes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
 PATIENT = {"broker.session.timeout.ms": "30000", "ottla.http.listeners": "http://127.0.0.1:0"}
-"""A busy machine fences no broker. A killed one is noticed by its connections."""
+"""A long session timeout, so that a busy host fences no broker. Closed connections reveal a killed broker."""
 
 
 def ottla(*arguments: object, status: int = 0) -> str:
@@ -36,7 +36,7 @@ def ottla(*arguments: object, status: int = 0) -> str:
 
 
 def new_node(cluster: LocalCluster, node_id: int, roles: str) -> BrokerProcess:
-    """A further node with the first one's settings, not started yet."""
+    """Create another node with the first node's settings, without starting it."""
     first, (port, controller_port) = cluster.nodes[1], free_ports(2)
     listeners = {"broker": f"PLAINTEXT://127.0.0.1:{port}", "controller": f"CONTROLLER://127.0.0.1:{controller_port}"}
     own = {
@@ -89,7 +89,7 @@ def may_be_repeated() -> Iterator[None]:
 
 
 def create_topic(servers: str, topic: NewTopic) -> None:
-    """Make a topic, and wait until every live broker knows it."""
+    """Create a topic, and wait until every live broker knows it."""
     with Admin(servers) as admin:
         with may_be_repeated():
             admin.topics.create([topic])
@@ -100,7 +100,7 @@ def create_topic(servers: str, topic: NewTopic) -> None:
 def create(
     node: BrokerProcess, topic: str, replicas: Sequence[int], values: Sequence[bytes] = (), **configs: str
 ) -> None:
-    """Make a topic of one partition, and write each value in a batch of its own."""
+    """Create a topic with one partition, and write each value in a separate batch."""
     dotted = {key.replace("_", "."): value for key, value in configs.items()}
     create_topic(node.bootstrap_servers, NewTopic(name=topic, assignments=[replicas], configs=dotted))
     with Producer(node.bootstrap_servers) as producer:
@@ -141,7 +141,7 @@ def writing(servers: str, topic: str) -> Iterator[list[bytes]]:
 
 
 def metrics(node: BrokerProcess) -> dict[str, float]:
-    """The metrics without labels, by their names behind `ottla_`."""
+    """Return the unlabelled metrics by name, without the `ottla_` prefix."""
     port = wait_until(lambda: re.findall(r"http_opened .*port=(\d+)", node.output_path.read_text()))[-1]
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=60) as page:
         return {name: float(value) for name, value in re.findall(r"^ottla_(\w+) (\S+)$", page.read().decode(), re.M)}

@@ -1,4 +1,4 @@
-"""Runs tests of a user of the pytest plugin, as a process of their own."""
+"""Runs tests that use the pytest plugin in a subprocess."""
 
 from __future__ import annotations
 

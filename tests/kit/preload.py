@@ -1,4 +1,4 @@
-"""Has brokers run with a library of our own in front of the C library."""
+"""Runs brokers with a custom library preloaded before the C library."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import pytest
 
 
 def preload(source: str, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Compile `source`, in C, and have each process that is started from now on look into it first."""
+    """Compile the C `source` and preload it into every process started from now on."""
     text, library = directory / "preloaded.c", directory / "preloaded.so"
     text.write_text(source)
-    # Rust links with the same one, so it is there.
+    # Rust links with `cc`, so it is installed.
     subprocess.run(["cc", "-O1", "-shared", "-fPIC", "-o", library, text, "-ldl"], check=True)
     monkeypatch.setenv("LD_PRELOAD", str(library))

@@ -39,7 +39,7 @@ def secure_cluster(
 
 
 def node_login(mechanism: str, login: str) -> dict[str, str]:
-    """The settings with which nodes log in to each other. Args: login: The value of `sasl.jaas.config`."""
+    """Return the settings for inter-node authentication. `login` is the value of `sasl.jaas.config`."""
     keys = ("sasl.enabled.mechanisms", "sasl.mechanism.inter.broker.protocol", "sasl.mechanism.controller.protocol")
     logins = {f"listener.name.{name}.{mechanism.lower()}.sasl.jaas.config": login for name in ("inside", "controller")}
     return dict.fromkeys(keys, mechanism) | logins

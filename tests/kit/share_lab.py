@@ -1,4 +1,4 @@
-"""A share coordinator's machine over a log in a list, with verbs to talk to it."""
+"""A share coordinator state machine on an in-memory log, with helpers that send requests."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def image_of(partitions: int = 2, *, leader_epoch: int = 0) -> MetadataImage:
 
 
 class ShareLab:
-    """A machine in its shard, with a log that commits at once."""
+    """A state machine in its shard, with a log that commits immediately."""
 
     def __init__(self, config: ShareCoordinatorConfig | None = None) -> None:
         self.config = config or ShareCoordinatorConfig()
@@ -42,7 +42,7 @@ class ShareLab:
         self.begin()
 
     def begin(self) -> None:
-        """Start over from the log."""
+        """Reload from the log."""
         self.machine = ShareCoordinatorMachine(self.config, image_of())
         self.shard = Shard(self.machine, write_timeout_ms=5_000)
         end = self.log_end_offset
@@ -60,7 +60,7 @@ class ShareLab:
         return Instant(self.now_ms, NOW.wall_ms + self.now_ms - NOW.now_ms)
 
     def prune(self, offset: int) -> None:
-        """Delete the records before an offset, and start over from what is left."""
+        """Delete the records before an offset, and reload from the rest."""
         del self.log[: offset - self.log_start_offset]
         self.log_start_offset = offset
         self.begin()
@@ -79,7 +79,7 @@ class ShareLab:
         return reply.response
 
     def tick(self, now_ms: int) -> None:
-        """Let the clock come to a moment, and what is due then happen."""
+        """Advance the clock to the given time and fire due timers."""
         self.now_ms = now_ms
         assert self.drain(self.shard.on_tick(self.now), self.now) == []
 

@@ -1,4 +1,4 @@
-"""A member of a share group on a connection of its own, with single requests."""
+"""A share group member that sends single requests on a dedicated connection."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def configure(wire: Wire, group: str, **configs: str) -> None:
 
 
 class Sharer(Wire):
-    """Fetches partition 0 of a topic; a member from `with` on."""
+    """Fetches partition 0 of a topic. Joins the group on entering the `with` block."""
 
     def __init__(self, broker: BrokerProcess, group: str, topic: str) -> None:
         super().__init__(broker.port)
@@ -82,7 +82,7 @@ class Sharer(Wire):
         assert self.ask(ApiKey.SHARE_GROUP_HEARTBEAT, 1, request).error_code is ErrorCode.NONE
 
     def begin_fetch(self, *, max_wait_ms: int = 10_000, max_records: int = 500, epoch: int | None = None) -> None:
-        """Send a fetch; `end_fetch` takes its answer."""
+        """Send a fetch. `end_fetch` receives its response."""
         partition = FetchPartition(partition_index=0)
         topics = (FetchTopic(topic_id=self.topic_id, partitions=(partition,)),) if self.epoch == 0 else ()
         request = ShareFetchRequest(

@@ -1,4 +1,4 @@
-"""A shard of transactions over a log in a list; the high watermark follows at once unless it is held."""
+"""A transaction shard on an in-memory log. The high watermark advances immediately unless it is held."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ A, B = ("a", 0), ("b", 1)
 
 
 class TransactionBench:
-    """One partition's coordinator. Requests return a token; `replies` has what was answered, by token."""
+    """The coordinator of one partition. Requests return a token; `replies` holds the responses by token."""
 
     def __init__(
         self, log: Iterable[CoordinatorRecord] = (), *, config: TransactionConfig | None = None, now_ms: int = 1_000
@@ -44,7 +44,7 @@ class TransactionBench:
         self._take(self.shard.finish_loading(self.now))
 
     def again(self) -> TransactionBench:
-        """A broker that loads what is committed."""
+        """Return a new coordinator that has loaded the committed records."""
         loaded = TransactionBench(self.log[: self.high_watermark], config=self.machine.config, now_ms=self.now.now_ms)
         loaded.next_producer_id, loaded._last_token = self.next_producer_id, self._last_token
         return loaded
@@ -82,12 +82,12 @@ class TransactionBench:
         self._take(self.shard.on_high_watermark(self.high_watermark, self.now))
 
     def lose(self) -> None:
-        """What is not committed is gone from the log."""
+        """Drop the uncommitted records from the log."""
         del self.log[self.high_watermark :]
         self._take(self.shard.on_rolled_back(self.high_watermark, ErrorCode.KAFKA_STORAGE_ERROR, self.now))
 
     def advance(self, milliseconds: int) -> None:
-        """Time passes, deadline by deadline."""
+        """Advance the clock, firing each deadline in turn."""
         until_ms = self.now.now_ms + milliseconds
         while (deadline_ms := self.shard.next_deadline_ms()) is not None and deadline_ms <= until_ms:
             self._at(max(deadline_ms, self.now.now_ms))
@@ -99,7 +99,7 @@ class TransactionBench:
         self._at(until_ms)
 
     def jump(self, milliseconds: int) -> None:
-        """Time passes while nobody looks at deadlines."""
+        """Advance the clock without firing deadlines."""
         self._at(self.now.now_ms + milliseconds)
 
     def tick(self) -> None:
@@ -143,12 +143,12 @@ class TransactionBench:
         return token
 
     def complete(self, ending: Ending) -> None:
-        """The markers are written."""
+        """Report the markers as written."""
         if ending in self.endings:
             self.endings.remove(ending)
         self._submit(self.machine.complete(ending, self.now))
 
-    # The same, for a request that is answered at once
+    # Variants for requests that get an immediate response
 
     def init(self, name: str = "tx", producer: tuple[int, int] = (-1, -1)) -> tuple[ErrorCode, int, int]:
         return self.initialised(self.send_init(name, producer))

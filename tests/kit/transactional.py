@@ -28,7 +28,7 @@ class TransactionalProducer:
     sequences: dict[tuple[str, int], int] = field(default_factory=dict)
 
     def init(self) -> TransactionalProducer:
-        """Take the transactional id; whatever an earlier producer left open is aborted."""
+        """Initialize the transactional id, which aborts any open transaction of an earlier producer."""
         find = FindCoordinatorRequest(key_type=1, coordinator_keys=(self.name,))
         found = self.wire.ask(ApiKey.FIND_COORDINATOR, 4, find).coordinators[0]
         assert found.error_code is ErrorCode.NONE, found
@@ -77,7 +77,7 @@ class TransactionalProducer:
 
 
 def committed_values(wire: Wire, topic: str, *, until: int, partition: int = 0, timeout_s: float = 10) -> list[bytes]:
-    """What a reader of committed records sees of a partition, once its last stable offset has reached `until`."""
+    """Return what a read_committed consumer sees once the last stable offset has reached `until`."""
     deadline = time.monotonic() + timeout_s
     while True:
         wanted = FetchPartition(partition=partition, fetch_offset=0, partition_max_bytes=1 << 20)

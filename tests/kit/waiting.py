@@ -16,7 +16,11 @@ def wait_until(
     timeout_s: float = 60,
     pause_s: float = 0.05,
 ) -> T:
-    """Return the condition's first true value. Raises: AssertionError with the explanation, when the time is up."""
+    """Return the condition's first true value.
+
+    Raises:
+        AssertionError: On timeout, with the explanation.
+    """
     deadline_s = time.monotonic() + timeout_s
     while not (found := condition()):
         if time.monotonic() > deadline_s:

@@ -1,4 +1,4 @@
-"""A blocking client of the wire protocol, for tests that look at single requests and at broken ones."""
+"""A blocking wire protocol client, for tests of single requests and malformed ones."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ TIMEOUT_SECONDS = 15.0
 
 
 class ClosedByBroker(Exception):
-    """The broker closed the connection where an answer was expected."""
+    """The broker closed the connection instead of responding."""
 
 
 class Connection:
-    """One socket on which requests are written and answers are read in lockstep."""
+    """A socket on which requests and responses alternate."""
 
     def __init__(self, address: tuple[str, int], *, client_id: str | None = "probe") -> None:
         self.socket = socket.create_connection(address, timeout=TIMEOUT_SECONDS)
@@ -88,7 +88,7 @@ class Connection:
         self.send_frame(self.request_header(api, version, flexible=is_flexible(api, version)) + body)
 
     def receive_body(self, *, flexible: bool) -> bytes:
-        """Return the body of the next answer, which must belong to the last request sent."""
+        """Return the body of the next response, which must belong to the last request sent."""
         frame = self.receive_frame()
         (correlation_id,) = struct.unpack_from(">i", frame)
         assert correlation_id == self.correlation_id, f"answer to {correlation_id}, awaited {self.correlation_id}"
@@ -98,7 +98,7 @@ class Connection:
         return frame[5:]
 
     def call(self, api: ApiKey, version: int, message: Any) -> Any:
-        """Send a message and return the decoded answer. Raises ClosedByBroker."""
+        """Send a message and return the decoded response. Raises ClosedByBroker."""
         self.send_body(api, version, encode_request(api, version, message))
         flexible = api is not ApiKey.API_VERSIONS and is_flexible(api, version)
         body = self.receive_body(flexible=flexible)
@@ -109,7 +109,7 @@ class Connection:
 
 
 class Wire(Connection):
-    """A connection to a local broker that may have several requests under way, and knows the common ones."""
+    """A connection to a local broker, with pipelining and helpers for common requests."""
 
     def __init__(self, port: int) -> None:
         super().__init__(("127.0.0.1", port))
@@ -128,14 +128,14 @@ class Wire(Connection):
         return decode_response_frame(api, version, self.receive_frame()).message
 
     def produce(self, topic: str, *values: bytes, partition: int = 0, acks: int = -1) -> PartitionProduceResponse:
-        """Produce a batch of values, the topic being known, and return the partition's answer."""
+        """Produce a batch of values to an existing topic, and return the partition response."""
         batch = build_batch([(None, value, 1_700_000_000_000, ()) for value in values])
         return self.produce_batch(topic, batch, partition=partition, acks=acks)
 
     def produce_batch(
         self, topic: str, batch: bytes, *, partition: int = 0, acks: int = -1
     ) -> PartitionProduceResponse:
-        """Produce a batch as it is, the topic being known, and return the partition's answer."""
+        """Produce an encoded batch to an existing topic, and return the partition response."""
         data = TopicProduceData(name=topic, partition_data=(PartitionProduceData(index=partition, records=batch),))
         response = self.ask(ApiKey.PRODUCE, 9, ProduceRequest(acks=acks, timeout_ms=10_000, topic_data=(data,)))
         return response.responses[0].partition_responses[0]  # type: ignore[no-any-return]
@@ -162,7 +162,7 @@ class Wire(Connection):
             offset = batches[-1].last_offset + 1
 
     def create_with(self, topic: str, **configs: str) -> None:
-        """Make a topic of one partition; an underscore in a config's name is a dot."""
+        """Create a topic with one partition. Underscores in config names stand for dots."""
         wanted = CreatableTopic(
             name=topic,
             num_partitions=1,
@@ -175,7 +175,7 @@ class Wire(Connection):
         assert response.topics[0].error_code is ErrorCode.NONE, response
 
     def create(self, topic: str) -> None:
-        """Have a topic made by asking for it."""
+        """Create a topic through auto-creation."""
         response = self.ask(ApiKey.METADATA, 9, MetadataRequest(topics=(MetadataRequestTopic(name=topic),)))
         assert response.topics[0].error_code is ErrorCode.NONE, response
 

@@ -1,6 +1,6 @@
-"""What clients do to a broker that may be killed at any moment, and what they may expect to find afterwards.
+"""Client workloads for a broker that may be killed at any time.
 
-Each thread keeps what it was promised; `check` compares that with what a broker serves.
+Each thread records what was acknowledged; `check` compares that with what the broker serves.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ AGAIN: Final = {
 
 
 class Client(threading.Thread, ABC):
-    """One that comes back after each crash."""
+    """A client that reconnects after each crash."""
 
     def __init__(self, broker: BrokerProcess, name: str) -> None:
         super().__init__(daemon=True, name=name)
         self.broker = broker
         self.failure: str | None = None
         self.promises = 0
-        """How often something was acknowledged."""
+        """The number of acknowledgements."""
         self._stopping = threading.Event()
 
     def run(self) -> None:
@@ -71,19 +71,19 @@ class Client(threading.Thread, ABC):
 
     @abstractmethod
     def prepare(self, wire: Wire) -> None:
-        """Make what is needed, before anything is killed."""
+        """Create what the workload needs, before the first kill."""
 
     @abstractmethod
     def step(self, wire: Wire) -> bool:
-        """Ask for one thing; False: not now."""
+        """Send one request. Return False if it must be tried later."""
 
     @abstractmethod
     def check(self, wire: Wire) -> None:
-        """Compare what is served with what was promised, after `stop`."""
+        """Compare what is served with what was acknowledged. Call after `stop`."""
 
 
 class Appender(Client):
-    """Appends numbers to a topic of its own, each batch until it is acknowledged if idempotent, else once."""
+    """Appends numbers to a dedicated topic. Retries each batch until it is acknowledged, if idempotent."""
 
     def __init__(
         self, broker: BrokerProcess, topic: str, *, codec: str = "none", idempotent: bool = False, **configs: str
@@ -205,7 +205,7 @@ class Compacted(Appender):
 
 
 class Churn(Client):
-    """Makes topics, writes to them and deletes them."""
+    """Creates topics, writes to them and deletes them."""
 
     def __init__(self, broker: BrokerProcess) -> None:
         super().__init__(broker, "churn")
@@ -220,7 +220,7 @@ class Churn(Client):
         self.count += 1
         topic, value = f"churn-{self.count}", b"value %d" % self.count
         wire.create(topic)
-        batch = build_batch([(None, value, int(time.time() * 1000), ())])  # of today, or retention takes it
+        batch = build_batch([(None, value, int(time.time() * 1000), ())])  # current, or retention deletes it
         if wire.produce_batch(topic, batch).error_code is not ErrorCode.NONE:
             self.failure = f"{topic} is not served right after its creation was answered"
             return False
@@ -282,11 +282,11 @@ SETTINGS: Final = {
     "offsets.topic.num.partitions": "3",
     "ottla.log.dir.tail.max.bytes": "1000000",
 }
-"""Everything that happens behind clients' backs, often."""
+"""Runs all background maintenance frequently."""
 
 
 def clients(broker: BrokerProcess) -> list[Client]:
-    """All kinds of them."""
+    """Create clients of every kind."""
     rolling = {"segment_ms": "150"}
     return [
         *(Appender(broker, f"plain-{codec}", codec=codec, **rolling) for codec in CODECS),

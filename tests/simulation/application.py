@@ -1,7 +1,7 @@
-"""An application that copies numbers exactly once: consume, transform, produce, as KIP-447 has clients do it.
+"""An application that copies numbers exactly once: consume, transform, produce (KIP-447).
 
-One life of its process is a generator of requests, so that whoever runs it decides when each arrives, and whether its
-answer does.
+Each run of its process is a generator of requests, so the simulation decides when each request arrives and whether its
+response is lost.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ from tests.simulation.broker import GROUPS_AT, INPUT, NEW_RULES, OLD_RULES, OUTP
 
 GROUP = "copiers"
 PARTITIONS = 2
-"""Of the input."""
+"""The number of input partitions."""
 SESSION_TIMEOUT_MS = 10_000
 REBALANCE_TIMEOUT_MS = 30_000
 INPUT_ID = topic_id(INPUT)
 
 Send: TypeAlias = Callable[[SimBroker, object], Answer]
-"""Has a broker carry out a request of a client, whom its connection stands for."""
+"""Executes a request on a broker. The connection identifies the client."""
 Steps: TypeAlias = Generator[Send, Answer, Any]
 
 TO_BE_SENT_AGAIN = {
@@ -65,37 +65,38 @@ FATAL = {
 
 
 class Disconnected(Exception):
-    """Thrown into a life whose request was lost, or carried out without an answer. It cannot know which."""
+    """Thrown into a run whose request or response was lost. The client cannot tell which."""
 
 
 class GivenUp(Exception):
-    """The process ends itself, as applications do that are fenced."""
+    """The process exits, as a fenced application does."""
 
 
 class Fenced(Exception):
-    """The transaction has to be aborted: somebody else has the partitions."""
+    """The transaction must be aborted: another member owns the partitions."""
 
 
 class Client(NamedTuple):
-    """What a client library knows, and its settings."""
+    """The state and settings of a client library."""
 
     rules: int = NEW_RULES
-    """Of transactions."""
+    """The transaction protocol version."""
     is_classic: bool = False
-    """As a member of its group (`group.protocol`)."""
+    """Whether the member uses the classic `group.protocol`."""
     transaction_timeout_ms: int = 60_000
 
 
 class Application:
-    """What outlives a process: its name, and what it asked for."""
+    """The state that outlives a process: the application's name and what it requested."""
 
     def __init__(
         self, name: str, client: Client, inputs: int, rng: Random, on_commit: Callable[[int, int], None]
     ) -> None:
-        """
+        """Create the application.
+
         Args:
-            inputs: Records in each partition of the input: the numbers from 0.
-            on_commit: Told, before it is asked for, of a partition and up to where a commit would cover it.
+            inputs: Records in each input partition: the numbers from 0.
+            on_commit: Called before a commit is requested, with a partition and the offset to commit.
         """
         self.name = name
         self._client = client
@@ -104,7 +105,7 @@ class Application:
         self._on_commit = on_commit
 
     def live(self) -> Steps:
-        """One process: starts, joins the group, and works until it is killed or has to give up."""
+        """Run one process: start, join the group, and work until killed or failed."""
         member_id = uuid.UUID(int=self._rng.getrandbits(128)).hex
         life = (_ClassicLife if self._client.is_classic else _Life)(self.name, self._client, member_id)
         yield from life.start_producer()
@@ -144,16 +145,16 @@ class _Life:
         self.member_id = member_id
         self.member_epoch = 0
         self.owned: dict[int, int] = {}
-        """Partitions of the input, and what comes next in them."""
+        """The next offset of each owned input partition."""
         self._assigned: set[int] | None = None
-        """What the group wants it to own, until it has taken that up."""
+        """The assignment that has not been applied yet."""
         self.producer = (-1, -1)
         self.sequences: dict[int, int] = {}
         self.added: set[tuple[str, int]] = set()
-        """Partitions that the client has said itself to be part of the transaction."""
+        """Partitions that the client has explicitly added to the transaction."""
 
     def _ask(self, send: Send, error_of: Callable[[Any], ErrorCode]) -> Steps:
-        """Send a request until it is answered by more than a request for patience."""
+        """Send a request, and retry it on retriable errors."""
         while True:
             try:
                 answer = yield send
@@ -173,7 +174,7 @@ class _Life:
         self.producer, self.sequences = (response.producer_id, response.producer_epoch), {}
 
     def heartbeat(self) -> Steps:
-        """Say what is owned, and hear what is to be."""
+        """Report the owned partitions and receive the assignment."""
         owned = ConsumerGroupHeartbeatRequestTopicPartitions(topic_id=INPUT_ID, partitions=tuple(sorted(self.owned)))
         request = ConsumerGroupHeartbeatRequest(
             group_id=GROUP,
@@ -195,7 +196,7 @@ class _Life:
             self._assigned = {at for topic in response.assignment.topic_partitions for at in topic.partitions}
 
     def take_assigned(self) -> Steps:
-        """Own what was assigned. Not within a transaction: what was read must be committed before others go on."""
+        """Apply the assignment. Only between transactions: offsets must be committed before partitions move."""
         if self._assigned is not None:
             assigned, self._assigned = self._assigned, None
             self.owned = {at: position for at, position in self.owned.items() if at in assigned}
@@ -217,7 +218,7 @@ class _Life:
             self.owned[partition.partition_index] = max(partition.committed_offset, 0)
 
     def _add(self, at: tuple[str, int]) -> Steps:
-        """By the old rules: say that a partition is part of the transaction."""
+        """Add a partition to the transaction explicitly, as before KIP-890."""
         if self.client.rules == OLD_RULES and at not in self.added:
             producer = self.producer
             error, _ = yield from self._ask(
@@ -275,7 +276,7 @@ class _Life:
             self.producer, self.sequences = (response.producer_id, response.producer_epoch), {}
 
     def _check(self, error: ErrorCode) -> None:
-        """Raises: Fenced, GivenUp."""
+        """Raise Fenced or GivenUp for the corresponding errors."""
         if error in LOST_MEMBERSHIP:
             raise Fenced
         if error in FATAL:
@@ -309,7 +310,7 @@ class _ClassicLife(_Life):
             self.member_id = ""
 
     def take_assigned(self) -> Steps:
-        """Join if that is due, giving up all that is owned before."""
+        """Rejoin if required, revoking all owned partitions first."""
         if self._must_join or not self.member_epoch:
             self._must_join, self.member_epoch, self.owned = False, 0, {}
             yield from self._join()
@@ -334,7 +335,7 @@ class _ClassicLife(_Life):
             yield from self._sync(joined.generation_id, sorted(m.member_id for m in joined.members))
 
     def _sync(self, generation_id: int, members: list[str]) -> Steps:
-        """Args: members: All of the group, if this one leads it."""
+        """Sync the group. `members` lists all members if this one is the leader."""
         request = SyncGroupRequest(
             group_id=GROUP,
             member_id=self.member_id,

@@ -1,7 +1,7 @@
-"""A broker without tasks, clocks and listeners: the machines of its coordinators over the core and real files.
+"""A broker without tasks, clocks or listeners: coordinator state machines on the native core and real files.
 
-Whatever the shells of `ottla.broker` do between them is one call here: a step of the simulation. Whoever asks gets an
-`Answer`, which may come steps later, or never, if the broker is killed.
+Each interaction that the runtimes of `ottla.broker` mediate is one call here, and one simulation step. The caller gets
+an `Answer`, which may complete steps later, or never if the broker is killed.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 INPUT, OUTPUT = "input", "output"
 WALL_START_MS = 1_750_000_000_000
 NEW_RULES, OLD_RULES = 2, 0
-"""The transaction.version by whose rules a client acts: it adds partitions by writing to them (KIP-890), or before."""
+"""A client's transaction.version: it adds partitions by producing to them (KIP-890), or explicitly beforehand."""
 PRODUCE_VERSIONS = {NEW_RULES: 13, OLD_RULES: 11}
 WAIT_SECONDS_MAX = 20.0
 REFUSALS = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
@@ -53,7 +53,7 @@ GROUPS_AT, TRANSACTIONS_AT = (CONSUMER_OFFSETS, 0), (TRANSACTION_STATE, 0)
 
 
 class Answer:
-    """What becomes of a request. `response` is there once `is_there`; `error` if none could be made."""
+    """The outcome of a request. Once `is_there`, it has a `response`, or an `error` if none could be built."""
 
     def __init__(self) -> None:
         self.is_there = False
@@ -66,16 +66,16 @@ class Answer:
 
 
 class Connection:
-    """A client's, for Produce. Everything else is asked by calls."""
+    """A client connection for Produce. All other requests are method calls."""
 
     def __init__(self, plane: DataPlane) -> None:
         self.client, server = socket.socketpair()
         self.session_id = plane.open_session(server.detach())
         self.waiting: tuple[Answer, int] | None = None
-        """What becomes of the request that was sent, and its version."""
+        """The outcome and version of the request in flight."""
 
     def receive(self) -> None:
-        """Take the response that has come, if one has."""
+        """Receive the response, if it has arrived."""
         if self.waiting is not None and select.select([self.client], [], [], 0)[0]:
             size = int.from_bytes(self.client.recv(4, socket.MSG_WAITALL))
             frame = self.client.recv(size, socket.MSG_WAITALL)
@@ -144,7 +144,7 @@ class SimBroker:
         return SimShard(machine, self._partitions[at], leader_epoch=self.lives, clock=self._clock, settle=self._settle)
 
     def kill(self) -> None:
-        """End the process here, and start another one on what it has written."""
+        """Kill the process, and start a new one on its files."""
         before, plane = self._path, self.plane
         self.lives += 1
         shutil.copytree(before, self._path)
@@ -153,7 +153,7 @@ class SimBroker:
         self._start()
 
     def elect(self) -> None:
-        """Have both coordinators start over with what their partitions hold. Markers go on being written."""
+        """Reload both coordinators from their partitions. Marker writes continue."""
         before = self.transactions, self.groups
         self._load_coordinators()
         for shard in before:
@@ -170,7 +170,7 @@ class SimBroker:
     # The event loop's part
 
     def _settle(self) -> None:
-        """Return when all that was appended is committed, and what it answers has left."""
+        """Wait until all appends are committed and their responses are sent."""
         while True:
             self.plane.step(*self._clock())
             _, _, _, unverified, _, _ = self.plane.take()
@@ -184,7 +184,7 @@ class SimBroker:
             connection.receive()
 
     def advance(self, milliseconds: int) -> None:
-        """Time passes, deadline by deadline."""
+        """Advance the clock, firing each deadline in turn."""
         until_ms = self.now_ms + milliseconds
         while True:
             deadlines = [s.next_deadline_ms() for s in (self.transactions, self.groups)]
@@ -259,7 +259,7 @@ class SimBroker:
     def add_partitions(
         self, transactional_id: str, producer: tuple[int, int], partitions: Sequence[tuple[str, int]]
     ) -> Answer:
-        """AddPartitionsToTxn or AddOffsetsToTxn of a client that acts by the old rules."""
+        """Handle AddPartitionsToTxn or AddOffsetsToTxn from a client that predates KIP-890."""
         answer = Answer()
 
         def on_added(reply: Reply) -> None:
@@ -369,7 +369,7 @@ class SimBroker:
         *,
         rules: int,
     ) -> None:
-        """Answer whether partitions that are written to are part of a transaction."""
+        """Verify that the partitions being written are part of a transaction."""
         if rules == NEW_RULES:
             self._add_partitions(transactional_id, producer_id, epoch, partitions, then, rules=rules)
         else:
@@ -378,7 +378,7 @@ class SimBroker:
             then(Reply(0, max(errors.values())))
 
     def _verify(self, request: Unverified) -> None:
-        """As `coordinators.transaction_verifier` does it, but that it leaves it to the client to try again."""
+        """Like `coordinators.transaction_verifier`, but leaves retries to the client."""
         session_id, request_id, version, transactional_id, producer_id, epoch, partitions = request
 
         def on_added(reply: Reply) -> None:
@@ -396,7 +396,7 @@ class SimBroker:
             self.endings.setdefault(ending, set(ending.partitions))
 
     def write_marker(self, ending: Ending, at: tuple[str, int]) -> None:
-        """End a transaction in one partition; in the last one it is over."""
+        """Write the marker of one partition. The last marker completes the transaction."""
         end = TransactionEnd(
             ending.producer_id, ending.producer_epoch, ending.commit, self.lives, ending.transaction_version
         )

@@ -18,7 +18,7 @@ LOAD_BYTES = 1 << 20
 
 
 class SimShard(Generic[M]):
-    """Loads what the partition holds when it is made. Whoever asks is called back with the reply, maybe at once."""
+    """A shard that loads its partition on creation. Replies go to callbacks, possibly immediately."""
 
     def __init__(
         self,
@@ -29,7 +29,7 @@ class SimShard(Generic[M]):
         clock: Callable[[], Instant],
         settle: Callable[[], None],
     ) -> None:
-        """Args: settle: Returns when everything that was appended is committed."""
+        """Load the shard. `settle` returns when all appends are committed."""
         self.machine = machine
         self._partition = partition
         self._log = NativePartitionLog(partition, compression="none", leader_epoch=leader_epoch)
@@ -51,31 +51,31 @@ class SimShard(Generic[M]):
         self._take(self._shard.finish_loading(self._clock()))
 
     def ask(self, decide: Callable[[M, int, Instant], Outcome], then: Callable[[Reply], None]) -> None:
-        """Let the machine decide on a request, which is given a token."""
+        """Pass a request to the state machine under a new token."""
         self._last_token += 1
         self._then[self._last_token] = then
         now = self._clock()
         self._take(self._shard.submit(decide(self.machine, self._last_token, now), now))
 
     def command(self, decide: Callable[[M, Instant], Outcome]) -> None:
-        """Let the machine decide on something that nobody waits for."""
+        """Run a state machine command that has no reply."""
         now = self._clock()
         self._take(self._shard.submit(decide(self.machine, now), now))
 
     def end_transaction(self, end: TransactionEnd) -> None:
-        """Write a marker into the partition. Raises: KafkaError."""
+        """Write a marker to the partition. May raise KafkaError."""
         replies: list[Reply] = []
         self.ask(lambda _, token, __: Outcome(writes=[Write((), (Reply(token),), marker=end)]), replies.append)
         if replies[0].error is not ErrorCode.NONE:
             raise KafkaError(replies[0].error)
 
     def tick(self) -> None:
-        """Carry out what is due."""
+        """Fire due timers."""
         while (deadline_ms := self._shard.next_deadline_ms()) is not None and deadline_ms <= self._clock().now_ms:
             self._take(self._shard.on_tick(self._clock()))
 
     def resign(self) -> None:
-        """Another one has taken over: whoever still waits is told so."""
+        """Resign leadership and fail all pending requests."""
         waiting, self._then = self._then, {}
         for then in waiting.values():
             then(Reply(0, None, ErrorCode.NOT_COORDINATOR))

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 SEED_S = 1
-"""About how long a seed takes."""
+"""The approximate duration of one seed."""
 
 
 def simulate(seed: int, *options: str) -> subprocess.CompletedProcess[str]:

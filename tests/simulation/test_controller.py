@@ -17,7 +17,7 @@ HEALING_MS = 12_000
 
 
 def live(seed: int, *, elr: bool) -> World:
-    """A cluster's life: it starts, gets into trouble, and recovers."""
+    """Run one simulation: startup, faults and recovery."""
     world = World(seed, elr=elr)
     world.run(2_000)
     world.create_topics()

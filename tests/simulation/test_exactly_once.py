@@ -1,9 +1,9 @@
-"""Exactly once, while brokers and clients are killed, answers are lost, zombies write on and time jumps.
+"""Exactly-once processing under broker and client kills, lost responses, zombie writers and clock jumps.
 
-Several applications of one group copy numbers from one topic to another in transactions: by the rules of KIP-890 or
-by older ones, as members by either protocol, with timeouts short and long. After every event, whoever reads committed
-records must find the numbers from 0 on, each once and in order: so nothing of a transaction is seen before its commit
-or after its abort, nothing is copied twice, and nothing that was acknowledged is lost.
+Several applications in one group copy numbers between topics in transactions: with or without KIP-890, in either group
+protocol, with short and long timeouts. After every event, a read_committed consumer must find the numbers from 0, each
+once and in order. So no uncommitted or aborted record is visible, nothing is duplicated, and nothing acknowledged is
+lost.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from tests.simulation.broker import INPUT, NEW_RULES, OLD_RULES, Answer, SimBrok
 
 APPLICATIONS = 3
 INPUTS = 12
-"""In each partition."""
+"""Records per partition."""
 EVENTS = 400
 EVENTS_TO_REST_MAX = 500_000
 """Seed 262145 takes 97 000: transactions of two seconds seldom end before the next jump of the clock."""
 
 
 class Life:
-    """A process of an application, and the request that it is at."""
+    """One process of an application, and its current request."""
 
     def __init__(self, application: Application) -> None:
         self.application = application
@@ -40,7 +40,7 @@ class Life:
         self._asked_in = -1
 
     def step(self, broker: SimBroker, rng: Random, losses: float) -> bool:
-        """Have the request arrive, or its answer; returns whether the process goes on."""
+        """Deliver the request or its response. Return whether the process continues."""
         if self._answer is None:
             if rng.random() < losses:
                 return self._disconnect(broker)
@@ -67,7 +67,7 @@ class World:
         self.rng = Random(seed)
         self.broker = SimBroker(directory, PARTITIONS)
         self.asked = dict.fromkeys(range(PARTITIONS), 0)
-        """Up to where somebody has ever wanted to commit."""
+        """The highest offset that any commit has requested."""
         self.seen = dict.fromkeys(range(PARTITIONS), 0)
         self.positions = dict.fromkeys(range(PARTITIONS), 0)
         classic_share = self.rng.choice((0, 0, 0.5, 1))
@@ -84,7 +84,7 @@ class World:
             for at, client in enumerate(clients)
         ]
         self.markers_share = self.rng.choice((0.15, 0.01))
-        """Of the events: how often a marker is written."""
+        """The fraction of events that write a marker."""
         self.zombies: list[Life] = []
 
     def on_commit(self, at: int, end: int) -> None:
@@ -109,14 +109,14 @@ class World:
                 self.start_again(at)
 
     def go_wrong(self) -> None:
-        """One event that must not happen, and does."""
+        """Inject one fault."""
         rng = self.rng
         match rng.randrange(6):
             case 0:
                 self.broker.kill()
             case 1:
                 self.start_again(rng.randrange(APPLICATIONS))
-            case 2:  # whoever watches it believes that it is dead
+            case 2:  # its supervisor believes that it is dead
                 at = rng.randrange(APPLICATIONS)
                 self.zombies.append(self.lives[at])
                 self.lives[at] = Life(self.lives[at].application)
@@ -135,7 +135,7 @@ class World:
         self.broker.disconnect(before)
         self.lives[at] = Life(before.application)
 
-    # What must hold
+    # Invariants
 
     def check(self) -> None:
         for at in range(PARTITIONS):

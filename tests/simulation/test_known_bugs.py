@@ -1,7 +1,7 @@
-"""Mistakes that others have made in replication, put back in on purpose: the simulation must notice each.
+"""Known replication bugs, injected on purpose. The simulation must detect each.
 
-Each story is told twice. By the rules it ends well, and with one rule forgotten a broker comes to lead that lacks what
-was acknowledged.
+Each scenario runs twice. It passes with the correct protocol. With one rule removed, a broker that lacks acknowledged
+records becomes leader.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.simulation.controller.world import SESSION_MS, World
 
 
 class Story:
-    """Three brokers in peace; `leader` leads one partition, `second` comes before `third` where it dies."""
+    """Three healthy brokers. `leader` leads one partition; on failover `second` is preferred to `third`."""
 
     def __init__(self) -> None:
         self.world = world = World(1, brokers=3)
@@ -46,7 +46,7 @@ class Story:
         self.world.cut = set(ways)
 
     def until(self, *isr: int) -> None:
-        """Live on until the metadata has this ISR, and whoever is not cut off knows it."""
+        """Run until the metadata has this ISR and all reachable brokers know it."""
         for _ in range(200):
             if set(self.partition.isr) == set(isr):
                 self.world.run(200)
@@ -55,13 +55,13 @@ class Story:
         raise TimeoutError(f"{self.partition} does not get the ISR {isr}")
 
     def lose(self, *brokers: Broker) -> None:
-        """Processes die together; their files stay."""
+        """Kill processes simultaneously. Their files survive."""
         for broker in brokers:
             broker.crash()
         self.world.run(2 * SESSION_MS)
 
     def forget(self, broker: Broker) -> None:
-        """A machine dies and takes the ends of its logs along."""
+        """Crash a host, which loses the tails of its logs."""
         broker.crash()
         for log in broker.replicas.values():
             del log.log[:]
@@ -113,7 +113,7 @@ def a_replica_that_was_in_sync_comes_back_without_its_log() -> None:
     one, two, three = story.ids
     story.cut((three, one))
     story.until(one, two)
-    story.cut((one, 0))  # three catches up, which the leader cannot say
+    story.cut((one, 0))  # three catches up, but the leader cannot report it
     story.world.run(LAG_MAX_MS // 2)
     story.forget(story.third)
     story.cut((one, 0), (three, one), (0, one))

@@ -1,9 +1,9 @@
-"""Queues on a topic while their leader, the share coordinator and consumers die, and writes and answers are lost.
+"""Share groups while the leader, the share coordinator and consumers die, and writes and responses are lost.
 
-Members of a share group acquire records of one partition and say what has become of them, or fall silent. The machines
-of the partition's leader and of the share coordinator, which keeps what is to outlive it, are the real ones. However it
-goes: what a member was told to be done with never comes back, no record is delivered more often than the limit says
-(but for deliveries that died with a leader), and in the end each was accepted, rejected or delivered up to the limit.
+Members acquire records of one partition and acknowledge them, or fall silent. The state machines of the partition
+leader and the share coordinator are the real ones. Invariants: a record is never redelivered after a confirmed final
+acknowledgement; no record exceeds the delivery limit (except for deliveries lost with a leader); and in the end each
+record was accepted, rejected or delivered up to the limit.
 """
 
 from __future__ import annotations
@@ -40,17 +40,17 @@ class World:
         self.batches: list[FetchedBatch] = []
         self.epoch = 0
         self.late: list[tuple[int, StateWrite]] = []
-        """Writes that are on their way, with the epoch of the leader that has sent them."""
+        """Writes in flight, with the epoch of the leader that sent them."""
         self.held: dict[int, str] = {}
-        """Records that were delivered, and of which their member has said nothing yet."""
+        """Delivered records that are not acknowledged yet."""
         self.delivered: Counter[int] = Counter()
         self.uncounted: Counter[int] = Counter()
-        """Deliveries that a leader may have taken along when it died."""
+        """Deliveries whose count may have been lost with a leader."""
         self.said: dict[int, dict[int, AcknowledgeType]] = {}
-        """What was acknowledged for good, by the write that the answer waits for."""
+        """Final acknowledgements, by the write that their response waits for."""
         self.asked: set[int] = set()
         self.done: set[int] = set()
-        """Of these a member was told that they are done with."""
+        """Records whose final acknowledgement was confirmed to a member."""
         self.lead()
 
     @property
@@ -58,7 +58,7 @@ class World:
         return self.batches[-1].last_offset + 1 if self.batches else 0
 
     def lead(self) -> None:
-        """A new leader begins with what the coordinator keeps."""
+        """Start a new leader from the coordinator's state."""
         self.epoch += 1
         state = self.states.read(self.epoch)
         assert state.error_code is ErrorCode.NONE, state
@@ -99,7 +99,7 @@ class World:
             number = self.leader.acknowledge(
                 member, [Acknowledgement(at, at, (kind,)) for at, kind in said.items()], self.states.now_ms
             )
-        except KafkaError:  # a lock has ended, or the leader is another one
+        except KafkaError:  # a lock has expired, or the leader has changed
             for at in said:
                 del self.held[at]
             return
@@ -113,7 +113,7 @@ class World:
     # What the leader does
 
     def write(self) -> None:
-        """Send what is to be kept."""
+        """Send the state to be persisted."""
         if self.in_flight is None and (write := self.leader.next_write()) is not None:
             self.in_flight = write
             self.late.append((self.epoch, write))
@@ -145,7 +145,7 @@ class World:
         self.states.tick(self.states.now_ms + milliseconds)
         self.leader.on_tick(self.states.now_ms)
 
-    # What happens
+    # Events
 
     def happen(self) -> None:
         rng, member = self.rng, self.rng.choice(MEMBERS)

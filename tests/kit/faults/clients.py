@@ -1,4 +1,4 @@
-"""The loads. Each prints the lines of `history`; writers end with their standard input.
+"""Client workloads. Each prints `history` lines; writers exit when their standard input closes.
 
 `python -m tests.kit.faults.clients SERVERS LOAD`
 """
@@ -42,7 +42,7 @@ def rounds(pause_s: float) -> Iterator[int]:
 
 
 def idempotent(servers: str) -> None:
-    """No fault may cost this producer a record, or end it. Its log has the gaps between acknowledgements."""
+    """Run a producer that must survive every fault without loss. It logs the gaps between acknowledgements."""
     producer = new_producer(servers)
     acknowledged_s: dict[int, float] = {}
 
@@ -92,7 +92,7 @@ def transactional(servers: str) -> None:
 
 
 def copier(servers: str) -> None:
-    """Consume, transform, produce. After an error it begins anew, from the committed offsets."""
+    """Consume, transform, produce. After an error, restart from the committed offsets."""
     while True:
         producer = new_producer(servers, transactional_id="copier", transaction_timeout_ms=15_000)
         group = {"group_id": "copier", "session_timeout_ms": 6000, "heartbeat_interval_ms": 1000}
@@ -110,7 +110,7 @@ def copier(servers: str) -> None:
 
 @contextmanager
 def watchdog() -> Iterator[None]:
-    """Start this process anew after 40 s: librdkafka was seen to hang beyond the time-out of a call."""
+    """Restart this process after 40 s: librdkafka has been seen to hang beyond the timeout of a call."""
     timer = threading.Timer(40, os.execv, (sys.executable, sys.orig_argv))
     timer.start()
     try:

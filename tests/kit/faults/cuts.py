@@ -1,8 +1,8 @@
-"""The longest gap between acknowledgements while the network is cut. It needs root and iproute2.
+"""Measure the longest gap between acknowledgements during network partitions. Requires root and iproute2.
 
 `python -m tests.kit.faults.cuts DIRECTORY --rounds 3`
 
-The producer is that of `bench.failover`. A cut lasts until every partition takes records again.
+Uses the producer of `bench.failover`. Each fault lasts until every topic partition accepts records again.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ CUTS: Final = (
     "link-leader",
     "link-controller",
 )
-"""A node loses all its links, those to other nodes, their outgoing half, or the one to a node that is no controller."""
+"""A node loses all links, its links to other nodes, their outgoing half, or the link to one non-controller node."""
 
 
 @contextmanager

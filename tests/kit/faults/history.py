@@ -1,4 +1,4 @@
-"""What clients were told, held against what the logs hold in the end. After Jepsen's Kafka workload.
+"""Checks what clients observed against the final logs. Modelled on Jepsen's Kafka workload.
 
 A value is `writer/group/number`. The values of one group are written together: in one transaction, or alone.
 """
@@ -22,7 +22,7 @@ class History:
     committed: set[str] = field(default_factory=set)
     """`committed GROUP`. A group that is neither committed nor aborted may have ended either way."""
     aborted: set[str] = field(default_factory=set)
-    """`aborted GROUP`: the writer never asked to commit it."""
+    """`aborted GROUP`: the writer never requested a commit."""
     read: list[tuple[Place, str]] = field(default_factory=list)
     """`read TOPIC PARTITION OFFSET VALUE`, by one read_committed consumer."""
     taken: set[str] = field(default_factory=set)

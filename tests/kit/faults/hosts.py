@@ -1,4 +1,4 @@
-"""Nodes on hosts of their own: each has a network namespace and a small disk. They need `isolated`."""
+"""Nodes on simulated hosts, each with a network namespace and a small disk. Call `isolated` first."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ OTTLA: Final = Path(sys.executable).with_name("ottla")
 
 
 def isolated() -> None:
-    """Go on in namespaces of our own: no packet leaves them, and all processes and mounts end with this one."""
+    """Continue in private namespaces: no packet leaves them, and all processes and mounts end with this process."""
     if os.getpid() != 1:
         unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
         os.execvp("unshare", [*unshare, sys.executable, *sys.orig_argv[1:]])
@@ -70,7 +70,7 @@ class Host:
 
     @contextmanager
     def full_disk(self) -> Iterator[None]:
-        """The disk has no free block. A node that ends for that is started again, as a supervisor would."""
+        """Fill the disk. If the node exits as a result, restart it, as a supervisor would."""
         filler = self.disk / "filler"
         with filler.open("wb") as file:
             size, step = 0, 1 << 28
@@ -92,7 +92,7 @@ class Host:
 
 
 def start_hosts(directory: Path, *, brokers: int, voters: int, program: Path) -> list[Host]:
-    """Join hosts by a switch, which the clients of this process's namespace reach too."""
+    """Connect hosts through a switch that clients in this process's namespace can also reach."""
     sh(f"""
         mount -t tmpfs run /run
         ip link set lo up
@@ -104,7 +104,7 @@ def start_hosts(directory: Path, *, brokers: int, voters: int, program: Path) ->
 
 @contextmanager
 def cut(senders: Sequence[Host], receivers: Sequence[Host]) -> Iterator[None]:
-    """Packets of one direction are lost in silence: they go to a hardware address that no host has."""
+    """Silently drop packets in one direction by sending them to an unused MAC address."""
     links = [(f"ip -n n{a.node_id} neigh", address(b.node_id)) for a, b in itertools.product(senders, receivers)]
     sh("\n".join(f"{neigh} replace {to} lladdr 02:00:00:00:00:02 dev eth0" for neigh, to in links))
     yield

@@ -42,7 +42,7 @@ JARS: Final = Path(__file__).parents[3] / ".tools/java/lib/*"
 
 
 def inflict(fault: str, hosts: list[Host], seconds: float) -> None:
-    """Let the first of the hosts suffer a fault, and heal it."""
+    """Inject a fault into the first host, then heal it."""
     victim, *others = hosts
     with ExitStack() as healing:
         match fault:

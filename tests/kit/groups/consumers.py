@@ -1,4 +1,4 @@
-"""Verbs of consumer groups (KIP-848) for `GroupContext`: topics to subscribe to, heartbeats, and clients."""
+"""Consumer group (KIP-848) helpers for `GroupContext`: topics, heartbeats, and clients."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ EAGER = GroupConfig(
     consumer_defaults=ConsumerGroupConfig(assignment_interval_ms=0),
     share_defaults=ShareGroupConfig(assignment_interval_ms=0),
 )
-"""Targets are computed at every change."""
+"""Computes the target assignment on every change."""
 Partitions = Mapping[str, Iterable[int]]
 
 
@@ -42,10 +42,10 @@ def image(
     racks: Mapping[int, str] | None = None,
     generation: int | Mapping[str, int] = 0,
 ) -> MetadataImage:
-    """Topics by name with their numbers of partitions; replica i mod 3 of each partition is on broker i.
+    """Build an image from partition counts by topic name. Replica i mod 3 of each partition is on broker i.
 
     Args:
-        generation: How often a topic was deleted and made again.
+        generation: How often a topic was deleted and recreated.
     """
 
     def id_of(name: str) -> uuid.UUID:
@@ -138,9 +138,10 @@ class ConsumerContext(ModernContext):
         return response
 
     def stay(self, member_id: str, epoch: int, instance_id: str | None = None) -> ConsumerGroupHeartbeatResponse | None:
-        """Say nothing but that the member is there; where the answer stands the machine does not see it.
+        """Send a keep-alive heartbeat. A cached response bypasses the state machine.
 
-        Returns: None: there is no answer yet.
+        Returns:
+            None if there is no response yet.
         """
         key = Key("consumer", (member_id, epoch, instance_id))
         request = ConsumerGroupHeartbeatRequest(
@@ -190,7 +191,7 @@ class ConsumerContext(ModernContext):
 
 @dataclass
 class Consumer:
-    """A client: it takes what it is given, and gives up at its next heartbeat what it is asked to."""
+    """A client that accepts its assignment and releases revoked partitions at its next heartbeat."""
 
     group: ConsumerContext
     member_id: str
@@ -201,7 +202,7 @@ class Consumer:
     errors: list[ErrorCode] = field(default_factory=list)
 
     def poll(self) -> ErrorCode:
-        """Send a heartbeat; on being fenced, start over with nothing."""
+        """Send a heartbeat. If fenced, rejoin without partitions."""
         if self.epoch == 0:
             self.owned = {}
             response = self.group.enter(self.member_id, self.topics, instance_id=self.instance_id)

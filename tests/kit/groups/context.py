@@ -1,8 +1,8 @@
-"""A group coordinator over a log in a list, with verbs to talk to it.
+"""A group coordinator on an in-memory log, with helpers that send requests.
 
-Requests get replies by token. `join`, `sync` and so on expect theirs at once; `begin_join` and `begin_sync` return a
-token whose reply `reply_to` takes later. `advance` moves both clocks and lets deadlines pass one by one. The log
-commits at once unless `holding_commits`, and refuses appends while `append_error` is set.
+Replies are matched by token. `join`, `sync` and so on expect an immediate reply; `begin_join` and `begin_sync` return a
+token for `reply_to`. `advance` moves both clocks and fires deadlines one by one. The log commits immediately unless
+`holding_commits`, and rejects appends while `append_error` is set.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class GroupContext:
         self.wall_ms = WALL_START_MS
         self.holding = False
         self.gathering = False
-        """Requests come together: what they lead to is appended when this is over, by `flush`."""
+        """While set, the records of requests are batched until `flush`."""
         self.high_watermark = len(self.log)
         self.append_error: ErrorCode | None = None
         self.appends = 0
@@ -104,7 +104,7 @@ class GroupContext:
         self._move_to(end_ms)
 
     def jump(self, ms: int) -> None:
-        """Time passes while nobody looks at deadlines."""
+        """Advance the clock without firing deadlines."""
         self._move_to(self.now_ms + ms)
 
     def tick(self) -> None:
@@ -116,7 +116,7 @@ class GroupContext:
         self.now_ms = now_ms
 
     def restarted(self) -> GroupContext:
-        """Another broker that loads what was committed."""
+        """Return a new coordinator that has loaded the committed records."""
         other = GroupContext(self.log[: self.high_watermark], config=self.config)
         other.wall_ms = self.wall_ms
         return other
@@ -133,7 +133,7 @@ class GroupContext:
         self._take(self.shard.on_high_watermark(self.high_watermark, self.now))
 
     def commit_batches(self, count: int) -> None:
-        """Commit so many of the batches that wait, or all."""
+        """Commit the given number of pending batches, or all of them."""
         waiting = [end for end in self.batch_ends if self.high_watermark < end < len(self.log)]
         self.commit([*waiting, len(self.log)][:count][-1])
 
@@ -143,7 +143,7 @@ class GroupContext:
         self._take(self.shard.on_rolled_back(self.high_watermark, error, self.now))
 
     def flush(self) -> None:
-        """Append what was gathered."""
+        """Append the batched records."""
         self.gathering = False
         self._take([])
 
@@ -200,7 +200,7 @@ class GroupContext:
         return reply.response
 
     def error_of(self, token: int) -> ErrorCode:
-        """The error with which a write was lost, for the caller to put into a response."""
+        """Return the error of a failed write, for the caller to put into a response."""
         return self.replies.pop(token).error
 
     def begin_join(
@@ -235,13 +235,13 @@ class GroupContext:
         return response
 
     def ask_for_id(self, **options: Any) -> str:
-        """Join as a dynamic member without an id, and return the id that is handed out."""
+        """Join as a dynamic member without an id, and return the assigned id."""
         response = self.join(**options)
         assert response.error_code is ErrorCode.MEMBER_ID_REQUIRED
         return response.member_id
 
     def begin_joining(self, **options: Any) -> tuple[str, int]:
-        """Ask for an id and join with it; returns the id and the token of the parked request."""
+        """Request a member id and join with it. Return the id and the token of the parked request."""
         member_id = self.ask_for_id(**options)
         return member_id, self.begin_join(member_id, **options)
 
@@ -285,7 +285,7 @@ class GroupContext:
     def standing_heartbeat(
         self, member_id: str, generation_id: int, *, group_id: str = GROUP, instance_id: str | None = None
     ) -> ErrorCode:
-        """As `heartbeat`, but where the answer stands the machine does not see it."""
+        """Like `heartbeat`, but a cached response bypasses the state machine."""
         key = Key("classic", (group_id, member_id, instance_id, generation_id))
         if self.standing.answer(key, self.now_ms):
             return ErrorCode.NONE
@@ -399,7 +399,7 @@ class GroupContext:
     def list(self, *, states: Iterable[str] = (), types: Iterable[str] = ()) -> dict[str, str]:
         return {g.group_id: g.group_state for g in self.machine.directory.list(list(states), list(types))}
 
-    # Whole stories
+    # Complete scenarios
 
     def stable_group(self, size: int, **options: Any) -> tuple[int, list[str]]:
         """A group of `size` members in one stable generation; returns it and the ids, the leader's first."""

@@ -1,4 +1,4 @@
-"""Verbs of share groups (KIP-932) for `GroupContext`: heartbeats, and a share coordinator that answers when told to."""
+"""Share group (KIP-932) helpers for `GroupContext`: heartbeats, and a share coordinator that responds on demand."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class ShareContext(ModernContext):
         return self.beat(member_id, 0, **{"subscribed_topic_names": tuple(topics)} | fields)
 
     def answer_asked(self, *, fails: bool = False) -> list[StatesInitializing]:
-        """The share coordinator begins what it was asked to begin, or fails to; returns what that was."""
+        """Complete or fail the pending share state initializations, and return them."""
         found = self.machine.share_heartbeats.take_initializations()
         for asked in found:
             begun, failed = ({}, asked.topics) if fails else (asked.topics, {})
@@ -47,7 +47,7 @@ class ShareContext(ModernContext):
         return found
 
     def states(self, group_id: str = GROUP) -> tuple[dict[str, set[int]], dict[str, set[int]], set[str]]:
-        """Partitions whose states are to begin, and have begun, by topic name; topics whose states are to go."""
+        """Return the initializing and initialized partitions by topic name, and the topics being deleted."""
         group = self.machine.table.shares.get(group_id)
         states = None if group is None else group.states
         if states is None:

@@ -1,4 +1,4 @@
-"""Heartbeats that are answered without the machine: what `coordinators.heartbeat_cache` does, without sockets."""
+"""A socket-free model of `coordinators.heartbeat_cache`, which serves heartbeats without the state machine."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class _Answer:
 
 
 class Key(NamedTuple):
-    """A request that is the same as another one is equal to it."""
+    """A cache key. Identical requests have equal keys."""
 
     kind: str
     fields: Hashable
@@ -30,7 +30,7 @@ class StandingBeats:
         self._answers: dict[Key, _Answer] = {}
 
     def answer(self, key: Key, now_ms: int) -> bool:
-        """Whether the request is answered here."""
+        """Return whether the request is served from the cache."""
         found = self._answers.get(key)
         if found is None:
             return False
@@ -38,11 +38,11 @@ class StandingBeats:
         return True
 
     def cache_response(self, key: Key, group_id: str, member_id: str, is_right: Callable[[], bool]) -> None:
-        """Args: is_right: Whether the machine would answer just so."""
+        """Cache a response. `is_right` checks that the state machine would give the same one."""
         self._answers[key] = _Answer(group_id, member_id, is_right)
 
     def withdraw(self, changed: set[str]) -> None:
-        """Something happened to these groups."""
+        """Invalidate the cached responses of these groups."""
         for key, answer in list(self._answers.items()):
             if answer.group_id in changed:
                 self._withdraw(key)

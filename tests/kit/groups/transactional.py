@@ -1,4 +1,4 @@
-"""A shard of groups over a log that keeps transactions: offsets committed in them, and their markers."""
+"""A group shard on a log that supports transactional offset commits and their markers."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class TransactionalContext(GroupContext):
         ]
 
     def restarted(self) -> TransactionalContext:
-        """Another broker that loads what was committed."""
+        """Return a new coordinator that has loaded the committed records."""
         other = TransactionalContext(self.entries[: self.high_watermark], config=self.config)
         other.wall_ms = self.wall_ms
         return other
@@ -114,7 +114,7 @@ class TransactionalContext(GroupContext):
         return {p.error_code for t in response.topics for p in t.partitions}
 
     def begin_end(self, producer_id: int, *, commit: bool) -> int:
-        """Append the producer's marker; returns the token of whoever waits for it."""
+        """Append the producer's marker, and return the token of the waiting request."""
         token = self.caller(version=0).token
         end = TransactionEnd(producer_id, 0, commit, coordinator_epoch=0, transaction_version=0)
         self.run(Outcome(writes=[Write((), (Reply(token),), marker=end)]))

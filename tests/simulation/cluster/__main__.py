@@ -68,7 +68,7 @@ def _run_preloaded() -> int:
 
 
 def _import_all() -> None:
-    """Once for all seeds, also what a server imports only when it needs it."""
+    """Import all modules once for all seeds, including those that the server imports lazily."""
     for name in ("ottla._protocol", "ottla.broker", "tests.simulation.cluster"):
         for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
             if not module.name.endswith("__main__"):

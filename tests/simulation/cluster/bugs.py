@@ -1,4 +1,4 @@
-"""Mistakes that others have made in replication, put into the server on purpose: the simulation must notice each."""
+"""Known replication bugs, injected into the server on purpose. The simulation must detect each."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.simulation.cluster.world import World
 
 
 def _replace(owner: type, name: str, change: Any) -> None:
-    """Have `change` called in a method's place, with that method as its first argument."""
+    """Replace a method with `change`, which receives the original as its first argument."""
     method = getattr(owner, name)
     setattr(owner, name, lambda *arguments, **keywords: change(method, *arguments, **keywords))
 
@@ -47,12 +47,12 @@ def skipped_sync(_: World) -> None:
 
 
 def forgotten_epoch_check(_: World) -> None:
-    """The controller does not compare broker epochs, so it takes every returning broker to have all that it had."""
+    """Skip the controller's broker epoch check, so it assumes that a restarted broker has lost no data."""
     _replace(PartitionControl, "on_broker_restarted", lambda restarted, *a, **_: restarted(*a, was_clean=True))
 
 
 def isr_without_the_controller(_: World) -> None:
-    """A leader drops followers by its own decision, with partition epochs of its own between the controller's."""
+    """Let a leader shrink the ISR without the controller, using partition epochs between the controller's."""
     between = 1000
 
     def spread(enter: Any, *arguments: Any, **role: Any) -> None:

@@ -1,7 +1,7 @@
-"""What must hold after every event of a simulated cluster.
+"""Invariants checked after every event of a simulated cluster.
 
-The first replica whose high watermark passes a batch defines the committed log. Every other replica must agree with it,
-and so must every acknowledgement and every read. In the end each replica holds all of it: nothing of that was lost.
+The first replica whose high watermark passes a batch defines the committed log. Every other replica, acknowledgement
+and read must agree with it. At the end each replica must hold the whole committed log.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from ottla.errors import KafkaError
 from tests.simulation.cluster.node import ServerProcess, current
 
 PASSING_TOPIC: Final = "passing"
-"""It is deleted and made again, so its name stands for no one log."""
+"""This topic is deleted and recreated, so its name does not identify one log."""
 Entry = tuple[int, int, bytes | None]
 """A committed record's leader epoch, producer id and value."""
 
@@ -43,12 +43,12 @@ def before(owner: type, name: str, listen: Callable[..., None]) -> None:
 
 class Checks:
     def __init__(self, fail: Callable[[BaseException], None], tell: Callable[..., None] | None) -> None:
-        """Args: tell: Is told of each record of the metadata log that is committed."""
+        """Install the checks. `tell` is called with each committed metadata record."""
         self._tell = tell
         self.committed: dict[tuple[str, int], dict[int, Entry]] = defaultdict(dict)
         """By topic and partition, by offset."""
         self.deleted_below: dict[tuple[str, int], int] = {}
-        """What DeleteRecords has asked for."""
+        """The offsets requested by DeleteRecords."""
         self._fail = fail
         self._metadata: dict[int, tuple[int, Sequence[bytes]]] = {}
         self._leaders: dict[tuple[str, int, int], str] = {}
@@ -131,12 +131,16 @@ class Checks:
         return offset
 
     def on_told(self, what: str, at: tuple[str, int], offset: int, value: bytes | None) -> None:
-        """A client has had a record acknowledged, or has read it."""
+        """Check a record that was acknowledged to a client or read by one."""
         entry = self.committed[at].get(offset)
         self.expect(entry is not None and entry[2] == value, f"{value!r} was {what} at {offset} of {at}: {entry}")
 
     def expect_kept(self, processes: Collection[ServerProcess]) -> None:
-        """Some replica reaches the end of each committed log. Args: processes: Of all nodes, with their logs open."""
+        """Check that some replica reaches the end of each committed log.
+
+        Args:
+            processes: The processes of all nodes, with their logs open.
+        """
         for at, committed in self.committed.items():
             replicas = filter(None, (process.plane.partition(*at) for process in processes if process.plane))
             end_offset = max((replica.offsets().log_end_offset for replica in replicas), default=0)

@@ -32,12 +32,12 @@ if TYPE_CHECKING:
 
 At = tuple[str, int]
 Target = tuple[str | int, str | int] | None
-"""Whom a request is for: (topic, partition), (key type, key) of a coordinator, or any broker."""
+"""The destination of a request: (topic, partition), (key type, key) of a coordinator, or any broker."""
 
 SEGMENT_MS: Final = 3_000
 PARTITIONS: Final = 2
 FILLER: Final = "filler"
-"""The one key that comes again, so that the cleaner removes records. Readers skip it."""
+"""The only repeated key, so that the cleaner removes records. Readers skip it."""
 TIMEOUT_S: Final = 2.0
 GROUP, TRANSACTION = 0, 1
 ENDS_A_TRANSACTION: Final = frozenset(
@@ -52,18 +52,18 @@ ENDS_A_TRANSACTION: Final = frozenset(
 
 
 class TransactionEnded(Exception):
-    """The producer has to begin anew."""
+    """The producer must reinitialize."""
 
 
 class Client:
-    """One request at a time."""
+    """A client with one request in flight at a time."""
 
     def __init__(self, world: World, name: str) -> None:
         self.world = world
         self.name = name
         self.transactional_id: str | None = None
         self.replica: int | None = None
-        """The broker to fetch from in the leader's place."""
+        """The broker to fetch from instead of the leader."""
         self._peers: dict[int, Peer] = {}
         self._targets: dict[Target, int] = {}
         self._leader_epochs: dict[Target, int] = {}
@@ -91,9 +91,10 @@ class Client:
         part: Callable[[Any], Any] = lambda all: all,
         accepted: Collection[ErrorCode] = (),
     ) -> Any:
-        """Repeat a request until `part` of its response has no error, or an `accepted` one; return that part.
+        """Retry a request until `part` of its response has no error or an `accepted` one, and return that part.
 
-        Args: message: The request, or what makes it for each attempt.
+        Args:
+            message: The request, or a function that builds it for each attempt.
         """
         pause_s = 0.0
         while True:
@@ -215,7 +216,7 @@ class Client:
         return max(0, int((await self.ask((GROUP, self.name), ApiKey.OFFSET_FETCH, 7, request, part)).committed_offset))
 
     async def fetch(self, at: At, offset: int) -> tuple[dict[int, str], int]:
-        """Return committed values by offset, and where to go on."""
+        """Return committed values by offset, and the next fetch offset."""
 
         def request() -> FetchRequest:
             wanted = FetchPartition(
@@ -285,7 +286,7 @@ async def write_transactions(client: Client) -> None:
 
 
 async def copy(client: Client) -> None:
-    """Consume, transform, produce: `copied` is to get each record of `plain` exactly once."""
+    """Consume, transform, produce: `copied` must get each record of `plain` exactly once."""
     client.transactional_id = client.name
     while True:
         try:
@@ -326,7 +327,7 @@ async def read(client: Client) -> None:
 
 
 async def read_replica(client: Client, at: At, node_id: int) -> dict[Place, str]:
-    """All that one replica gives a read_committed consumer."""
+    """Read all committed records from one replica."""
     start_offset = client.world.checks.deleted_below.get(at, 0)
     client.replica, offset, found = node_id, start_offset, {}
     while offset < len(client.world.checks.committed[at]):

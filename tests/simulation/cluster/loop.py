@@ -1,4 +1,4 @@
-"""One Trio loop for all processes of a simulated cluster, with the timers and steps of all that is not Python."""
+"""One Trio loop for all processes of a simulated cluster. It also drives the timers and steps of native code."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ import trio
 from trio._core import _run as trio_internals
 
 TURNS_A_SECOND_MAX: Final = 40_000
-"""More turns of the loop in one virtual second mean that a task or a native thread spins."""
+"""More loop iterations per virtual second mean that a task or a native thread is spinning."""
 REST_S_MAX: Final = 0.25
-"""A process to which nothing happens takes a step after so long: its disk may work again."""
+"""Maximum time between steps of an idle process, whose disk may have recovered."""
 
 
 class Process:
-    """A set of tasks that the loop can stop at any await: for a moment, or for ever without any clean-up."""
+    """A set of tasks that the loop can stop at any await, temporarily or permanently without cleanup."""
 
     def __init__(self, host: str) -> None:
         self.host = host
@@ -35,7 +35,7 @@ class Process:
         """When `step` is due. The run queue, a link or the data plane sets it to 0 when there is work."""
 
     def step(self) -> float:
-        """Do a piece of what its native threads would. Returns the seconds until there is more."""
+        """Run one step of the native threads' work. Return the seconds until the next step."""
         return math.inf
 
 
@@ -54,7 +54,7 @@ class _RunQueue(deque[trio.lowlevel.Task]):
 
 
 class Loop(trio.abc.Clock, trio.abc.Instrument):
-    """Trio's clock. Whenever no task can run, Trio asks it how long to sleep, and the rest of the world moves."""
+    """Trio's clock. Whenever no task can run, Trio queries the sleep time, which advances the simulation."""
 
     def __init__(self, random: Random, on_error: Callable[[BaseException], None]) -> None:
         self.random = random
@@ -122,7 +122,7 @@ class Loop(trio.abc.Clock, trio.abc.Instrument):
             self._epoll.unregister(descriptor)
 
     def pause(self, process: Process, duration_s: float) -> None:
-        """Run none of its tasks for a while."""
+        """Suspend the tasks of a process for a while."""
         process.pauses += 1
         self.after(duration_s, self._resume, process)
 

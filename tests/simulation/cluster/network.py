@@ -1,8 +1,8 @@
-"""The network of a simulated cluster: each connection is two socket pairs, and this module carries bytes between them.
+"""The network of a simulated cluster. Each connection is two socket pairs; this module moves bytes between them.
 
-A stream keeps its order, as TCP's does. Bytes come late, so messages of different connections overtake each other.
-A request may arrive long after its sender has given up and repeated it, so requests come twice. A reset loses what is
-under way. A cut holds back the bytes of one direction.
+Each stream is ordered, as in TCP. Delays reorder messages across connections. A request may arrive long after its
+sender has timed out and retried, so duplicates occur. A reset drops the bytes in flight. A network partition holds back
+the bytes of one direction.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.simulation.cluster.loop import PROCESS, Loop, Process
 CONTROLLER_PORT: Final = 9093
 RETRANSMIT_S: Final = 0.2
 USER_TIMEOUT_S: Final = 4.0
-"""After so much silence the kernel ends a connection to a controller, as the nodes have asked it to."""
+"""The user timeout that nodes set on controller connections: the kernel closes them after this much silence."""
 
 
 class Link:
@@ -81,7 +81,7 @@ class Link:
             network.loop.after(network.loop.random.uniform(0.01, RETRANSMIT_S), self._deliver, side)
 
     def close(self, side: int) -> None:
-        """One side has closed. The other one learns of it behind the bytes that are under way."""
+        """Close one side. The other side sees the close after the bytes in flight."""
         if self._is_sending[side]:
             self._is_sending[side] = False
             self._network.loop.unwatch(self._ends[side].fileno())
@@ -117,7 +117,7 @@ class Network:
         return (sender, receiver) not in self._cuts
 
     def cut(self, sender: str, receiver: str) -> Callable[[], None]:
-        """Let nothing through in one direction. Returns what mends the cut."""
+        """Block one direction. Return a function that unblocks it."""
         self._cuts.append((sender, receiver))
         self.loop.after(USER_TIMEOUT_S, self._time_out, sender, receiver)
         return lambda: self._cuts.remove((sender, receiver))

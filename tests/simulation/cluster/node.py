@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Node:
-    """A machine. Python's own small files (`meta.properties`, `last-registration`) are real; all logs are simulated."""
+    """A host. Python's small files (`meta.properties`, `last-registration`) are real; all logs are simulated."""
 
     def __init__(self, world: World, node_id: int, settings: dict[str, str]) -> None:
         self.world = world
@@ -42,16 +42,16 @@ class Node:
         self.disk_busy_until_s = 0.0
         self.boots = 0
         self.may_fail = False
-        """Its disk was told to fail, so the process may end by itself."""
+        """A disk fault was injected, so the process may exit."""
         self.loses_power = False
-        """What the next death is."""
+        """Whether the next kill is a power failure."""
         self.drops_pages = False
-        """Then a kill in mid-write is a power failure: it may come between a failed sync and the note of it."""
+        """If set, a kill during a write is a power failure: it may occur before a failed sync is recorded."""
         self.process: ServerProcess | None = None
         self._mend: list[Callable[[], None]] = []
 
     def replace_disk(self) -> None:
-        """With an empty one."""
+        """Replace the disk with an empty one."""
         shutil.rmtree(self.settings["log.dirs"], ignore_errors=True)
         self.disk = SimulatedDisk(self.world.random.getrandbits(64))
         self.disk.write_file(f"{self.settings['log.dirs']}/.lock", b"")
@@ -66,7 +66,7 @@ class Node:
             self.world.nursery.start_soon(self.process.run)
 
     def kill(self) -> None:
-        """End the process where it is. A machine that loses power tells its peers nothing until it is back."""
+        """Kill the process. After a power failure, peers see no closed connections until the host is back."""
         process, self.process, world = self.process, None, self.world
         if process is None:
             return
@@ -173,7 +173,7 @@ class ServerProcess(Process):
 
 
 def _is_of_the_disk(error: BaseException) -> bool:
-    """Other tasks may fail of the same cause. A group with a panic of Rust in it is no ExceptionGroup."""
+    """Other tasks may fail from the same cause. A group that contains a Rust panic is not an ExceptionGroup."""
     if isinstance(error, ExceptionGroup):
         return any(map(_is_of_the_disk, error.exceptions))
     return isinstance(error, OSError) or (isinstance(error, KafkaError) and error.code is ErrorCode.KAFKA_STORAGE_ERROR)
@@ -184,7 +184,7 @@ def current() -> ServerProcess:
 
 
 async def _run_sync(work: Callable[..., Any], *arguments: Any, limiter: Any = None, **_: Any) -> Any:
-    """A worker thread's job is one step, some time after the task has asked for it."""
+    """Run a worker thread's job as one step, after a delay."""
     process = current()
     node = process.node
     async with limiter or contextlib.nullcontext():
@@ -203,7 +203,7 @@ async def _run_sync(work: Callable[..., Any], *arguments: Any, limiter: Any = No
 
 
 def replace_the_machine(world: World) -> None:
-    """Point the server's few ways to the machine at the simulation. The process ends with the simulation."""
+    """Redirect the server's operating system calls to the simulation, for the rest of the process."""
     replaced: list[tuple[Any, str, Any]] = [
         (trio.to_thread, "run_sync", _run_sync),
         (trio, "open_tcp_stream", world.network.open_tcp_stream),

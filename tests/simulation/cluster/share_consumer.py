@@ -1,4 +1,4 @@
-"""A member of a share group in a simulated cluster: it is to get every record of `plain`, and none that it accepted."""
+"""A simulated share group member. It must receive every record of `plain`, and none again after accepting it."""
 
 from __future__ import annotations
 

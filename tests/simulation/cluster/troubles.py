@@ -1,4 +1,4 @@
-"""What goes wrong with a simulated cluster, and what its operators do to it."""
+"""Faults and operator actions for a simulated cluster."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def keep_python_busy(world: World, node: Node, duration_s: float) -> None:
 
 
 def isolate(world: World, node: Node, duration_s: float) -> None:
-    """From all, or from all but the clients."""
+    """Isolate a node from everything, or from everything but the clients."""
     _cut(world, node, world.random.choice((world.hosts, world.hosts[1:])), duration_s)
 
 
@@ -111,7 +111,7 @@ def fail_disk(world: World, node: Node, duration_s: float) -> None:
 
 
 def lose_writes_at_sync(world: World, node: Node, duration_s: float) -> None:
-    """A partition's next sync fails, at a roll or at a stop, and the system drops what it did not write."""
+    """Fail a partition's next sync, at a segment roll or shutdown, and drop the unwritten data."""
     if world.syncs_each_write or world.may_forget(node):
         node.may_fail = node.drops_pages = True
         node.disk.lose_writes_at_sync(f"{node.settings['log.dirs']}/{world.random.choice(world.topics)}-0")
@@ -135,7 +135,7 @@ async def make_a_topic_again(client: Client) -> None:
 
 
 async def end_compaction(client: Client) -> None:
-    """The gaps stay, and replicas still copy them."""
+    """Turn compaction off. Replicas must still copy the remaining gaps."""
     policy = configs.AlterableConfig(name="cleanup.policy", value="delete")
     topic = configs.AlterConfigsResource(resource_type=ResourceType.TOPIC, resource_name="plain", configs=(policy,))
     request = configs.IncrementalAlterConfigsRequest(resources=(topic,))
@@ -143,7 +143,7 @@ async def end_compaction(client: Client) -> None:
 
 
 async def reassign(client: Client) -> None:
-    """Move the first partition of each topic; sometimes take that back."""
+    """Reassign the first partition of each topic, and sometimes revert that."""
     world = client.world
     chosen = tuple(node.node_id for node in world.random.sample(world.brokers, 3))
     for replicas in world.random.choice(([chosen], [chosen], [chosen, None])):
@@ -155,7 +155,7 @@ async def reassign(client: Client) -> None:
 
 
 async def delete_records(client: Client) -> None:
-    """Those of one partition that the reader has read, if no other client needs them."""
+    """Delete the records of one partition that the reader has read, if no other client needs them."""
     if "transactional" not in client.world.loads and client.world.loads:
         return
     at = "transactional" if client.world.loads else "plain", 0
@@ -164,7 +164,7 @@ async def delete_records(client: Client) -> None:
     request = DeleteRecordsRequest(topics=(topic,), timeout_ms=1_500)
     deleted_below = client.world.checks.deleted_below
     deleted_below[at] = max(offset, deleted_below.get(at, 0))
-    # A new leader refuses an offset above its high watermark, as Kafka's does.
+    # A new leader rejects an offset above its high watermark, as in Kafka.
     await client.ask(at, ApiKey.DELETE_RECORDS, 2, request, lambda response: response)
 
 
@@ -190,9 +190,9 @@ FAULTS: Final[tuple[Callable[[World, Node, float], None], ...]] = (
     *(freeze, keep_python_busy, keep_python_busy, isolate, isolate, cut_one_link, cut_one_link, reset_connections),
     *(fill_disk, stall_disk, fail_disk, lose_writes_at_sync),
 )
-"""Each takes the node that it hits, and the seconds that it lasts."""
+"""Each fault takes the affected node and its duration in seconds."""
 DISK_FAULTS: Final = (stall_disk, stall_disk, fail_disk, lose_writes_at_sync, stop)
-"""What a harsh life has more of. A stop syncs all logs."""
+"""Faults that harsh runs inject more often. A shutdown syncs all logs."""
 OPERATIONS: Final = (
     elect_preferred_leaders,
     make_a_topic_again,

@@ -1,4 +1,4 @@
-"""The life of a simulated cluster: it starts, gets into trouble under load, is healed, and must have lost nothing."""
+"""One simulation run: a cluster starts, suffers faults under load, is healed, and must have lost nothing."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.simulation.cluster.troubles import DISK_FAULTS, FAULTS, OPERATIONS, e
 DURATIONS_S: Final = (0.2, 1, 3, 5)
 TROUBLES: Final = (2, 3, 4, 6, 10)
 LOADS: Final = ("transactional", "copied", "taken")
-"""What a life may have beside idempotent producers and a consumer: transactions, a copier, a share group."""
+"""Optional workloads in addition to idempotent producers and a consumer: transactions, a copier, a share group."""
 HEALING_S: Final = 60.0
 BOTH: Final = "broker,controller"
 SHAPES: Final = (
@@ -57,7 +57,7 @@ COMPACTING: Final = {
     "log.cleaner.min.cleanable.ratio": "0.01",
     "log.cleaner.dedupe.buffer.size": str(1 << 20),
 }
-"""In some lives the cleaner works on all topics, so replicas copy logs with gaps, and coordinators load them."""
+"""Some runs compact all topics, so replicas copy logs with gaps, and coordinators load them."""
 
 
 class World(logging.Handler):
@@ -66,7 +66,7 @@ class World(logging.Handler):
     def __init__(
         self, seed: int, directory: Path, *, is_harsh: bool, is_verbose: bool, end: Callable[[str | None], NoReturn]
     ) -> None:
-        """Args: end: Ends the process, with what went wrong if anything did."""
+        """Set up the run. `end` exits the process and takes the failure, if any."""
         super().__init__()
         self.random = Random(seed)
         self.digest = hashlib.sha256()
@@ -80,7 +80,7 @@ class World(logging.Handler):
         self._is_verbose = is_verbose
         self._forgetful: Node | None = None
         self.syncs_each_write = self.random.random() < 0.25
-        """Then all nodes may lose power, also at once."""
+        """If set, all nodes may lose power, even at the same time."""
         self.compacts = self.random.random() < (0.6 if is_harsh else 0.3)
         self.loads = [load for load in LOADS if self.random.random() < (0.6 if is_harsh else 0.35)]
         self.topics = ["plain", *(load for load in self.loads if load != "taken")]
@@ -110,7 +110,7 @@ class World(logging.Handler):
         logger.setLevel(logging.INFO if is_verbose else logging.ERROR)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """A line of a server's log. A traceback in it is a bug."""
+        """Handle a line of a server's log. A traceback is a bug."""
         line = TextFormatter().format(record).partition(" ")[2]
         self.tell(getattr(PROCESS.get(), "host", ""), line)
         self.checks.expect(" traceback=" not in line, line.replace("\\n", "\n"))
@@ -130,7 +130,7 @@ class World(logging.Handler):
         self._end("".join(traceback.format_exception(error)))
 
     def may_forget(self, node: Node) -> bool:
-        """One node may lose what it wrote. With `min.insync.replicas=2` Kafka promises nothing for a second one."""
+        """At most one node may lose data. With `min.insync.replicas=2` Kafka guarantees nothing if a second does."""
         self._forgetful = self._forgetful or node
         return self._forgetful is node
 
@@ -195,7 +195,7 @@ class World(logging.Handler):
             self._deadline("no progress after healing", lambda: False)
 
     async def _judge(self, client: Client) -> None:
-        """Every replica gets in sync, and gives a reader what the clients were told."""
+        """Check that every replica gets in sync and serves what the clients observed."""
         while not (replicas := await self._replicas_if_whole(client)):
             await client.rest(0.4)
         below = self.checks.deleted_below
@@ -220,7 +220,7 @@ class World(logging.Handler):
             for partition in topic.partitions:
                 at = topic.name, partition.partition_index
                 if topic.name == PASSING_TOPIC and not partition.isr_nodes and partition.offline_replicas:
-                    await elect_uncleanly(client, at)  # it was made with one live replica, whose disk was replaced
+                    await elect_uncleanly(client, at)  # it was created with one live replica, whose disk was replaced
                 if (
                     len(processes) < len(self.nodes)
                     or not len(partition.replica_nodes) == len(partition.isr_nodes) == 3

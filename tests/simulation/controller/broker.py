@@ -1,4 +1,4 @@
-"""A broker of the simulated cluster: its replicas, what it knows of the metadata, and its talk with the controller."""
+"""A simulated broker: its replicas, its view of the metadata, and its requests to the controller."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ RETRY_MS: Final = 400
 
 
 class Broker:
-    """`replicas` are its disk; a crash may cost them their tails."""
+    """A broker whose disk is `replicas`. A crash may lose their tails."""
 
     def __init__(self, world: World, node: int) -> None:
         self.world = world
@@ -42,7 +42,7 @@ class Broker:
         self.replicas: dict[At, Replica] = {}
         self.is_up = False
         self.stopped_epoch = -1
-        """Written down by a stop in order."""
+        """Recorded by a clean shutdown."""
         self.life = 0
 
     def start(self) -> None:
@@ -63,7 +63,7 @@ class Broker:
         self.is_up = False
 
     def step(self, life: int) -> None:
-        """What its tasks do every now and then."""
+        """Run the periodic tasks."""
         if not self.is_up or life != self.life:
             return
         world = self.world
@@ -115,9 +115,10 @@ class Broker:
                 self.start()
 
     def on_metadata(self, image: Any) -> None:
-        """Take committed metadata in, in the order of the log.
+        """Apply committed metadata in log order.
 
-        Nothing is done by metadata from before this start: it may say that this broker leads what it has lost since.
+        Metadata from before this startup triggers no action: it may name this broker as leader of data that it has
+        since lost.
         """
         registered = image.brokers.get(self.node)
         if image.offset <= self.image.offset or registered is None:

@@ -1,7 +1,7 @@
-"""One replica of a partition as Kafka's protocol wants it, reduced to what counts: epochs, offsets, who is in sync.
+"""A minimal model of a replica in Kafka's replication protocol: epochs, offsets and the ISR.
 
-A record is its leader epoch and a number. The leader takes followers' fetches for acknowledgements, moves the high
-watermark, and proposes the ISR; a follower truncates where its epochs part from the leader's.
+A record is its leader epoch and a number. The leader treats follower fetches as acknowledgements, advances the high
+watermark, and proposes the ISR. A follower truncates where its epochs diverge from the leader's.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Fetched:
 
 
 class Replica:
-    """`log` survives the process; everything else is `start`'s."""
+    """A replica. `log` survives restarts; `start` resets everything else."""
 
     def __init__(self, node: int, *, min_isr: int) -> None:
         self.node = node
@@ -66,7 +66,7 @@ class Replica:
                 self.progress = {node: Progress(0, now_ms, -1) for node in role.isr}
                 self.epoch_start = len(self.log)
             elif old.partition_epoch > role.partition_epoch:
-                self.role = old  # the answer to a proposal was here first
+                self.role = old  # the response to a proposal arrived first
                 return
             self.proposed = None
 
@@ -119,7 +119,7 @@ class Replica:
         )
 
     def advance(self) -> None:
-        """Whoever may join counts already: the controller may know it as in sync before this leader does."""
+        """Advance the high watermark. Proposed ISR members count: the controller may have added them already."""
         assert isinstance(self.role, Leader)
         if len(self.role.isr) < self._needed():
             return
@@ -128,9 +128,9 @@ class Replica:
         self.high_watermark = max(self.high_watermark, min((len(self.log), *ends)))
 
     def propose(self, now_ms: int) -> list[tuple[int, int]] | None:
-        """The ISR that should be, with the broker epochs that were seen; None: as it is.
+        """Return the desired ISR with the observed broker epochs, or None if it is unchanged.
 
-        What was proposed is proposed again until it is known what came of it: the controller may have it already.
+        A proposal is repeated until its outcome is known, because the controller may have applied it already.
         """
         role = self.role
         assert isinstance(role, Leader)
@@ -152,7 +152,7 @@ class Replica:
         return self.proposed
 
     def refuse_proposal(self) -> None:
-        """The controller has said no."""
+        """Handle a rejection by the controller."""
         self.proposed = None
 
     # A follower's part.
@@ -173,7 +173,7 @@ class Replica:
             fetched.leader_epoch,
             fetched.offset,
         ):
-            return  # an answer from another time
+            return  # a stale response
         if fetched.diverging is not None:
             _, own_end = self.end_of(fetched.diverging[0])
             del self.log[min(own_end, fetched.diverging[1]) :]

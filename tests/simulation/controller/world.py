@@ -1,8 +1,8 @@
-"""A controller and its brokers in one process, from one seed: a virtual clock, and a network that loses and doubles.
+"""A seeded, single-process simulation of a controller and its brokers, with a virtual clock and a lossy network.
 
-The controller is the real one. Its log commits a little later than it decides, and another controller that takes over
-starts from what was committed. After every committed batch the metadata is checked; whoever comes to lead must have all
-that clients were told is written.
+The controller is the real one. Its log commits shortly after each decision, and after a failover the new controller
+starts from the committed records. The metadata is checked after every committed batch. Every new leader must have all
+acknowledged records.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from tests.simulation.controller.replica import Fetch, Replica
 SESSION_MS: Final = 1_500
 DELAY_MAX_MS: Final = 80
 LATE_MS: Final = 2_500
-"""Some messages come when everybody has given them up."""
+"""Some messages arrive after all timeouts have expired."""
 TOPICS: Final = ("a", "b")
 
 
@@ -62,16 +62,16 @@ class World:
         self.image: MetadataImage = EMPTY_IMAGE
         self.term = 0
         self.waiting: list[tuple[int, Callable[[], None]]] = []
-        """Answers, by the offset that must be committed first."""
+        """Pending responses, with the offset that must be committed first."""
         self.leaders: dict[tuple[At, int], int] = {}
         self.acknowledged: dict[At, dict[int, int]] = defaultdict(dict)
         """Numbers by offset."""
         self.damaged: set[int] = set()
-        """Brokers that crashed and were not in sync everywhere since."""
+        """Brokers that crashed and have not rejoined all ISRs since."""
         self.forgetful: set[int] = set()
-        """Of these, whoever lost the end of its logs."""
+        """Those of them that lost the tails of their logs."""
         self.cut: set[tuple[int, int]] = set()
-        """Pairs of whom the first does not reach the second; 0 is the controller."""
+        """Blocked (sender, receiver) pairs; 0 is the controller."""
         self.take_over()
         self.decide(
             [*bootstrap_records(self.config), FeatureLevelRecord(name=ELR_VERSION_FEATURE, feature_level=int(elr))]
@@ -89,7 +89,7 @@ class World:
         heapq.heappush(self._queue, (self.now_ms + delay_ms, next(self._numbers), call, args))
 
     def carry(self, way: tuple[int, int], call: Callable[..., None], *args: Any) -> None:
-        """Bring a message to its end, unless it is lost; perhaps twice, perhaps much too late."""
+        """Deliver a message, which may be lost, duplicated or very late."""
         if way in self.cut:
             return
         copies = 1 if self.is_healed else self.random.choices((0, 1, 2), (8, 84, 8))[0]
@@ -109,7 +109,7 @@ class World:
     # The controller.
 
     def take_over(self) -> None:
-        """Another controller starts from what is committed; what the last one decided beyond never happened."""
+        """Fail over to a new controller. Uncommitted decisions are lost."""
         self.term += 1
         del self.log[self.image.offset + 1 :]
         self.waiting.clear()
@@ -128,7 +128,7 @@ class World:
             self.decide(self.controller.on_tick(self.now_ms))
 
     def decide(self, records: Any, answer: Callable[[], None] | None = None) -> None:
-        """Replay and propose a batch; answer once it and all before it are committed."""
+        """Replay and propose a batch. Respond once it and all earlier batches are committed."""
         self.controller.replay(records)
         self.log += records
         if records:
@@ -182,7 +182,7 @@ class World:
     def administer(self, request: Any) -> None:
         self.decide(self.controller.handle(request, now_ms=self.now_ms, next_offset=len(self.log)).records)
 
-    # What brokers and clients say to each other.
+    # Messages between brokers and clients.
 
     def send_fetch(self, broker: Broker, leader: Broker, at: At, fetch: Fetch) -> None:
         life = broker.life
@@ -199,7 +199,7 @@ class World:
         self.carry((broker.node, leader.node), arrive)
 
     def produce(self) -> None:
-        """A client writes to whoever takes itself for the leader, and looks for the acknowledgement."""
+        """Produce to a broker that believes it is the leader, and watch for the acknowledgement."""
         led = [
             (broker, at)
             for broker in self.brokers.values()
@@ -212,7 +212,7 @@ class World:
         self.write(*self.random.choice(led))
 
     def write(self, broker: Broker, at: At) -> None:
-        """Have a leader take a record with acks=all."""
+        """Append a record on a leader with acks=all."""
         replica, number = broker.replicas[at], next(self._numbers)
         offset = replica.append(number)
         if offset is not None:
@@ -229,10 +229,10 @@ class World:
         else:
             self.after(40, self._await, broker, life, at, role, offset, number, tries - 1)
 
-    # What must hold.
+    # Invariants.
 
     def _check(self, at: At, was: PartitionRegistration | None, now: PartitionRegistration) -> None:
-        """Of the metadata, after every committed change."""
+        """Check the metadata after a committed change."""
         assert self.leaders.setdefault((at, now.leader_epoch), now.leader) == now.leader, "two leaders in one epoch"
         if was is not None:
             assert now.partition_epoch > was.partition_epoch, "a change without an epoch"
@@ -253,7 +253,7 @@ class World:
             kept = replica.log[offset][1] if offset < len(replica.log) else None
             assert kept == number, f"record {number} at offset {offset} was acknowledged, and {replica.node} lacks it"
 
-    # Trouble.
+    # Faults.
 
     def create_topics(self) -> None:
         config = (CreatableTopicConfig(name="min.insync.replicas", value=str(self.min_isr)),)
@@ -262,7 +262,7 @@ class World:
             self.administer(CreateTopicsRequest(topics=(topic,)))
 
     def is_whole(self, broker: Broker) -> bool:
-        """Whether a broker is in sync in all that it has, since its last start."""
+        """Return whether a broker has rejoined all its ISRs since its last startup."""
         registered = self.image.brokers.get(broker.node)
         if not broker.is_up or registered is None or registered.incarnation_id != broker.incarnation_id:
             return False
@@ -270,10 +270,10 @@ class World:
         return all(broker.node in p.isr for p in partitions if broker.node in p.replicas)
 
     def crash(self) -> None:
-        """Kill a broker, perhaps with its machine, which loses the end of its logs.
+        """Kill a broker, possibly with its host, which loses the tails of its logs.
 
-        With a minimum of two in sync Kafka promises nothing if a second one crashes before the first has recovered from
-        that. Processes alone may die as they like: what they wrote is still there.
+        With a minimum ISR of two, Kafka guarantees nothing if a second host crashes before the first has recovered. Any
+        number of processes may die, because their writes survive.
         """
         broker = self.random.choice([*self.brokers.values()])
         self.damaged = {node for node in self.damaged if not self.is_whole(self.brokers[node])}
@@ -288,7 +288,7 @@ class World:
         self.damaged.add(broker.node)
 
     def trouble(self) -> None:
-        """Something happens."""
+        """Inject a random fault."""
         random = self.random
         kind = random.randrange(18)
         if kind < 4:
@@ -315,7 +315,7 @@ class World:
             self.administer(AlterPartitionReassignmentsRequest(topics=(topic,)))
 
     def heal(self) -> None:
-        """From here on everybody hears everybody, and lives: whoever is on the way out comes back from there."""
+        """End all faults. Brokers that are shutting down restart."""
         self.is_healed = True
         self.cut.clear()
         for broker in self.brokers.values():
@@ -323,7 +323,7 @@ class World:
                 broker.start()
 
     def check_rest(self) -> None:
-        """All is in sync, and everybody has what was acknowledged."""
+        """Check that all replicas are in sync and have every acknowledged record."""
         for topic in self.image.topics.values():
             for index, partition in topic.partitions.items():
                 at = (topic.topic_id, index)
