@@ -1,4 +1,4 @@
-"""What comes together leaves together, behind what is done once for all of it."""
+"""Requests that arrive together are answered together, after their shared work."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_what_requests_that_come_together_write_is_appended_and_followed_up_once
 
 @pytest.mark.parametrize("comes_alone", [True, False])
 def test_who_asked_is_told_when_the_shard_breaks_by_what_follows(comes_alone: bool) -> None:
-    """The write is in the log, and nobody is left who knows who waits for it."""
+    """The write is in the log, but the shard that tracked its waiters is gone."""
     is_broken = False
     request_batch = RequestBatch()
 

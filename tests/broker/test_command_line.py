@@ -1,4 +1,4 @@
-"""Plain options become settings; whatever has to be explained is left to those who explain."""
+"""Plain options become settings. Anything that needs help or an error message falls back to the full CLI."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_what_must_be_explained_is_not_guessed(options: list[str]) -> None:
     [
         ("PLAINTEXT://:9092,CONTROLLER://:9093", "PLAINTEXT://:7,CONTROLLER://:9093"),
         ("CONTROLLER://:9093,PLAINTEXT://0.0.0.0:9092", "CONTROLLER://:9093,PLAINTEXT://0.0.0.0:7"),
-        ("SSL://:9092", "SSL://:7"),  # which is refused, instead of serving without encryption
+        ("SSL://:9092", "SSL://:7"),  # rejected later, instead of serving without encryption
     ],
 )
 def test_another_port_leaves_the_other_listeners_and_their_protocols(configured: str, listeners: str) -> None:

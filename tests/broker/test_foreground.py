@@ -1,4 +1,4 @@
-"""How a broker in the foreground ends: its exit status, and what it says."""
+"""The exit status and final output of a foreground broker."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_who_waits_for_the_start_is_told_before_anybody_else(
 
 
 def test_the_collector_spares_what_is_there() -> None:
-    """In a process of its own: the collector is the process's."""
+    """Runs in a subprocess, because garbage collector state is process-wide."""
     program = (
         "import gc; from ottla.broker import foreground as f; before = len(gc.get_objects()); f.spare_what_is_there(); "
         "print(gc.get_freeze_count() >= before > len(gc.get_objects()), gc.get_threshold() == f.COLLECTED_AFTER)"

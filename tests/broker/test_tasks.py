@@ -1,4 +1,4 @@
-"""Services that are asked for something just after a stop has ended them."""
+"""Calls to services just after shutdown."""
 
 from __future__ import annotations
 

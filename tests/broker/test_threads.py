@@ -1,4 +1,4 @@
-"""Work in threads, and what becomes of it when who asked for it is cancelled."""
+"""Work in threads, and cancellation of its caller."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ WAIT_S_MAX = 20
 
 
 class Held:
-    """Work that is done when it is let go."""
+    """Work that blocks until it is released."""
 
     def __init__(self) -> None:
         self.began = trio.Event()

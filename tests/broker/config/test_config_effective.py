@@ -1,4 +1,4 @@
-"""Which setting wins."""
+"""Precedence of settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nobody is served without a protection that the configuration asks for."""
+"""A broker never serves clients without the security that its configuration requires."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Configurations that must not be served as something they are not."""
+"""Unsupported role configurations are rejected, not reinterpreted."""
 
 from __future__ import annotations
 

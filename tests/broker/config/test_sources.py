@@ -1,4 +1,4 @@
-"""Files, environment and single keys, in rising rank."""
+"""Configuration sources in rising precedence: files, environment and single keys."""
 
 from __future__ import annotations
 

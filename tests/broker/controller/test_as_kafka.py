@@ -1,4 +1,4 @@
-"""Our controller against the answers of Apache Kafka 4.4.0 to the same requests (tests/golden/admin)."""
+"""Our controller against the recorded responses of Apache Kafka 4.4.0 (tests/golden/admin)."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from tests.kit.controller import Cluster
 DIFFERENT: Final = {
     "describe: broker": "Kafka forgets log.retention.hours of its file while log.retention.ms is set dynamically.",
 }
-"""Steps answered in another way on purpose."""
+"""Steps whose responses differ on purpose."""
 
 
 def comparable(answer: Any) -> Any:
-    """Without keys that are ours, and without the defaults of keys whose default is."""
+    """Drop Ottla-specific keys, and defaults that Ottla changes."""
     if isinstance(answer, list):
         kafkas = [e for e in answer if not (isinstance(e, dict) and str(e.get("name")).startswith("ottla."))]
         return [comparable(entry) for entry in kafkas]
@@ -62,7 +62,7 @@ class Broker:
 
 
 Answers = Mapping[str, Any]
-"""By the name of their step."""
+"""Responses by step name."""
 
 
 @pytest.fixture(scope="module")

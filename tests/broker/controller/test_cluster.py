@@ -1,4 +1,4 @@
-"""Brokers come, stay, go and return; leadership follows."""
+"""Broker registration, fencing and restarts, and the resulting leader changes."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_every_start_of_a_lone_broker_raises_the_leader_epoch_once() -> None:
     create(cluster, "t", (1,), (1,))
     before = len(cluster.log)
     for start in (1, 2, 3):
-        cluster.change_leader()  # what a restart is to a lone node
+        cluster.change_leader()  # equivalent to restarting a single node
         cluster.start(1)
         for index in (0, 1):
             partition = cluster.partition("t", index)

@@ -234,7 +234,7 @@ class Controllers(RuleBasedStateMachine):
                     continue
                 broker = image.brokers[partition.leader]
                 others = [replica for replica in partition.isr if replica != partition.leader]
-                # A broker that registered anew keeps what nobody else can lead until it is unfenced.
+                # A re-registered broker keeps leading partitions that have no other candidate until it is unfenced.
                 kept = broker.fenced and not any(image.brokers[replica].is_live for replica in others)
                 assert broker.is_live or kept
 

@@ -1,4 +1,4 @@
-"""The controller over a quorum of one, in a real directory, on a clock of the test's own."""
+"""The controller on a single-voter quorum, with a real directory and a mock clock."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
 
 
 class Follower:
-    """A publisher that applies at once, or when told."""
+    """A publisher that applies changes immediately or on demand."""
 
     def __init__(self) -> None:
         self.delta = MetadataDelta()
@@ -154,7 +154,7 @@ def test_a_restart_knows_everything_and_does_not_begin_anew(tmp_path: Path) -> N
 
     async def read(runtime: ControllerRuntime) -> None:
         assert second.image().topics == first.image().topics
-        # one leader change, and no records of a beginning
+        # one leader change, and no bootstrap records
         assert second.offset == first.offset + 1
 
     with_runtime(make_runtime(tmp_path, first), write)
@@ -242,7 +242,7 @@ def test_a_broker_that_is_not_heard_from_is_fenced(tmp_path: Path) -> None:
 def test_a_controller_that_hears_late_of_its_deposition_does_not_spin(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The quorum refuses at once, but tells of the resignation only when its disk has stored the new epoch."""
+    """The quorum rejects appends immediately, but reports its resignation only once the new epoch is on disk."""
     refusals = []
 
     async def refuse(offset: int, _epoch: int) -> None:

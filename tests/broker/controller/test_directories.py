@@ -1,4 +1,4 @@
-"""Brokers tell in which log directories their replicas are."""
+"""Brokers report the log directories of their replicas."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def ask(
 
 
 def assign(cluster: Cluster, broker_id: int, assignments: dict[tuple[uuid.UUID, int], uuid.UUID]) -> list[ErrorCode]:
-    """One error a replica, in their order."""
+    """Return one error per replica, in order."""
     return [
         partition.error_code
         for directory in ask(cluster, broker_id, assignments).directories
@@ -111,7 +111,7 @@ def test_what_was_not_told_of_is_lost_if_a_directory_is_away(
 
 
 def fail_log(cluster: Cluster, broker_id: int, how: uuid.UUID = DIRECTORY_FAILED) -> Callable[[], object]:
-    """The broker reports its log of t-0 as failed. Returns what reports it as back."""
+    """Report the broker's log of t-0 as failed. Return a function that reports its recovery."""
     replica, directory = (cluster.image().topic_ids["t"], 0), cluster.partition("t").directory_of(broker_id)
     assign(cluster, broker_id, {replica: how})
     return lambda: assign(cluster, broker_id, {replica: directory})

@@ -1,4 +1,4 @@
-"""A leader proposes who is in sync; eligible leader replicas (KIP-966)."""
+"""ISR changes proposed by leaders, and eligible leader replicas (KIP-966)."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def propose(
     index: int = 0,
     topic_id: uuid.UUID | None = None,
 ) -> AlterPartitionResponsePartitionData:
-    """Have the leader of t-0 propose an ISR, over the wire, with what it knows if nothing else is said."""
+    """Propose an ISR as the leader of t-0, over the wire. Other fields default to the leader's current view."""
     now = cluster.partition("t")
     leader = now.leader if leader is None else leader
     epochs = cluster.epochs | (broker_epochs or {})
@@ -159,7 +159,7 @@ def test_only_the_incarnation_that_was_seen_may_join() -> None:
 
 
 def test_a_copy_of_a_refused_proposal_comes_too_late() -> None:
-    """The leader does not count with the replica any more: acknowledged records may lack there."""
+    """The leader no longer waits for the replica, so it may lack acknowledged records."""
     cluster = started(1, 2, 3)
     propose(cluster, (1, 2))
     crash(cluster, 3)

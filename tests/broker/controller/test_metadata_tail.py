@@ -1,4 +1,4 @@
-"""What a broker gets that follows the metadata from elsewhere."""
+"""The metadata that a broker receives from a remote controller."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The quorum's tasks over a real directory, on a clock of the test's own."""
+"""The quorum runtime, with a real directory and a mock clock."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ottla.broker.controller.quorum import (
 
 
 class Recorder:
-    """A listener that keeps what it hears, and whose state is the list of records."""
+    """A listener that records its notifications, and whose state is the list of records."""
 
     def __init__(self) -> None:
         self.records: list[bytes] = []
@@ -128,7 +128,7 @@ def test_snapshots_are_made_after_enough_bytes_and_start_the_next_run(tmp_path: 
 
 
 def test_what_a_start_replays_is_in_proportion_to_what_there_is(tmp_path: Path) -> None:
-    """Records that say the same again and again, as the epochs of partitions do with each start."""
+    """Records that overwrite the same state repeatedly, as partition epochs do on each startup."""
 
     class Forgetful(Recorder):
         def snapshot_records(self) -> Iterable[bytes]:

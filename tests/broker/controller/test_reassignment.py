@@ -1,4 +1,4 @@
-"""Replicas move to other brokers, in sight, and can be called back."""
+"""Partition reassignments can be started, listed and cancelled."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def reassign(
 
 
 def ongoing(cluster: Cluster) -> list[tuple[tuple[int, ...], ...]]:
-    """Replicas, adding, removing of what moves."""
+    """Return the replicas, adding replicas and removing replicas of ongoing reassignments."""
     everything = cluster.call(ListPartitionReassignmentsRequest(topics=None)).topics
     named = ListPartitionReassignmentsTopics(name="t", partition_indexes=(0, 7))
     assert cluster.call(ListPartitionReassignmentsRequest(topics=(named,))).topics == everything

@@ -1,4 +1,4 @@
-"""Our controller comes to rest where three brokers of Apache Kafka 4.3.1 did (tests/golden/replicas)."""
+"""Our controller converges to the same state as three Apache Kafka 4.3.1 brokers (tests/golden/replicas)."""
 
 from __future__ import annotations
 
@@ -26,8 +26,10 @@ DIFFERENT: Final = {
     ("kill 2", "moved"),
     ("start 3", "moved"),
 }
-"""A move that is taken back by asking for the old replicas is over at once here. Kafka waits for the replica that was
-to come, and then removes it."""
+"""A reassignment that is reverted by requesting the old replicas completes immediately here.
+
+Kafka waits for the adding replica, and then removes it.
+"""
 
 
 class Ours:
@@ -56,7 +58,7 @@ class Ours:
                 cluster.call(AlterPartitionReassignmentsRequest(topics=(topic,)))
 
     def rest(self) -> dict[str, Any]:
-        """Have leaders take in who lives, until nothing changes."""
+        """Let leaders add live replicas to the ISR until nothing changes."""
         length = -1
         while length != len(self.cluster.log):
             length = len(self.cluster.log)

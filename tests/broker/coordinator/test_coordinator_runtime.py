@@ -1,4 +1,4 @@
-"""Shards on a loop: loading, parking, losing, breaking, and the clock."""
+"""The coordinator runtime: loading shards, parked requests, lost writes, failures and timers."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class Shell:
         return decide
 
     def begin_commit(self, offset: int) -> list[ErrorCode]:
-        """Commit in a task of its own; the list has the result once it is there."""
+        """Commit in a separate task. The returned list receives the result."""
         result: list[ErrorCode] = []
 
         async def run() -> None:
@@ -261,7 +261,7 @@ def test_who_asks_quickly_has_the_reply_at_once_or_what_waits_for_it() -> None:
 
 
 def test_who_is_called_back_may_ask_again() -> None:
-    """A shard is done with one request, whoever is told of it, before it sees the next."""
+    """A shard finishes one request, including its callbacks, before it handles the next."""
 
     async def test(shell: Shell) -> None:
         await shell.serve()
@@ -346,7 +346,7 @@ def test_a_refused_append_and_a_lost_one_are_told_to_the_client() -> None:
 
 
 def test_what_was_lost_with_an_io_error_is_never_acknowledged() -> None:
-    """Even if the log has grown to the same end again before anybody looked."""
+    """Even if the log has regrown to the same end offset before the next check."""
 
     async def test(shell: Shell) -> None:
         await shell.serve()
@@ -392,7 +392,7 @@ def test_a_shard_that_expects_the_log_to_end_elsewhere_is_loaded_anew() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         await shell.commit(5)
-        shell.log.records.append(offset_commit(6))  # somebody else appends
+        shell.log.records.append(offset_commit(6))  # another writer appends
         shell.log.commit()
         assert shell.committed() == 5
         with pytest.raises(KafkaError) as refused:

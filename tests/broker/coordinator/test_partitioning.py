@@ -1,4 +1,4 @@
-"""Groups live where Kafka puts them."""
+"""Groups map to the same partitions as in Kafka."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ottla.broker.coordinator.core.partitioning import partition_of
 @pytest.mark.parametrize(
     ("group_id", "partition"),
     [
-        # java.lang.String.hashCode, asked of a JVM
+        # java.lang.String.hashCode, computed by a JVM
         ("", 0),
         ("a", 47),
         ("golden-848", 32),

@@ -1,4 +1,4 @@
-"""Records of internal topics that were damaged, or written by somebody else: malformed, and nothing else."""
+"""Corrupt or foreign records in internal topics are reported as malformed and raise no other error."""
 
 from __future__ import annotations
 

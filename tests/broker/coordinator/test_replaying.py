@@ -1,4 +1,4 @@
-"""What is replayed of the batches of a coordinator's log."""
+"""Replay of the batches in a coordinator's log."""
 
 from __future__ import annotations
 

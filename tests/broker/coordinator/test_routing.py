@@ -1,4 +1,4 @@
-"""What goes to other brokers, and what stays here."""
+"""Which requests are forwarded to other brokers, and which are handled locally."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ IMAGE = (
 
 
 class Peers:
-    """Other brokers, which answer what they are told, or not at all."""
+    """Fake brokers that return scripted responses, or none."""
 
     def __init__(self, response: Any) -> None:
         self.response = response

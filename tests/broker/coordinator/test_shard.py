@@ -1,4 +1,4 @@
-"""What the shard itself promises, shown with the group coordinator's machine."""
+"""The guarantees of a shard, tested with the group coordinator's state machine."""
 
 from __future__ import annotations
 

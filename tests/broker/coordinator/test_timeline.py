@@ -1,4 +1,4 @@
-"""The committed view, the latest view, and taking back."""
+"""The committed view, the latest view, and rollback."""
 
 from __future__ import annotations
 

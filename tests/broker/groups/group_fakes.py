@@ -1,4 +1,4 @@
-"""A group coordinator's shell without a data plane: logs in lists, Trio's mock clock, handlers called directly."""
+"""A group coordinator runtime without a data plane: in-memory logs, Trio's mock clock, direct handler calls."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ PARTITIONS = 5
 
 
 class FakeCoordinator:
-    """As `GroupCoordinator`, over such logs."""
+    """Like `GroupCoordinator`, on in-memory logs."""
 
     def __init__(
         self,

@@ -85,7 +85,7 @@ def check_complete(cluster: Cluster, members: dict[str, MemberSpec], found: dict
 
 
 def check_least_squares(members: dict[str, MemberSpec], found: dict[str, Target]) -> None:
-    """Nothing can be handed on along any chain of members so that loads become more equal (Bellman-Ford: all pairs)."""
+    """Check that no chain of moves between members improves the balance (Bellman-Ford: all pairs)."""
     names = list(members)
     reach = {
         giver: {taker for taker in names if members[taker].subscribed & found[giver].keys()} | {giver}
@@ -123,7 +123,7 @@ def test_uniform_balances_whatever_was_before_and_settles(
                 members[f"n{len(members)}"] = replace(members[template], current={}, instance_id=None)
             case "grow":
                 cluster = cluster.grown(2)
-            case "shrink":  # a topic that was made again, with fewer partitions
+            case "shrink":  # a topic that was recreated with fewer partitions
                 cluster = cluster.grown(-1)
             case "resubscribe":
                 changed = data.draw(st.sampled_from(sorted(members)))
@@ -156,7 +156,7 @@ def test_uniform_moves_no_more_than_it_must(
     found = assign_uniform(members, cluster)
     before = {m: given_to(spec.current) for m, spec in members.items()}
     kept = sum(len(before[m] & given_to(found[m])) for m in members)
-    # The most that can be kept: the larger shares go to those who have most.
+    # The maximum that can be kept: the larger quotas go to the members that own the most.
     quota, extra = divmod(sum(cluster.partition_count(t) for t in common), len(members))
     had = sorted((len(partitions) for partitions in before.values()), reverse=True)
     assert kept == sum(min(n, quota + (i < extra)) for i, n in enumerate(had))

@@ -1,4 +1,4 @@
-"""The group coordinator's shell: the topic behind it, leadership, settings, and answers while nothing is served."""
+"""The group coordinator runtime: its internal topic, leadership, settings, and responses while unavailable."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ WITH_TOPIC = image_of({CONSUMER_OFFSETS: (TOPIC_ID, 3), "words": (WORDS_ID, 1)})
 
 
 class World:
-    """A coordinator over fake partitions, with the metadata in the test's hands."""
+    """A coordinator on fake partitions, with metadata controlled by the test."""
 
     def __init__(self, settings: dict[str, str] | None = None, *, is_alone: bool = True) -> None:
         self.partitions: dict[int, FakePartition | None] = {i: FakePartition() for i in range(3)}
@@ -162,7 +162,7 @@ def test_while_groups_are_loaded_each_api_says_so_in_its_own_way() -> None:
     async def test() -> None:
         world.publish(WITH_TOPIC)
         assert (await world.call(ApiKey.JOIN_GROUP, 9, JoinGroupRequest(group_id="g"))).error_code is loading
-        # Members get a whole session once loading is over: there is nothing to be alarmed about.
+        # Members get a full session timeout after loading, so no error is returned.
         assert (await world.call(ApiKey.HEARTBEAT, 4, HeartbeatRequest(group_id="g"))).error_code is ErrorCode.NONE
         assert (await world.call(ApiKey.LIST_GROUPS, 5, ListGroupsRequest())).error_code is loading
         topic = OffsetCommitRequestTopic(name="words", partitions=(OffsetCommitRequestPartition(),))
@@ -227,7 +227,7 @@ def test_what_the_broker_led_when_it_last_ended_is_not_loaded() -> None:
     async def test() -> None:
         world.publish(WITH_TOPIC, is_registered=False)
         assert world.coordinator.runtime.partitions() == []
-        # Once it is unfenced, what it goes on to lead has other epochs.
+        # Once it is unfenced, the partitions that it still leads have new epochs.
         world.publish(replace(WITH_TOPIC, topics=read_only(dict(WITH_TOPIC.topics))))
         await world.coordinator.runtime.wait_loaded()
         assert [world.coordinator.runtime.is_ready(i) for i in range(3)] == [True] * 3

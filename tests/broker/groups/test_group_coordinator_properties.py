@@ -1,8 +1,8 @@
 """The group coordinator under any sequence of clients, clocks, lost writes and restarts.
 
-Clients behave as real ones do, but at random times and with gaps. What must hold whatever happens: one owner a
-partition in each generation, generations that only rise, offsets that stay once they were acknowledged, one reply a
-request, and a log that says the same as the memory of whoever wrote it.
+Clients behave as real ones do, but at random times and with gaps. Invariants: one owner per partition in each
+generation, generations only rise, acknowledged offsets persist, one reply per request, and the log matches the
+coordinator's memory.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Client:
     version: int = 9
     topics: tuple[str, ...] = (TOPIC,)
     committing: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """Commits not yet answered: token to (partition, offset)."""
+    """Pending commits: token to (partition, offset)."""
 
     def reset(self) -> None:
         self.member_id, self.generation_id, self.owned, self.assigns = "", -1, frozenset(), None
@@ -149,7 +149,7 @@ class GroupCoordinatorModel(RuleBasedStateMachine):
         end=st.sampled_from(["committed", "held", "lost"]),
     )
     def commit_offsets(self, at: int, partition: int, times: int, end: str) -> None:
-        """Commits that are alike go past the machine from the second on."""
+        """Commit offsets. Similar commits after the first bypass the state machine."""
         for i in range(times):
             if end != "committed" and i == times - 1:
                 self.group.holding = True
@@ -171,12 +171,12 @@ class GroupCoordinatorModel(RuleBasedStateMachine):
 
     @rule(at=clients_at)
     def restart_client(self, at: int) -> None:
-        """A client loses its memory and its connection, but not what it asked for."""
+        """Drop a client's state and connection. Its pending requests remain."""
         client = self.clients[at]
         client.joining = client.syncing = None
         client.reset()
 
-    # What the world does
+    # External events
 
     @rule(ms=st.sampled_from([0, 1, 1_000, 3_000, 9_999, 30_000]))
     def advance(self, ms: int) -> None:
@@ -231,14 +231,14 @@ class GroupCoordinatorModel(RuleBasedStateMachine):
                 client.reset()
         self.collect()
 
-    # What clients make of the answers
+    # Response handling
 
     def collect(self) -> None:
         for client in self.clients:
             if client.joining in self.group.replies:
                 reply, client.joining = self.group.replies.pop(client.joining), None
                 response = reply.response
-                if reply.error is not ErrorCode.NONE:  # that there is such a group was not committed, or not in time
+                if reply.error is not ErrorCode.NONE:  # the group's creation was not committed, or not in time
                     response = JoinGroupResponse(error_code=coordinator_error(reply.error))
                 assert isinstance(response, JoinGroupResponse)
                 self.on_joined(client, response)
@@ -274,7 +274,7 @@ class GroupCoordinatorModel(RuleBasedStateMachine):
             return
         client.is_synced = True
         client.owned = frozenset(response.assignment)
-        # A static member's place outlives its ids.
+        # A static member's identity outlives its member ids.
         place = client.instance_id or client.member_id
         for partition in client.owned:
             assert self.owners.setdefault((client.generation_id, partition), place) == place
@@ -289,12 +289,12 @@ class GroupCoordinatorModel(RuleBasedStateMachine):
 
     @rule(are_gathered=st.booleans())
     def requests_come_together(self, are_gathered: bool) -> None:
-        """Until the next such moment, if they are gathered."""
+        """If batching is on, requests are batched until the next call of this rule."""
         self.group.flush()
         self.group.gathering = are_gathered
         self.collect()
 
-    # What must hold
+    # Invariants
 
     @invariant()
     def what_stands_is_what_the_machine_would_say(self) -> None:
@@ -356,7 +356,7 @@ class GroupCoordinatorModel(RuleBasedStateMachine):
             assert group.leader_id is None or group.leader_id in group.members or not members
 
     def teardown(self) -> None:
-        """However it stands, once writes are committed and time passes everybody is answered."""
+        """From any state, every request gets a response once writes commit and time passes."""
         if not hasattr(self, "group"):
             return
         self.group.append_error = None

@@ -1,4 +1,4 @@
-"""Every conversation that Apache Kafka 4.4.0 answered, answered the same by the handlers and the machine."""
+"""The handlers and the state machine reproduce every exchange recorded from Apache Kafka 4.4.0."""
 
 from __future__ import annotations
 

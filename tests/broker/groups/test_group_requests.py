@@ -1,4 +1,4 @@
-"""Requests about groups that take several steps, each of which takes its time."""
+"""Group requests that consist of several slow steps."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ottla.errors import ErrorCode
 from tests.broker.groups.group_fakes import FakeBroker
 
 WRITE_S = 2
-"""Less than a write may take, and of several in a row more."""
+"""One write stays within the write timeout; several in a row exceed it."""
 
 
 def test_groups_that_are_deleted_one_after_the_other_have_a_whole_write_timeout_each() -> None:

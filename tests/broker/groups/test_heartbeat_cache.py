@@ -1,4 +1,4 @@
-"""Answers that stand in the data plane: who is answered, who is told that a member was heard of, and when it ends."""
+"""Responses cached in the data plane: cache hits, liveness reports to the state machine, and invalidation."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MEMBER = GroupMember(3, "group", "member")
 
 
 class Listening:
-    """Stands in for a runtime with one machine, and notes what that hears."""
+    """A fake runtime with one state machine, which records its notifications."""
 
     def __init__(self) -> None:
         self.heard: list[tuple[str, str]] = []
@@ -64,7 +64,7 @@ class World:
         return self.lab.client.recv(cast(int, size))
 
     def cache_response(self) -> None:
-        """Answer one request in a way that stands."""
+        """Respond to one request and cache the response."""
         self.send(1)
         (request,) = self.owed()
         self.cache.add(MEMBER, self.connection, request, RESPONSE)

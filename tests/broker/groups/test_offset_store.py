@@ -1,4 +1,4 @@
-"""What it costs that many transactions are open."""
+"""The cost of many open transactions."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ MANY = 5_000
 
 
 def store_with(transactions: int) -> OffsetStore:
-    """A store with open transactions, each of a producer and with a partition of its own."""
+    """Create a store with open transactions, each with a separate producer and partition."""
     store = OffsetStore(Timeline())
     for number in range(transactions):
         want(store, number)
@@ -26,7 +26,7 @@ def want(store: OffsetStore, number: int) -> None:
 
 
 def seconds(work: Callable[[], object]) -> float:
-    """CPU time of this thread for it, the least of several times."""
+    """Return this thread's CPU time for the action, as the minimum of several runs."""
     taken = []
     for _ in range(30):
         began = time.thread_time()

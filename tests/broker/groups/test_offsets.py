@@ -200,7 +200,7 @@ def test_offsets_of_topics_no_longer_subscribed_expire_under_a_living_group() ->
 
 @pytest.mark.parametrize("protocol_type", ["connect", "consumer"])
 def test_nothing_expires_under_a_living_group_whose_subscriptions_are_not_known(protocol_type: str) -> None:
-    """As with Apache Kafka 4.3.1, asked with a retention of a minute; so is the next one."""
+    """This test and the next match Apache Kafka 4.3.1 with a retention of one minute."""
     group = GroupContext(config=GroupConfig(offsets_retention_ms=CHECK_MS))
     unreadable = protocols(any=b"?")
     generation, (leader,) = group.stable_group(1, session_ms=1_800_000, using=unreadable, protocol_type=protocol_type)

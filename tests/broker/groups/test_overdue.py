@@ -1,4 +1,4 @@
-"""Members that are overdue while nothing can be written: they are out once something can be."""
+"""Members that time out while the log is not writable are removed once it is writable again."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ REBALANCE_MS = 30_000
 
 
 def refuse_for(group: GroupContext, ms: int) -> None:
-    """The disk is full for so long."""
+    """Simulate a full disk for the given time."""
     group.append_error = ErrorCode.KAFKA_STORAGE_ERROR
     group.advance(ms)
     group.append_error = None

@@ -1,4 +1,4 @@
-"""When the answer to a heartbeat stands, and what ends that."""
+"""When a heartbeat response is cached, and what invalidates it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ CONSUMER_SESSION_MS = 45_000
 
 
 class Seen:
-    """Counts the heartbeats that reach the machine."""
+    """Counts the heartbeats that reach the state machine."""
 
     def __init__(self, group: GroupContext) -> None:
         self.count = 0

@@ -1,4 +1,4 @@
-"""TxnOffsetCommit: who may commit, what pends, and what a marker makes of it."""
+"""TxnOffsetCommit: validation, pending offsets, and the effect of markers."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Offsets in transactions under any order of commits, markers, lost writes and restarts.
 
-What must hold: an offset that was committed, plainly or by a marker, stays until a later one; none of a transaction is
-seen before its marker is committed; none of an aborted one ever; and a broker that loads the log says the same.
+Invariants: an offset committed directly or by a marker persists until the next one; a transactional offset is invisible
+until its marker is committed, and forever if aborted; and reloading the log gives the same state.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Pending = dict[int, dict[tuple[str, int], tuple[int, int]]]
 
 
 class World:
-    """What the log says, in the simplest words: one step a record, kept so that steps can be lost."""
+    """A minimal model of the log: one step per record, so that steps can be dropped."""
 
     def __init__(self) -> None:
         self.steps: list[Callable[[], None]] = []
@@ -121,7 +121,7 @@ class TransactionalOffsetsModel(RuleBasedStateMachine):
 
     @rule(part=st.floats(0, 1))
     def let_go(self, part: float) -> None:
-        """The high watermark moves on, not always over everything."""
+        """Advance the high watermark, not always to the log end."""
         behind = len(self.group.entries) - self.group.high_watermark
         self.group.commit(self.group.high_watermark + round(behind * part))
         self.group.holding = self.group.high_watermark < len(self.group.entries)
@@ -147,7 +147,7 @@ class TransactionalOffsetsModel(RuleBasedStateMachine):
     @invariant()
     def what_is_open_is_unstable(self) -> None:
         if self.group.high_watermark < len(self.group.entries):
-            return  # the answer waits
+            return  # the response is pending
         committed, pending = self.world.view(len(self.world.steps))
         response = self.group.reply_to(self.group.begin_fetch_stable(*PARTITIONS))
         for topic in response.topics:

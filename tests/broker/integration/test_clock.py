@@ -59,7 +59,7 @@ def timestamps(wire: Wire, topic: str) -> list[int]:
 
 
 def joined(wire: Wire) -> HeartbeatRequest:
-    """A member of a group of its own; returns its heartbeat."""
+    """Join a new group as its only member, and return the heartbeat request."""
     wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("g",)))
     join = JoinGroupRequest(
         group_id="g",

@@ -1,4 +1,4 @@
-"""Several processes as one system: they find each other, agree, and go on without the ones that are killed."""
+"""Multi-process clusters: discovery, agreement on metadata, and failover after kills."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def brokers_of(node: BrokerProcess) -> dict[int, int]:
 
 
 def active_controller(cluster: LocalCluster) -> int:
-    """Who claimed last, by the nodes' own logs."""
+    """Return the node that last became active controller, according to the nodes' logs."""
     claims = {
         int(epoch): node_id
         for node_id, node in cluster.nodes.items()
@@ -123,7 +123,7 @@ def test_the_cluster_goes_on_when_its_controller_is_killed(cluster: LocalCluster
     cluster.nodes[killed].kill()
     others = [node for node_id, node in cluster.nodes.items() if node_id != killed]
     new = NewTopic(name="made-without-it", partitions=4, replication_factor=1)
-    # what is asked of a broker waits for the next controller; until that knows who is gone, it may place replicas there
+    # Requests wait for the next controller, which may place replicas on the dead broker until it is fenced.
     wait_until(lambda: len(brokers_of(others[0])) == 2)
     create_topic(others[0].bootstrap_servers, new)
     trio.run(write_and_read, others[1].bootstrap_servers, "made-without-it", 10)

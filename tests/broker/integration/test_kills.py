@@ -1,4 +1,4 @@
-"""A broker that is killed again and again, while it serves and while it recovers: what was promised is kept."""
+"""Acknowledged data survives repeated kills, both while the broker serves and while it recovers."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def check_all(broker: BrokerProcess, data_dir: Path, everybody: list[Client]) ->
 
 
 def wait_for_promises(everybody: list[Client]) -> None:
-    """Let the broker serve until each has something to be held to: a kill may come before the slowest was answered."""
+    """Wait until each client has an acknowledgement: a kill may come before the slowest gets a response."""
     deadline_s = time.monotonic() + 30
     while any(client.promises < PROMISES and not client.failure for client in everybody):
         if time.monotonic() > deadline_s:
@@ -59,7 +59,7 @@ def wait_for_promises(everybody: list[Client]) -> None:
 
 
 def battle(data_dir: Path, *, seed: int, kills: int, seconds: float) -> int:
-    """Kill until both bounds are reached, the first or the second; returns how often."""
+    """Kill the broker until both bounds are reached. Return the number of kills."""
     chance = random.Random(seed)
     with BrokerProcess(data_dir, settings=SETTINGS) as broker:
         everybody = clients(broker)

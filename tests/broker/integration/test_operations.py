@@ -1,4 +1,4 @@
-"""The procedures of docs/operations.md, step by step on real processes, and the input that a cluster refuses."""
+"""The procedures of docs/operations.md, step by step on real processes, and the input that a cluster rejects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SIGTERM while everybody is busy: a clean stop within seconds, nothing lost, and a next start that scans nothing."""
+"""SIGTERM under load: a clean shutdown within seconds, no data loss, and no recovery scan at the next startup."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_what_was_taken_is_acknowledged_before_a_stop(tmp_path: Path) -> None:
 
 
 def answers_until_the_end(sock: socket.socket) -> int:
-    """How many whole answers came before the connection ended."""
+    """Count the complete responses received before the connection closed."""
     received = bytearray()
     with contextlib.suppress(ConnectionResetError):
         while chunk := sock.recv(1 << 16):

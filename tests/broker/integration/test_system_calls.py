@@ -1,4 +1,4 @@
-"""System calls do less than they were asked for, or are interrupted, as POSIX lets them: nobody notices."""
+"""Short and interrupted system calls, which POSIX allows, are invisible to clients."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def weak_calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def write_together(broker: BrokerProcess) -> None:
-    """Produce without waiting for answers, so that many appends are written at once."""
+    """Produce without waiting for responses, so that many appends are written at once."""
     with Wire(broker.port) as wire:
         wire.create("together")
         for number in range(APPENDS):

@@ -1,4 +1,4 @@
-"""Which refusals a broker waits for, and which end it."""
+"""Which controller errors a broker retries, and which are fatal."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 
 class Controller:
-    """Answers what it is told to, one after the other; an error is raised."""
+    """Returns scripted responses in order, and raises those that are errors."""
 
     def __init__(self, *answers: object) -> None:
         self.answers = list(answers)
@@ -67,7 +67,7 @@ def test_what_may_pass_is_waited_for() -> None:
     [(ErrorCode.UNSUPPORTED_VERSION, "feature levels"), (ErrorCode.INCONSISTENT_CLUSTER_ID, "another cluster's")],
 )
 def test_what_will_not_change_ends_the_start(code: ErrorCode, text: str) -> None:
-    """A controller elsewhere says a code only, one in this process says why in words of its own."""
+    """A remote controller returns only an error code; one in this process adds a message."""
     with pytest.raises(KafkaError, match=text):
         start(Controller(refused(code)))
     with pytest.raises(KafkaError, match="said here"):

@@ -1,4 +1,4 @@
-"""What a delta refuses, and what Kafka's own log adds up to."""
+"""Records that a delta rejects, and the image built from a log that Kafka wrote."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_kafkas_log_adds_up() -> None:
     assert ConfigResource(2, "a") not in image.configs
     orders = image.partition("orders", 0)
     assert orders is not None
-    # A clean stop and a start: leader gone, leader back.
+    # A clean shutdown and a restart: the leader is removed, then re-elected.
     assert (orders.leader, orders.leader_epoch, orders.partition_epoch) == (1, 2, 2)
     assert not image.brokers[1].fenced
     assert not image.brokers[1].in_controlled_shutdown

@@ -1,4 +1,4 @@
-"""What a broker finds out of the others: whether a leader lives, and whether it is cut off itself. In virtual time."""
+"""How a broker detects a dead leader or its own isolation. Runs in virtual time."""
 
 from __future__ import annotations
 

@@ -195,7 +195,7 @@ def test_a_delta_names_everything_that_differs(records: list[MetadataRecord], da
 def test_the_difference_of_two_images_makes_the_one_of_the_other(
     records: list[MetadataRecord], data: st.DataObject
 ) -> None:
-    """Both with a common history, as of a node that was away, and without."""
+    """With a common history, as for a node that was offline, and without."""
     cut = data.draw(st.integers(0, len(records)))
     for before, after in ((image_of(records[:cut]), image_of(records)), (image_of(records), image_of([]))):
         difference = list(records_between(before, after))

@@ -1,4 +1,4 @@
-"""The pages of DescribeTopicPartitions, as Apache Kafka 4.3.1 cuts them."""
+"""DescribeTopicPartitions paginates as Apache Kafka 4.3.1 does."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A connection against a data plane that notes what it is told."""
+"""A connection against a fake data plane that records its calls."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SESSION_ID = 5
 
 
 class Notes(list[Any]):
-    """The answers that the connection has given."""
+    """The responses that the connection has sent."""
 
     def reply(self, _session_id: int, request_id: int, response: bytes | None) -> None:
         self.append((request_id, response))
@@ -28,7 +28,7 @@ class Notes(list[Any]):
 
 
 class Dispatching:
-    """Answers every request in a task, and those that `at_once` has an answer for without one."""
+    """Handles each request in a task, unless `at_once` has a response for it."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ def run(
     dispatch: Callable[[Connection, Any], Awaitable[Response]] = answer_ok,
     at_once: Callable[[Any], Response | PendingReply | NeedsTask] | None = None,
 ) -> Notes:
-    """Run `scenario` with a connection; returns what it has answered."""
+    """Run `scenario` with a connection, and return its responses."""
     notes = Notes()
 
     async def main() -> None:
@@ -158,7 +158,7 @@ def test_a_client_that_leaves_ends_what_waits_for_others_on_its_behalf() -> None
 
 
 def test_nothing_begins_to_wait_for_a_client_that_has_left() -> None:
-    """Request and end may come in one batch of news, before the task runs."""
+    """The request and the disconnect may arrive in one batch of events, before the task runs."""
     begun = []
 
     async def wait_for_others(_connection: Connection, _request: Any) -> Response:

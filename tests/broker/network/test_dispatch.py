@@ -1,4 +1,4 @@
-"""Handlers that fail: the client gets an answer or a closed connection, others notice nothing."""
+"""When a handler fails, its client gets a response or a closed connection, and other clients are unaffected."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from ottla.broker.observability.metrics import Metrics
 from ottla.errors import ErrorCode, KafkaError
 
 OPEN: Any = SimpleNamespace(authorizer=None, check=lambda *_: None, on_request=lambda *_, **__: 0)
-"""Everybody may do everything, as much as he likes."""
+"""No authorization and no quotas."""
 CLIENT: Any = SimpleNamespace(authenticator=None, principal="User:ANONYMOUS")
 
 
@@ -81,7 +81,7 @@ class Quick:
         self.outcome: Any = HeartbeatResponse()
         self.metrics = Metrics()
         self.dispatcher = dispatcher_of(ApiKey.HEARTBEAT, self._handle, self.metrics)
-        assert self.begin() is NEEDS_TASK  # its family is imported aside
+        assert self.begin() is NEEDS_TASK  # its handler module is imported in the background
         assert heartbeat_code(trio.run(self.dispatcher, CLIENT, self.request())) is ErrorCode.NONE
         self.outcome = outcome
 

@@ -60,7 +60,7 @@ def name_of(lab: NativeLab, entry: Any, version: int) -> str:
 
 
 class Sent:
-    """A batch and what is to be answered for it, apart from the partition."""
+    """A batch and its expected response, apart from the partition."""
 
     def __init__(self, rng: Random) -> None:
         self.count = rng.choice((1, 1, 2, 5))
@@ -188,7 +188,7 @@ def expected_error(
 
 
 def diverges(log: Log, wanted: FetchPartition, version: int) -> bool:
-    """A reader that says what it read last is told where that epoch ended, if it is beyond (KIP-595)."""
+    """A fetcher whose offset is beyond the end of its last fetched epoch gets that end offset (KIP-595)."""
     return version >= 12 and wanted.last_fetched_epoch == 0 and wanted.fetch_offset > log.end_offset
 
 
@@ -266,7 +266,7 @@ def check_fetch(lab: NativeLab, logs: dict[tuple[str, int], Log], rng: Random, v
 
 INDEX_INTERVAL_BYTES = 4096
 IS_ALWAYS_COLD = os.environ.get("PLAIN_SYSTEM_CALLS") == "1"
-"""Cold partitions are looked up side by side. A range that no longer fits the response waits for the next fetch."""
+"""Cold partitions are looked up concurrently. A range that no longer fits the response waits for the next fetch."""
 
 
 def check_records(batches: list[bytes], records: bytes, limit: int, is_first: bool) -> None:

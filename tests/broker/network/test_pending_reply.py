@@ -1,4 +1,4 @@
-"""Something that comes once, and what everybody on its way makes of it."""
+"""One-shot pending replies and their transformations."""
 
 from __future__ import annotations
 

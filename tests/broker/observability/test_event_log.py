@@ -1,4 +1,4 @@
-"""One line an event."""
+"""One line per event."""
 
 from __future__ import annotations
 

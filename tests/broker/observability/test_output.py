@@ -1,4 +1,4 @@
-"""Saying something never waits for who reads it."""
+"""Writing output never blocks on its reader."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_what_nobody_reads_is_left_out_and_counted(pipe: tuple[int, int], caplog
             found += os.read(pipe[0], 1 << 20)
         except BlockingIOError:
             time.sleep(0.001)
-    with contextlib.suppress(BlockingIOError):  # all was read before it was told
+    with contextlib.suppress(BlockingIOError):  # everything was read before the notification
         found += os.read(pipe[0], 1 << 20)
     left_out = caplog.records[0].ottla_fields["lines"]  # type: ignore[attr-defined]
     assert (found.count(b"\n") + left_out, left_out >= 700) == (1000, True)

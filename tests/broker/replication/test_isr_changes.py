@@ -1,4 +1,4 @@
-"""What becomes of proposals to change an ISR, with a controller that answers as it is told."""
+"""Outcomes of ISR change proposals, with a scripted controller."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ TOPIC = uuid.UUID(int=5)
 
 
 class Plane:
-    """Has one proposal, and notes what it is told."""
+    """Has one proposal, and records its outcome."""
 
     def __init__(self) -> None:
         self.readable, self.writable = os.pipe()
@@ -55,7 +55,7 @@ class Plane:
 
 
 def outcome(*answers: ErrorCode, topic: str = "t", is_made_again: bool = False) -> tuple[list[Any], int]:
-    """What the plane is told, and how often the controller was asked, when it gives these answers in turn."""
+    """Return the outcome reported to the data plane and the number of requests, given these responses."""
     image = MetadataDelta().replay_all(
         [
             TopicRecord(name="t", topic_id=TOPIC),

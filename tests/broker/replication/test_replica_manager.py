@@ -1,4 +1,4 @@
-"""What the publisher asks of the data plane, with one that takes notes."""
+"""The publisher's calls to the data plane, checked with a recording fake."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class NotedPlane:
         self.calls: list[Any] = []
         self.is_full = False
         self.disks: dict[str, threading.Event] = {}
-        """By topic: the calls that wait until its disk goes on."""
+        """By topic: the event that blocks calls while its disk is stalled."""
         self.unavailable: list[tuple[str, int, bytes]] = []
 
     def set_unavailable(self, partitions: list[tuple[str, int, bytes]]) -> None:
@@ -65,7 +65,7 @@ class NotedPlane:
         self.served[topic, partition] = SimpleNamespace(topic=topic, topic_id=topic_id, offsets=lambda: offsets)
 
     def stall(self, topic: str) -> threading.Event:
-        """The disk of a topic does not answer until the event is set."""
+        """Stall the disk of a topic until the event is set."""
         self.disks[topic] = threading.Event()
         return self.disks[topic]
 
@@ -267,7 +267,7 @@ def test_what_may_be_in_a_directory_out_of_reach_is_not_made_anew_when_its_leade
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         await commit(TopicRecord(name="t", topic_id=TOPIC), partition_record(0))
         await commit(TopicRecord(name="new", topic_id=NAMESAKE), partition_record(0, NAMESAKE))
-        for leader in (-1, NODE):  # as a start has it: registered, then not fenced any more
+        for leader in (-1, NODE):  # as at startup: registered, then unfenced
             await commit(PartitionChangeRecord(partition_id=0, topic_id=TOPIC, leader=leader))
             assert list(plane.served) == [("new", 0)]
             assert publisher.missing_error("t", 0) is ErrorCode.KAFKA_STORAGE_ERROR
@@ -293,7 +293,7 @@ def topic(name: str, topic_id: uuid.UUID) -> tuple[MetadataRecord, ...]:
 
 
 class Asking:
-    """A change that is asked for beside others; knows when it is answered."""
+    """A change requested concurrently with others, which records its completion."""
 
     def __init__(self, nursery: trio.Nursery, commit: Any, *records: MetadataRecord) -> None:
         self.is_answered = False
@@ -326,7 +326,7 @@ def test_a_disk_that_stalls_while_it_opens_a_partition_holds_up_nobody_else() ->
             assert not raised.is_answered
             plane.calls.clear()
             disk.set()
-        # Answered, and what happened meanwhile holds.
+        # The request completed, and the changes made meanwhile are in effect.
         assert plane.calls == [
             ("create", "slow", 0, 0, "604800000"),
             ("lead", "slow", 0, 1),
@@ -385,7 +385,7 @@ def test_a_disk_that_stalls_while_it_deletes_holds_up_its_namesake_only() -> Non
 
 @pytest.mark.parametrize("stalls_at", ["opening", "deleting"])
 def test_a_topic_waits_for_every_partition_of_its_namesake(stalls_at: str) -> None:
-    """The two have different partitions here, and the data plane holds one topic a name."""
+    """The two have different partitions here, and the data plane holds one topic per name."""
 
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         await commit(*topic("before", uuid.UUID(int=9)))
@@ -399,7 +399,7 @@ def test_a_topic_waits_for_every_partition_of_its_namesake(stalls_at: str) -> No
                 await trio.sleep(10)
             Asking(nursery, commit, RemoveTopicRecord(topic_id=TOPIC))
             await trio.sleep(10)
-            del plane.disks["t"]  # the new topic's disk answers
+            del plane.disks["t"]  # the new topic's disk is not stalled
             second = Asking(nursery, commit, *topic("t", NAMESAKE))
             await trio.sleep(10)
             has_waited = ("t", 0) not in plane.served and not second.is_answered

@@ -1,4 +1,4 @@
-"""Two nodes over loopback: answers in any order, lost connections, peers that are silent or talk nonsense."""
+"""Two nodes over loopback: out-of-order responses, lost connections, and silent or misbehaving peers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ECHO, WAIT, TELL, CLOSE = 1, 2, 3, 4
 
 
 class Node:
-    """Answers what it is asked, and remembers what it was told."""
+    """Responds to requests, and records notifications."""
 
     def __init__(self) -> None:
         self.listening = socket.create_server(("127.0.0.1", 0))

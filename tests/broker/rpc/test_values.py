@@ -1,4 +1,4 @@
-"""Requests to the controller travel as they are."""
+"""Requests to the controller survive serialization unchanged."""
 
 from __future__ import annotations
 

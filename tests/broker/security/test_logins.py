@@ -43,7 +43,7 @@ def credential(mechanism: str, password: str) -> ScramCredential:
 
 
 def log_in(to: ScramServer, mechanism: str, name: str, password: str) -> None:
-    """As another implementation does. Raises: AuthenticationFailed."""
+    """Log in as another implementation does. May raise AuthenticationFailed."""
     client = scramp.ScramClient([mechanism], name, password)
     client.set_server_first(to.respond(client.get_client_first().encode()).decode())
     client.set_server_final(to.respond(client.get_client_final().encode()).decode())

@@ -1,4 +1,4 @@
-"""Which quota counts, and how long it makes a client wait."""
+"""Quota precedence and throttle times."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rules that depend on a response's content, which the recorded answers of Kafka do not reach."""
+"""Rules that depend on a response's content, which Kafka's recorded responses do not cover."""
 
 from __future__ import annotations
 

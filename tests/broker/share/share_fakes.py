@@ -1,4 +1,4 @@
-"""Fakes around the share partitions that a broker leads: a partition, and a share coordinator that answers when let."""
+"""Fakes for share partition tests: a partition, and a share coordinator that responds on demand."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ ACCEPT = (1,)
 
 
 class World:
-    """A topic of one partition, and a share coordinator that answers when it is let."""
+    """A topic with one partition, and a share coordinator that responds on demand."""
 
     def __init__(self) -> None:
         led = PartitionRegistration(replicas=(1,), isr=(1,), leader=1, leader_epoch=3, partition_epoch=0)
@@ -102,14 +102,14 @@ class World:
         return write_share_group_state.WriteShareGroupStateResponse(results=(result,))
 
     def stall(self) -> None:
-        """Let the share coordinator answer only when `may_answer` is set."""
+        """Block the share coordinator's responses until `may_answer` is set."""
         self.may_answer = trio.Event()
 
     async def load(self, settings: ShareGroupSettings = SETTINGS) -> LedSharePartition:
         return await self.partitions.load(KEY, settings)
 
     def acquire(self, led: LedSharePartition, count: int) -> None:
-        """Give member m so many records, each a batch."""
+        """Acquire records for member m, one per batch."""
         at = led.machine.end_offset
         batches = [FetchedBatch(offset, offset) for offset in range(at, at + count)]
         assert led.machine.acquire(

@@ -1,4 +1,4 @@
-"""A share partition, where a single history says more than the property tests do."""
+"""Share partition cases that are clearer as examples than as property tests."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SETTINGS = ShareSettings(record_lock_duration_ms=100, delivery_count_limit=5, pa
 
 
 class Coordinator:
-    """Keeps what it is told, as the share coordinator does."""
+    """Stores the written state, as the share coordinator does."""
 
     def __init__(self) -> None:
         self.start_offset = 0
@@ -61,7 +61,7 @@ def write(machine: SharePartition) -> StateWrite:
 
 
 def test_a_write_that_was_kept_although_it_failed_brings_nothing_back() -> None:
-    """It told of a later start, and the share coordinator forgot what lay before."""
+    """The write advanced the start offset, and the share coordinator dropped the state before it."""
     coordinator = Coordinator()
     machine = coordinator.load()
     assert acquire(machine, range(5)) == [0, 1, 2, 3, 4]
@@ -159,7 +159,7 @@ def test_a_record_whose_lock_is_renewed_may_be_named_again() -> None:
 
 
 def test_nothing_can_be_said_where_nothing_was_acquired() -> None:
-    """As in Kafka 4.3.1: not beyond the end, but of records that nobody has."""
+    """As in Kafka 4.3.1: the error is for records that are not acquired, not for those beyond the end."""
     with pytest.raises(KafkaError) as refused:
         SharePartition(SETTINGS, 3).acknowledge("m", (Acknowledgement(3, 3, (AcknowledgeType.ACCEPT,)),), 0)
     assert refused.value.code is ErrorCode.INVALID_RECORD_STATE
@@ -180,7 +180,7 @@ def test_what_lies_below_the_start_may_be_acknowledged_again_and_again() -> None
     ("ranges", "is_refused"),
     [
         (((0, 1), (2, 3)), False),
-        (((0, 1), (1, 2)), False),  # the partition finds out about that
+        (((0, 1), (1, 2)), False),  # the partition detects this
         (((0, 0), (0, 0)), False),
         (((0, 1), (0, 1)), True),
         (((0, 3), (2, 4)), True),
@@ -227,7 +227,7 @@ def test_what_is_given_up_is_done_with_when_it_has_a_dead_letter() -> None:
     acquire(machine, range(3))
     say(machine, AcknowledgeType.REJECT, 0, 0)
     say(machine, AcknowledgeType.ACCEPT, 1, 2)
-    assert machine.dead_letters() == []  # not before it is kept that it was given up
+    assert machine.dead_letters() == []  # not before the archiving state is persisted
     first = write(machine)
     assert (first.start_offset, first.batches[0].state) == (0, RecordState.ARCHIVING)
     coordinator.keep(first)
@@ -235,14 +235,14 @@ def test_what_is_given_up_is_done_with_when_it_has_a_dead_letter() -> None:
     (run,) = machine.dead_letters()
     assert (run.first_offset, run.last_offset, run.is_rejected) == (0, 0, True)
 
-    # Whoever leads after a crash begins with the same.
+    # The new leader after a crash starts with the same dead letter.
     (again,) = coordinator.load().dead_letters()
     assert (again.first_offset, again.last_offset, again.delivery_count, again.is_rejected) == (0, 0, 1, True)
 
     machine.on_dead_letters([run])
     lost = write(machine)
     machine.on_written(lost, is_kept=False, now_ms=0)
-    assert machine.dead_letters() == []  # it is written; only to be said again
+    assert machine.dead_letters() == []  # already written; only the state write is repeated
     deadline_ms = machine.next_deadline_ms()
     assert deadline_ms is not None
     machine.on_tick(deadline_ms)

@@ -1,4 +1,4 @@
-"""Share sessions: epochs, partitions, and whom they belong to."""
+"""Share sessions: epochs, partitions, and ownership."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The share coordinator under any sequence of requests, restarts and pruning, against a plain model.
 
-What must hold: the state is the model's, offset by offset; whoever comes with an epoch that was succeeded is refused; a
-restart, also from a log that was pruned as far as it may be, changes nothing.
+Invariants: the state matches the model at every offset; requests with stale epochs are rejected; and a restart changes
+nothing, even from a fully pruned log.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class ShareCoordinatorModel(RuleBasedStateMachine):
         self.lab = ShareLab(ShareCoordinatorConfig(snapshot_update_records_per_snapshot=updates))
         self.known: dict[SharePartition, Model] = {}
         self.fences: dict[SharePartition, tuple[int, int]] = {}
-        """The highest leader and state epochs of a state's life."""
+        """The highest leader and state epochs since a state was initialized."""
 
     keys = st.sampled_from([KEY, OTHER])
 
@@ -119,7 +119,7 @@ class ShareCoordinatorModel(RuleBasedStateMachine):
     def prune(self) -> None:
         self.lab.prune(self.lab.machine.prunable())
         for key, known in self.known.items():
-            # Of the leaders before a state was begun anew only the records tell that have gone now.
+            # Leader epochs from before a reinitialization were only in the records that are now pruned.
             state = self.lab.machine._states.get(key)
             assert state is not None
             assert known.leader_epoch <= state.leader_epoch_max <= self.fences[key][0]

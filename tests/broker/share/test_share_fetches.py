@@ -1,4 +1,4 @@
-"""Fetches of share groups: what is read while the world moves on, and acknowledgements whose answers wait."""
+"""Share fetches that race with other changes, and acknowledgements with delayed responses."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Member:
     """A member with a session, whose fetches wait for a minute."""
 
     def __init__(self, world: World, *, beside: Member | None = None) -> None:
-        """Args: beside: Another member of the group."""
+        """Create a member. `beside` is another member of the group."""
         self.key = MEMBER if beside is None else beside.key._replace(member_id=f"{beside.key.member_id}m")
         if beside is not None:
             self.settings, self.fetches = beside.settings, beside.fetches
@@ -63,7 +63,7 @@ class Member:
         return await self.fetches.fetch(self.key, self.session, wanted)
 
     async def acquire(self, into: Acquired, **fields: Any) -> None:
-        """Fetch, and tell of the offsets that it acquired."""
+        """Fetch, and report the acquired offsets."""
         found = await self.fetch(**fields)
         into.add(at for one in found[AT].acquired for at in range(one.first_offset, one.last_offset + 1))
 
@@ -80,7 +80,7 @@ class Acquired:
         self._added.set()
 
     async def wait(self, *offsets: int) -> None:
-        """Return when it is these."""
+        """Wait until exactly these offsets are acquired."""
         with trio.fail_after(10):
             while len(self.offsets) < len(offsets):
                 self._added = trio.Event()
@@ -118,7 +118,7 @@ def test_a_log_that_loses_its_beginning_while_it_is_read_loses_no_more() -> None
 
 
 def test_records_that_are_deleted_hold_up_no_fetch_any_more() -> None:
-    """Somebody had them, and nobody got any further while they had."""
+    """The records were acquired, which blocked all further fetches."""
 
     async def test(world: World) -> None:
         world.start_offset, world.native.high_watermark = 0, 4

@@ -1,4 +1,4 @@
-"""The share coordinator's machine: records against Kafka's bytes, fencing, snapshots, what may be pruned."""
+"""The share coordinator's state machine: records against Kafka's bytes, fencing, snapshots and pruning."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_only_a_coordinator_that_can_commit_denies_a_state(group_id: str) -> Non
 
 
 def test_a_state_that_begins_at_an_offset_is_of_the_leader_of_that_time() -> None:
-    """Else it would be taken for older than the records that it speaks of."""
+    """Otherwise the state would appear older than the records that it describes."""
     lab = ShareLab()
     lab.machine.follow(image_of(leader_epoch=6))
     lab.initialize(-1)

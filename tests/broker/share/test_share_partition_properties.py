@@ -46,7 +46,7 @@ class Coordinator:
 
 
 class SharePartitions(RuleBasedStateMachine):
-    """One leader after the other; a log that grows, and loses its beginning; writes that succeed, fail or are lost."""
+    """Changing leaders, a log that grows and is trimmed, and writes that succeed, fail or are lost."""
 
     @initialize(start=st.integers(0, 3))
     def begin(self, start: int) -> None:
@@ -57,16 +57,16 @@ class SharePartitions(RuleBasedStateMachine):
         self.log_start = start
         self.log_end = start
         self.held: dict[int, Held] = {}
-        """Who has what, and may still say so."""
+        """Acquired records that their members may still acknowledge."""
         self.deciding: dict[int, tuple[int, AcknowledgeType]] = {}
-        """By which write what shall become of a record."""
+        """Pending acknowledgements by offset: the write and the acknowledgement type."""
         self.counts: dict[int, int] = {}
-        """Deliveries that the leader of now knows of."""
+        """Delivery counts known to the current leader."""
         self.final: set[int] = set()
-        """What the coordinator knows to be done with."""
+        """Offsets that are final at the coordinator."""
         self.under_way: StateWrite | None = None
         self.is_coordinator_ahead = False
-        """A write that failed for all that its leader knows was kept nevertheless."""
+        """A write was persisted although the leader saw it fail."""
 
     # The log
 
@@ -137,7 +137,7 @@ class SharePartitions(RuleBasedStateMachine):
     @precondition(lambda self: self.held)
     @rule(data=st.data(), kinds=st.lists(st.sampled_from(AcknowledgeType), min_size=1, max_size=4))
     def acknowledge(self, data: Any, kinds: list[AcknowledgeType]) -> None:
-        """Something is said of a range that begins with a record of a member; whether it has all of it will be seen."""
+        """Acknowledge a range that starts at one of a member's records. The member may not hold all of it."""
         first = data.draw(st.sampled_from(sorted(self.held)))
         member = self.held[first].member
         said = Acknowledgement(first, first + len(kinds) - 1, kinds)
@@ -161,7 +161,7 @@ class SharePartitions(RuleBasedStateMachine):
 
     @rule(member=st.sampled_from(MEMBERS), first=st.integers(0, 40))
     def acknowledge_of_others(self, member: str, first: int) -> None:
-        """What is not a member's own it cannot acknowledge."""
+        """A member cannot acknowledge records that it has not acquired."""
         if first < self.machine.start_offset or (first in self.held and self.held[first].member == member):
             return
         with pytest.raises(KafkaError):
@@ -238,7 +238,7 @@ class SharePartitions(RuleBasedStateMachine):
 
     @rule()
     def crash(self) -> None:
-        """Another leader goes on from what was kept."""
+        """Start a new leader from the persisted state."""
         self.under_way = None
         self.is_coordinator_ahead = False
         self.machine = self.coordinator.load()
@@ -252,7 +252,7 @@ class SharePartitions(RuleBasedStateMachine):
             if run.delivery_count
         }
 
-    # What always holds
+    # Invariants
 
     @invariant()
     def runs_are_as_the_model_says(self) -> None:
@@ -280,7 +280,7 @@ class SharePartitions(RuleBasedStateMachine):
             assert self.coordinator.start_offset <= max(self.machine.start_offset, self.log_start)
 
     def teardown(self) -> None:
-        """One member that works, and a coordinator that keeps what it is told, come to the end of everything."""
+        """With one working member and a healthy coordinator, all records are eventually processed."""
         if not hasattr(self, "machine"):
             return
         self.end_writing("kept") if self.under_way is not None else None

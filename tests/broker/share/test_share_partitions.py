@@ -1,4 +1,4 @@
-"""The share partitions that a broker leads: loaded once, written one write at a time, forgotten at the right time."""
+"""The share partitions that a broker leads: loaded once, written one write at a time, evicted at the right time."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ def test_is_forgotten_when_nobody_reads_it() -> None:
 
 @pytest.mark.parametrize(("start", "told"), [(LATEST, [5]), (EARLIEST, [])])
 def test_where_a_group_begins_is_kept_unless_it_is_where_the_log_does(start: int, told: list[int]) -> None:
-    """Who comes back is not to begin behind what was produced meanwhile."""
+    """A returning group must not skip the records produced meanwhile."""
 
     async def test(world: World) -> None:
         world.start_offset = -1
@@ -149,7 +149,7 @@ def test_where_a_group_begins_is_kept_unless_it_is_where_the_log_does(start: int
 
 
 def test_a_state_of_records_that_the_log_has_lost_is_cut() -> None:
-    """What is appended in their place is not taken for done with, however much it is."""
+    """New records at the lost offsets must not count as processed, however many there are."""
 
     async def test(world: World) -> None:
         world.written_by, world.start_offset, world.native.high_watermark = 1, 4, 50
@@ -206,7 +206,7 @@ def test_is_forgotten_once_it_is_written_if_nobody_reads_it_then() -> None:
 
 
 def test_a_topic_that_has_taken_the_place_of_another_of_its_name() -> None:
-    """The metadata does not tell yet."""
+    """The metadata does not show the change yet."""
 
     async def test(world: World) -> None:
         world.native.topic_id = bytes(16)

@@ -1,4 +1,4 @@
-"""Many changes of runs at once are what they are one by one."""
+"""Applying changes to runs in bulk equals applying them one by one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is configured for a share group, out of its own settings and the broker's."""
+"""The effective configuration of a share group, from group and broker settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The batches of a share partition against a model that knows each offset by itself; a machine against one by key."""
+"""Share state batches against a per-offset model, and the state machine against a per-key model."""
 
 from __future__ import annotations
 

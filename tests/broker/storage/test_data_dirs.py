@@ -61,7 +61,7 @@ def test_a_fresh_directory_does_not_take_the_place_of_the_metadata(paths: list[s
 def test_no_fresh_directory_is_formatted_while_the_ones_that_know_the_cluster_are_away(
     tmp_path: Path, paths: list[str]
 ) -> None:
-    """It would belong to a cluster of its own for ever."""
+    """It would permanently belong to a separate cluster."""
     open_data_dirs(paths[:1], node_id=1)
     break_disk(tmp_path / "a")
     with pytest.raises(OSError, match="levels of symbolic links"):
@@ -100,7 +100,7 @@ def test_the_same_directory_may_be_written_in_other_words(paths: list[str]) -> N
 
 
 class Died(Exception):
-    """A process does not come so far."""
+    """Simulates a crash at this point."""
 
 
 @pytest.mark.parametrize("how", [Died, OSError], ids=["crash", "no room"])
@@ -108,7 +108,7 @@ class Died(Exception):
 def test_formatting_that_was_cut_off_is_done_again(
     paths: list[str], monkeypatch: pytest.MonkeyPatch, at: int, how: type[Exception]
 ) -> None:
-    """At each of its syncs, two for a directory."""
+    """Crash at each sync, two per directory."""
     left = at
 
     def sync(_descriptor: int) -> None:

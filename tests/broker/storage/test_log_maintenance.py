@@ -1,4 +1,4 @@
-"""What the log says of recoveries."""
+"""Logging of log recovery."""
 
 from __future__ import annotations
 

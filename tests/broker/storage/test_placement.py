@@ -1,4 +1,4 @@
-"""In which log directory a new partition is made."""
+"""The choice of log directory for a new partition."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Directories:
         self.made = 0
 
     def make(self, at_ms: int = START_MS) -> str:
-        """Make a partition of a topic of its own; returns the name of its log directory."""
+        """Create a partition of a new topic, and return the name of its log directory."""
         self.made += 1
         self.plane.create_partition(
             f"t{self.made}", 0, topic_id=uuid.uuid4().bytes, config={}, leader_epoch=0, wall_ms=at_ms
@@ -43,7 +43,7 @@ def directories(tmp_path: Path) -> Iterator[Directories]:
 
 
 def take_away(path: Path) -> Path:
-    """Have a directory look like the one below a disk that was unmounted."""
+    """Make a directory look like the mount point of an unmounted disk."""
     return (path / "meta.properties").rename(path.parent / f"of-{path.name}")
 
 
@@ -84,7 +84,7 @@ def test_where_none_takes_it_the_error_says_so(directories: Directories) -> None
 
 
 def test_what_could_only_be_begun_is_taken_back(directories: Directories) -> None:
-    """As on a full disk: a directory can be made, and no file written in it."""
+    """As on a full disk: a directory can be created, but no file can be written in it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))
     try:

@@ -1,4 +1,4 @@
-"""What is said of the log directories of replicas, and what a directory out of reach does to them."""
+"""Reporting the log directories of replicas, and the effect of an offline directory."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_what_was_never_assigned_may_be_in_a_directory_that_is_offline_if_it_is_
 
 
 def test_a_directory_that_was_registered_and_is_not_here_is_away() -> None:
-    """Nothing tells that of one whose disk is not mounted, or that is not configured any more."""
+    """An unmounted or no longer configured directory cannot be detected otherwise."""
     image, topic = topic_in(DIRECTORY_UNASSIGNED)
     for had, is_away in (((A,), False), ((A, B), False), ((B, GONE), True)):
         registered = image_of(
@@ -129,7 +129,7 @@ def test_the_name_of_what_may_be_out_of_reach_can_be_used_again() -> None:
 
 
 class Assigning:
-    """Partitions in directories, and a controller that may be away."""
+    """Partitions in directories, and a controller that may be unavailable."""
 
     def __init__(self) -> None:
         self.log_dirs: dict[tuple[str, int], int] = {}
@@ -158,7 +158,7 @@ class Assigning:
         )
 
     def run(self) -> None:
-        """For longer than the controller is away."""
+        """Run for longer than the controller is unavailable."""
 
         async def main() -> None:
             with trio.move_on_after(2 * (self.refusals + 1) * RETRY_S):

@@ -1,4 +1,4 @@
-"""The transaction coordinator's decisions, one at a time. Its answers to wrong requests are in tests/golden."""
+"""The transaction coordinator's decisions, one at a time. tests/golden covers invalid requests."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_what_comes_while_a_transaction_is_being_ended_waits_for_its_end() -> No
 
 
 def test_the_end_of_the_next_transaction_waits_for_the_end_of_this_one() -> None:
-    """A client that gives up at once, before any record of its next transaction arrived, is not fenced."""
+    """A client that aborts immediately, before any record of its next transaction arrived, is not fenced."""
     bench, producer = opened()
     _, producer_id, epoch = bench.end(producer, commit=True)
     abort = bench.send_end((producer_id, epoch), commit=False)
@@ -218,7 +218,7 @@ def test_the_last_epoch_is_followed_by_a_new_producer_id() -> None:
 
 
 def test_a_client_goes_on_with_its_new_producer_id_while_the_last_transaction_is_being_ended() -> None:
-    """It has the new id from the answer to EndTxn, which is sent before the markers are written."""
+    """The new id is in the EndTxn response, which is sent before the markers are written."""
     bench = with_epoch(LAST)
     assert bench.add((7, LAST)) is NONE
     assert bench.end((7, LAST), commit=True) == (NONE, 100, 0)
@@ -319,7 +319,7 @@ def test_records_that_cannot_be_read_harm_no_others() -> None:
 
 
 class TestThousandsAtOnce:
-    """Whatever is due together, others have their turn after each few: what a tick decides is bounded."""
+    """The work per tick is bounded, so many simultaneous deadlines do not starve other tasks."""
 
     config = TransactionConfig(
         transactional_id_expiration_ms=2 * TIMEOUT_MS,
@@ -336,7 +336,7 @@ class TestThousandsAtOnce:
 
     @staticmethod
     def parts(bench: TransactionBench) -> tuple[list[int], list[int]]:
-        """Let time pass until nothing is due; returns how many records were written and endings handed out by tick."""
+        """Advance until nothing is due. Return the numbers of records written and transactions ended per tick."""
         written, ended = [], []
         while (due_ms := bench.shard.next_deadline_ms()) is not None and due_ms <= bench.now.now_ms:
             before = len(bench.log), len(bench.endings)

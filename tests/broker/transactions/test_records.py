@@ -1,4 +1,4 @@
-"""Records of `__transaction_state` against those of a real Kafka, which said itself what they mean."""
+"""`__transaction_state` records against those that Kafka wrote and decoded."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_kafkas_records_are_read_and_written(row: dict[str, Any]) -> None:
     written = records.record(content.transactional_id, content.transaction, transaction_version=row["says"]["version"])
     assert written.key == key
     assert written.value is not None
-    # Partitions of a topic stand in no order in Kafka's: compared is what is read from them.
+    # Kafka writes a topic's partitions in no fixed order, so compare the decoded values.
     assert len(written.value) == len(value)
     assert records.decode(written.key, written.value) == content
 

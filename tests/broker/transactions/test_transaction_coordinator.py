@@ -1,4 +1,4 @@
-"""The transaction coordinator's shell: what it does about transactions whose markers it may not write."""
+"""The transaction coordinator runtime: transactions whose markers it may not write."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ UNUSED = cast(Any, None)
 def test_markers_are_written_only_in_the_epoch_that_found_the_decision(
     epochs: list[int | None], expected: list[int]
 ) -> None:
-    """The log was loaded here, but another broker leads it, or led it while a marker was under way."""
+    """The log was loaded here, but another broker leads it, or led it while a marker was in flight."""
     written: list[int] = []
 
     async def write(*, coordinator_epoch: int, **_: object) -> dict[tuple[str, int], ErrorCode]:

@@ -1,8 +1,8 @@
 """The transaction coordinator under any order of requests, markers, lost writes, restarts and time.
 
-What must hold: a transaction is decided once, for all its partitions, and never the other way later; who was told that
-it is committed sees it committed; partitions that were acknowledged are ended with it; no two producers share an
-epoch; nothing is ended before its decision is committed; and in the end no transaction hangs.
+Invariants: a transaction is decided once, for all its partitions; an acknowledged commit stays committed; every
+acknowledged partition gets a marker; no two producers share an epoch; no marker precedes the committed decision; and in
+the end no transaction hangs.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Producer = tuple[int, int]
 
 
 class Client:
-    """A program with a transactional id: what it holds, and what it asked and is not answered."""
+    """A client with a transactional id: its producer state and its pending request."""
 
     def __init__(self) -> None:
         self.producer: Producer | None = None
@@ -40,7 +40,7 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         self.clients = {(name, i): Client() for name in ("tx", "other") for i in range(3)}
         self.given: set[Producer] = set()
         self.committed: dict[tuple[str, Producer], set[tuple[str, int]]] = {}
-        """What clients of the new rules were told is committed, by transaction: its partitions."""
+        """The partitions of each transaction whose commit was acknowledged to a KIP-890 client."""
         self.seen: dict[tuple[str, int, int], Ending] = {}
         """Endings by the epoch of their markers."""
         self.marked: set[Ending] = set()
@@ -73,13 +73,13 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
             self.hear()
 
     def hear(self) -> None:
-        """Take what was answered."""
+        """Process the responses."""
         for (name, _), client in self.clients.items():
             if client.asked is None or client.asked[1] not in self.bench.replies:
                 continue
             (kind, token, detail), client.asked = client.asked, None
             if self.bench.replies[token].error is not ErrorCode.NONE:
-                client.producer = None  # nobody knows what became of it: start again
+                client.producer = None  # the outcome is unknown: start again
             elif kind == "init":
                 self.on_initialised(client, *self.bench.initialised(token))
             elif kind == "add":
@@ -91,7 +91,7 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
     def on_initialised(self, client: Client, error: ErrorCode, producer_id: int, epoch: int) -> None:
         if error is ErrorCode.NONE:
             producer = (producer_id, epoch)
-            # A repetition may be told the same epoch again, but only the one whose epoch went before.
+            # A retry may get the same epoch again, but only from the holder of the previous epoch.
             assert producer not in self.given or all(c.producer != producer for c in self.clients.values())
             self.given.add(producer)
             client.producer = producer
@@ -117,7 +117,7 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         elif error is not ErrorCode.CONCURRENT_TRANSACTIONS:
             client.producer = None
 
-    # The world
+    # External events
 
     @rule()
     def hold(self) -> None:
@@ -159,7 +159,7 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
             if client.asked is not None:
                 client.asked, client.producer = None, None
 
-    # What must hold
+    # Invariants
 
     @invariant()
     def endings_are_decided_once_and_from_committed_records(self) -> None:
@@ -181,7 +181,7 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
                 assert partitions <= ending.partitions
 
     def teardown(self) -> None:
-        """Let everything come to rest: nothing may hang."""
+        """Run until idle. No transaction may hang."""
         if not hasattr(self, "bench"):
             return
         bench = self.bench

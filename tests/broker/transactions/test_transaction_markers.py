@@ -19,7 +19,7 @@ A, B = ("a", 0), ("b", 0)
 
 
 class World:
-    """Partitions by name, and a group coordinator that answers when it is let."""
+    """Partitions by name, and a group coordinator that responds on demand."""
 
     def __init__(self) -> None:
         self.partitions = {at: FakePartition() for at in (A, B, GROUPS)}

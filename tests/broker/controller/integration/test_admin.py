@@ -1,4 +1,4 @@
-"""Topics and configurations through real sockets: an answer means that it is so."""
+"""Topic and config administration over real sockets: a change is in effect when its response arrives."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_a_deleted_topic_is_gone_at_once_and_its_name_free(wire: Wire) -> None:
         assert create(wire, "again") == [ErrorCode.NONE]
         assert wire.produce("again", b"%d" % number).base_offset == 0
         assert delete(wire, "again") is ErrorCode.NONE
-        # While the files go the partition says that it leads no more; clients look again after either.
+        # While its files are deleted, the partition reports that it is not the leader. Clients retry either error.
         gone = {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.NOT_LEADER_OR_FOLLOWER}
         assert wire.produce("again", b"late").error_code in gone
         assert topic_id(wire, "again") is None

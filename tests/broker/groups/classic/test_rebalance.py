@@ -1,4 +1,4 @@
-"""Joining, syncing, leaving, and everything that ends by itself."""
+"""Joining, syncing, leaving, and timeouts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members with a group.instance.id: a restart keeps the place, and only one incarnation may speak."""
+"""Static members (group.instance.id): membership survives a restart, and older incarnations are fenced."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ def test_a_partition_is_given_only_after_its_owner_let_go() -> None:
     assert (response.member_epoch, group.assigned(response)) == (3, {})
     b.take(response)
     assert group.describe_consumers().group_state == "Reconciling"
-    # The owner is told to keep two; as long as it does not say that it has only these, nothing moves.
+    # The owner is assigned two partitions. Nothing moves until it reports that it owns only those.
     asked = group.beat("a", 2, owned=ALL)
     assert (asked.member_epoch, group.assigned(asked)) == (2, {"topic": (0, 1)})
     assert group.assigned(group.beat("a", 2, owned=ALL)) is None
@@ -140,7 +140,7 @@ def test_epochs_that_cannot_be_are_fenced() -> None:
     group.enter("b")
     group.beat("a", 2, owned=ALL)
     group.beat("a", 2, owned={"topic": [0, 1]})
-    # The answer with epoch 3 was lost: the member may say 2 again if it has nothing else.
+    # The response with epoch 3 was lost: the member may resend epoch 2 if it owns no other partitions.
     retried = group.beat("a", 2, owned={"topic": [0, 1]})
     assert (retried.error_code, retried.member_epoch) == (ErrorCode.NONE, 3)
     assert group.beat("a", 2, owned=ALL).error_code is ErrorCode.FENCED_MEMBER_EPOCH

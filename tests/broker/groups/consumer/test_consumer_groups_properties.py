@@ -1,7 +1,7 @@
-"""Consumer groups under any sequence of clients, topics, clocks, lost answers, lost writes and restarts.
+"""Consumer groups under any sequence of clients, topics, clocks, lost responses, lost writes and restarts.
 
-What must hold whatever happens: no two members have one partition, also by what clients believe; epochs only rise; the
-log says the same as the memory of whoever wrote it; and once the world holds still, everything is assigned evenly.
+Invariants: no two members own one partition, in the clients' view either; epochs only rise; the log matches the
+coordinator's memory; and once changes stop, all partitions are assigned evenly.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ REBALANCE_MS = 20_000
 
 
 class Client(Consumer):
-    """A consumer that may lose answers, and may be slow to let go."""
+    """A consumer that may lose responses, and may be slow to release partitions."""
 
     incarnation: int = 0
     must_repeat: bool = False
-    """An answer did not come: what it told of itself then may not have arrived."""
+    """A response is missing, so the fields of that request must be sent again."""
     regex: str | None = None
 
 
@@ -45,7 +45,7 @@ class ConsumerGroupModel(RuleBasedStateMachine):
             consumer_defaults=ConsumerGroupConfig(assignment_interval_ms=interval_ms),
             consumer_group_max_size=size_max,
             targets_quiet_ms=quiet_ms,
-            # Else a group that is empty for long is deleted, and the next one of its name begins anew.
+            # Otherwise a group that stays empty is deleted, and the next one of that name starts from scratch.
             offsets_retention_check_interval_ms=2**40,
         )
         self.quiet_ms = quiet_ms
@@ -64,7 +64,7 @@ class ConsumerGroupModel(RuleBasedStateMachine):
         self.next_offset = 1
         self.acknowledged = -1
         self.committing: dict[int, int] = {}
-        """Offsets by the tokens of commits that are not answered yet."""
+        """Offsets of pending commits, by token."""
 
     clients_at = st.integers(0, CLIENTS - 1)
 
@@ -139,7 +139,7 @@ class ConsumerGroupModel(RuleBasedStateMachine):
 
     @rule(times=st.integers(1, 20), some=st.sets(clients_at))
     def stay_some(self, times: int, some: set[int]) -> None:
-        """Clients that have nothing to say stay members, however long that lasts and whoever answers them."""
+        """Idle clients remain members indefinitely, whether or not their heartbeats hit the cache."""
         for _ in range(3):
             self.poll_together([self.clients[at] for at in sorted(some)])
             self.group.advance(1_000)
@@ -156,7 +156,7 @@ class ConsumerGroupModel(RuleBasedStateMachine):
 
     @rule(at=clients_at, times=st.integers(1, 4), end=st.sampled_from(["committed", "held", "lost"]))
     def commit_offsets(self, at: int, times: int, end: str) -> None:
-        """Commits that are alike go past the machine from the second on."""
+        """Commit offsets. Similar commits after the first bypass the state machine."""
         client = self.clients[at]
         for i in range(times):
             if end != "committed" and i == times - 1:
@@ -191,13 +191,13 @@ class ConsumerGroupModel(RuleBasedStateMachine):
 
     @rule(at=clients_at)
     def restart_client(self, at: int) -> None:
-        """It forgets everything, and comes back under another id."""
+        """Restart a client without state and with a new id."""
         client = self.clients[at]
         client.incarnation += 1
         client.member_id = f"{client.member_id[0]}-{client.incarnation}"
         client.epoch, client.owned = 0, {}
 
-    # What the world does
+    # External events
 
     @rule(counts=st.dictionaries(st.sampled_from(TOPICS), st.integers(1, 4)))
     def change_topics(self, counts: dict[str, int]) -> None:
@@ -252,7 +252,7 @@ class ConsumerGroupModel(RuleBasedStateMachine):
 
     @rule()
     def use_as_classic_group(self) -> None:
-        """Somebody uses the empty group by the classic protocol, and leaves."""
+        """Join the empty group with the classic protocol, and leave."""
         consumers = self.consumers
         if self.group.holding or self.group.gathering or (consumers is not None and len(consumers.members)):
             return
@@ -266,11 +266,11 @@ class ConsumerGroupModel(RuleBasedStateMachine):
 
     @rule(are_gathered=st.booleans())
     def requests_come_together(self, are_gathered: bool) -> None:
-        """Until the next such moment, if they are gathered."""
+        """If batching is on, requests are batched until the next call of this rule."""
         self.group.flush()
         self.group.gathering = are_gathered
 
-    # What must hold
+    # Invariants
 
     @property
     def consumers(self) -> ConsumerGroup | None:
@@ -287,7 +287,7 @@ class ConsumerGroupModel(RuleBasedStateMachine):
 
     @invariant()
     def clients_have_no_more_than_the_coordinator_knows(self) -> None:
-        """Those that are still members at their epoch: who was put out in the meantime learns of it when it asks."""
+        """Covers members at their current epoch: a removed member only finds out with its next request."""
         group = self.consumers
         names = {topic_id: name for name, topic_id in self.group.image.topic_ids.items()}
         for client in self.clients:
@@ -354,7 +354,7 @@ class ConsumerGroupModel(RuleBasedStateMachine):
         assert not table.superseded()
 
     def teardown(self) -> None:
-        """Once the world holds still: even, complete, stable; and when clients fall silent, empty."""
+        """Once changes stop, the assignment is even, complete and stable. Without heartbeats the group empties."""
         if not hasattr(self, "group"):
             return
         self.group.holding = False

@@ -1,4 +1,4 @@
-"""Offsets of consumer groups: who may commit, read and delete them, and when they go."""
+"""Consumer group offsets: validation of commits, fetches and deletions, and expiration."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ def test_expressions_mean_topics_that_match_from_end_to_end() -> None:
 
 
 def test_topics_that_are_named_come_first_and_those_that_match_soon_after() -> None:
-    """As from Kafka 4.3.1, except that who has nothing is told to send its next heartbeat soon."""
+    """As in Kafka 4.3.1, except that a member without partitions gets a short heartbeat interval."""
     group = ConsumerContext(topics={"topic": 1, "other": 1})
     response = group.enter("a", None, subscribed_topic_regex="top..")
     assert (response.member_epoch, group.assigned(response), response.heartbeat_interval_ms) == (1, {}, 100)
@@ -95,5 +95,5 @@ def test_expressions_that_cannot_be_read_are_refused() -> None:
     for regex in ("(", "(?=look)", r"(a)\1"):
         response = group.enter("a", None, subscribed_topic_regex=regex)
         assert response.error_code is ErrorCode.INVALID_REGULAR_EXPRESSION
-    # What would take a backtracking engine for ever.
+    # A backtracking engine would take exponential time.
     assert group.enter("b", None, subscribed_topic_regex="(a*)*b").error_code is ErrorCode.NONE

@@ -88,7 +88,7 @@ def classic_assignment(*partitions: int) -> bytes:
 
 
 def settled_classic(group: ConsumerContext, *instance_ids: str | None) -> tuple[int, list[str]]:
-    """A stable classic group with the four partitions of the topic in turns; returns its generation and members."""
+    """Create a stable classic group with four partitions assigned round-robin. Return generation and members."""
     tokens, ids = [], []
     for instance_id in instance_ids:
         member_id = "" if instance_id else group.ask_for_id()
@@ -105,7 +105,7 @@ def settled_classic(group: ConsumerContext, *instance_ids: str | None) -> tuple[
 
 
 def rejoin(group: ConsumerContext, member_id: str, *owned: int) -> tuple[int, tuple[int, ...]]:
-    """What a cooperative consumer does when told to: join with what it has, sync; returns (generation, assigned)."""
+    """Rejoin with the owned partitions and sync, like a cooperative consumer. Return (generation, assigned)."""
     metadata = (
         subscription("topic")
         + struct.pack(">ih5si", 1, 5, b"topic", len(owned))
@@ -132,7 +132,7 @@ def test_a_classic_group_in_use_takes_a_consumer_and_is_a_consumer_group_then() 
     assert {m: d.member_type for m, d in described.items()} == {a: 0, "b": 1}
     assert [t.partitions for t in described[a].assignment.topic_partitions] == [(0, 1, 2, 3)]
     assert group.restarted().durable() == group.durable()
-    # The classic member is told to join again, gives up half, and the other gets it.
+    # The classic member must rejoin and releases half of its partitions, which the other member gets.
     assert group.heartbeat(a, generation_id) is ErrorCode.REBALANCE_IN_PROGRESS
     assert rejoin(group, a, 0, 1, 2, 3) == (1, (0, 1))
     b.poll()
@@ -315,7 +315,7 @@ def test_a_lost_upgrade_and_a_lost_downgrade_change_nothing() -> None:
 
 
 def test_a_member_that_was_heard_of_before_the_conversion_keeps_its_own_session() -> None:
-    """What stood ends with the conversion, and only then the machine is told when the member was heard of."""
+    """The conversion invalidates the cache. Only then does the state machine learn of the last heartbeat."""
     group = ConsumerContext()
     generation_id, (a,) = settled_classic(group, None)
     for _ in range(2):

@@ -1,8 +1,7 @@
-"""One group with consumers of both protocols, coming and going in any order (KIP-848: online migration).
+"""One group with consumers of both protocols, joining and leaving in any order (KIP-848: online migration).
 
-What must hold whatever happens: a group is of one kind at a time, no two members of a consumer group have one
-partition, the log says the same as the memory of whoever wrote it, every request is answered, and the group is empty
-once everybody is silent.
+Invariants: a group has one type at a time, no two members of a consumer group own one partition, the log matches the
+coordinator's memory, every request gets a response, and the group empties once all heartbeats stop.
 """
 
 from __future__ import annotations
@@ -211,7 +210,7 @@ class GroupMigrationModel(RuleBasedStateMachine):
     def restart_classic(self, at: int) -> None:
         self.classic[at].reset()
 
-    # What the world does
+    # External events
 
     @rule(ms=st.sampled_from([0, 5_000, 10_000, 30_000, 45_000]))
     def advance(self, ms: int) -> None:
@@ -256,7 +255,7 @@ class GroupMigrationModel(RuleBasedStateMachine):
             client.joining = client.syncing = None
         self.checked = 0
 
-    # What must hold
+    # Invariants
 
     @property
     def consumers(self) -> ConsumerGroup | None:

@@ -1,4 +1,4 @@
-"""Members that come while others do, or while targets are written: they wait, and are served by one computation."""
+"""Members that join together, or while a target assignment is being written, share one assignment computation."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_members_that_come_together_get_what_they_keep() -> None:
     assert (described.group_epoch, described.assignment_epoch) == (5, 5)
     for token in others:
         response = group.reply_to(token)
-        # The first member has everything still, and has to let go before anybody else gets something.
+        # The first member still owns all partitions, and must release some before others get any.
         assert (response.member_epoch, group.assigned(response)) == (5, {})
     asked = group.beat("a", 2, owned={"topic": range(6)})
     kept = group.assigned(asked)
@@ -54,7 +54,7 @@ def test_a_member_that_is_leaving_makes_nobody_wait() -> None:
 
 
 def test_who_waits_may_let_go_in_the_same_request() -> None:
-    """What a member says it has counts where its heartbeat is finished, as it counts where it is not put off."""
+    """The owned partitions in a deferred heartbeat take effect when it completes, like those of any other."""
     group = ConsumerContext()
     a, b = Consumer(group, "a"), Consumer(group, "b")
     a.poll()
@@ -185,7 +185,7 @@ def test_members_that_wait_may_leave_and_be_the_last() -> None:
 
 
 def test_a_static_member_that_left_for_a_while_is_not_brought_back_by_what_it_asked_before() -> None:
-    """Its request waits on a connection that is gone, and its next process finds its place free."""
+    """Its request is parked on a closed connection, and its next process can take over the instance id."""
     group = ConsumerContext()
     whole = {"rebalance_timeout_ms": 30_000, "owned": {}, "subscribed_topic_names": ("topic",), "instance_id": "s"}
     with group.holding_commits():

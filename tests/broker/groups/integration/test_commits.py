@@ -1,4 +1,4 @@
-"""Offset commits through a whole broker: they are read, survive, and are refused to whom the group has left behind."""
+"""Offset commits through a broker: they can be fetched, survive restarts, and are rejected for stale members."""
 
 from __future__ import annotations
 
@@ -250,7 +250,7 @@ def test_acknowledged_commits_survive_kill_9(tmp_path: Path) -> None:
             with Wire(broker.port) as wire:
                 for group in groups:
                     found = fetch(wire, group)
-                    # What was on its way may have been committed or not.
+                    # The commit in flight may or may not have been applied.
                     assert found in (acknowledged[group], acknowledged[group] + 1), (round_, group)
                     acknowledged[group] = int(found)
         assert broker.terminate() == 0

@@ -1,4 +1,4 @@
-"""Groups through a whole broker: Kafka's answers over sockets, and a broker that is killed."""
+"""Groups through a broker: Kafka's recorded responses over sockets, and a broker kill."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ SETTINGS = {"num.partitions": "2"}
 
 
 def create_topic(wire: Wire, name: str) -> None:
-    """Have a topic made by asking for it."""
+    """Create a topic through auto-creation."""
     request = MetadataRequest(topics=(MetadataRequestTopic(name=name),), allow_auto_topic_creation=True)
     for _ in range(100):
         (topic,) = wire.ask(ApiKey.METADATA, 12, request).topics

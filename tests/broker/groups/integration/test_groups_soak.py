@@ -37,7 +37,7 @@ AGAIN = {
 
 
 class Member(threading.Thread):
-    """One member of a group of its own: joins, commits as fast as it can, and comes back after each crash."""
+    """The only member of a group: joins, commits as fast as it can, and reconnects after each crash."""
 
     def __init__(self, broker: BrokerProcess, group_id: str) -> None:
         super().__init__(daemon=True)
@@ -63,7 +63,7 @@ class Member(threading.Thread):
 
     def talk(self, wire: Wire) -> None:
         fetch = OffsetFetchRequest(groups=(OffsetFetchRequestGroup(group_id=self.group_id, topics=None),))
-        while True:  # also the last time: a group that is still being loaded then is yet to be looked at
+        while True:  # also after the last crash: a group that is still loading must be checked too
             (group,) = wire.ask(ApiKey.OFFSET_FETCH, 9, fetch).groups
             if group.error_code is ErrorCode.NONE:
                 break

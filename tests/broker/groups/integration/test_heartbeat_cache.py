@@ -1,4 +1,4 @@
-"""Heartbeats that the data plane answers: through a whole broker, members stay, hear of changes, and end."""
+"""Heartbeats served by the data plane of a real broker: members stay alive, see changes, and expire."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ def test_a_rebalance_is_heard_of_by_the_next_heartbeat(port: int) -> None:
         other.send(ApiKey.JOIN_GROUP, 3, request)
         until = time.monotonic() + PATIENCE_S
         while member.beat() is ErrorCode.NONE:
-            # The join may only be on its way; once it is here, every heartbeat says so.
+            # The join may still be in flight. Once it arrives, every heartbeat reports the rebalance.
             assert time.monotonic() < until
         assert member.beat() is ErrorCode.REBALANCE_IN_PROGRESS
 

@@ -1,6 +1,6 @@
-"""Offsets in an open transaction over a restart: they pend in the log, and markers over the wire decide on them.
+"""Pending transactional offsets survive a restart, and markers sent over the wire commit or abort them.
 
-They are put into the log as Kafka's own tools write to internal topics, so that no transaction coordinator is needed.
+They are written directly to the internal topic, as Kafka's tools do, so no transaction coordinator is needed.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ INDEX = partition_of(GROUP, 50)
 
 
 def put(wire: Wire, offset: int) -> None:
-    """Have an offset of the group pend in the log."""
+    """Write a pending offset of the group to the log."""
     now_ms = round(time.time() * 1000)
     record = records.offset_commit(GROUP, "t", 0, OffsetCommitValue(offset, commit_timestamp_ms=now_ms))
     batch = build_batch(

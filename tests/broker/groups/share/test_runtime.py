@@ -1,4 +1,4 @@
-"""What passes between the two coordinators of share groups."""
+"""Interaction between the group coordinator and the share coordinator."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ RESPONSE = AlterShareGroupOffsetsResponse(throttle_time_ms=1)
 
 
 class Groups:
-    """A group coordinator, the runtime of which is itself: what is asked is committed when a test says so."""
+    """A fake group coordinator and runtime in one. The test decides when requests commit."""
 
     def __init__(self) -> None:
         self.runtime = self.share_states = self.share_heartbeats = self

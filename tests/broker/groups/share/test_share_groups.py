@@ -1,4 +1,4 @@
-"""Share groups: records against Kafka's bytes, membership, states that begin and go, and what is told of them."""
+"""Share groups: records against Kafka's bytes, membership, state initialization and deletion, and descriptions."""
 
 from __future__ import annotations
 

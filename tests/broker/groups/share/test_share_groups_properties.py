@@ -1,7 +1,7 @@
 """Share groups under any sequence of members, topics, clocks, lost writes and restarts; and the simple assignor.
 
-What must hold whatever happens: nobody has a partition without a state; epochs only rise; the log says the same as the
-memory of whoever wrote it; and once the world holds still, each partition that is wanted has a member.
+Invariants: no partition is assigned before its state is initialized; epochs only rise; the log matches the
+coordinator's memory; and once changes stop, each subscribed partition has a member.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class ShareGroupModel(RuleBasedStateMachine):
         self.wants: dict[str, tuple[str, ...]] = dict.fromkeys("abc", ("t",))
         self.committed_epoch = 0
         self.unheard: set[str] = set()
-        """Members that do not know whether they were heard: they say everything again."""
+        """Members whose last request may be lost. They resend all fields."""
 
     def poll(self, member_id: str, *, whole: bool = False) -> None:
         epoch = self.epochs[member_id]
@@ -132,7 +132,7 @@ class ShareGroupModel(RuleBasedStateMachine):
 
     @rule()
     def settle(self) -> None:
-        """Nothing happens any more but heartbeats."""
+        """Send only heartbeats from here on."""
         self.let_commits_go(False)
         for _ in range(8):
             for member_id in self.epochs:

@@ -1,4 +1,4 @@
-"""Streams groups (KIP-1071), as their members meet them."""
+"""Streams groups (KIP-1071) from the members' point of view."""
 
 from __future__ import annotations
 

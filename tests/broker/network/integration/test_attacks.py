@@ -1,4 +1,4 @@
-"""Clients that want to do harm within the rules: requests that are cheap to send and dear to serve."""
+"""Malicious but valid requests that are cheap to send and expensive to serve."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.alone
 
 MIB = 1 << 20
 WORST_S = 1.0
-"""How long anybody else may have to wait, on a slow machine with other things to do."""
+"""The latency limit for other clients, allowing for a slow, busy host."""
 NOW_MS = int(time.time() * 1000)
 
 
@@ -85,7 +85,7 @@ def reply(sock: socket.socket) -> bytes | None:
 def test_payloads_that_expand_without_end_delay_nobody(
     victim: BrokerProcess, codec: str, expands_to_bytes: int
 ) -> None:
-    """A zstd payload of two kilobytes takes a worker as long as one of two megabytes: size says nothing."""
+    """A zstd payload of two kilobytes can take a worker as long as one of two megabytes."""
     bomb = build_batch([(None, bytes(expands_to_bytes), NOW_MS, ())], compression=codec)
     assert len(bomb) < 1_000_000
     frame = produce_frame(bomb)
@@ -113,7 +113,7 @@ def test_a_batch_of_bad_records_is_not_answered_with_megabytes(victim: BrokerPro
 
 
 def wait_until_said(victim: BrokerProcess, *words: str) -> None:
-    """The log tells of a connection after its client has seen the end."""
+    """Wait for a log line. The broker logs a disconnect after the client has seen it."""
     deadline = time.monotonic() + 10
     while not any(word in victim.output_path.read_text() for word in words):
         assert time.monotonic() < deadline, victim.output_path.read_text()[-2000:]
@@ -138,7 +138,7 @@ TOO_LONG = {
     + struct.pack(">i", COUNT)
     + struct.pack(">hi", 0, 0) * COUNT,
 }
-"""Requests whose arrays hold what they claim, and claim what nobody has."""
+"""Well-formed requests with huge arrays of nonexistent entities."""
 
 
 @pytest.mark.parametrize("name", TOO_LONG)
@@ -193,7 +193,7 @@ LONG: dict[str, Callable[[], bytes]] = {
         ),
     ),
 }
-"""What a large client might just ask."""
+"""Requests that a large client might plausibly send."""
 
 
 @pytest.mark.parametrize("name", LONG)
@@ -209,7 +209,7 @@ def test_requests_for_very_many_things_are_answered_beside_others(victim: Broker
 
 @pytest.mark.parametrize("count", [1, 50], ids=["one client", "fifty clients"])
 def test_clients_that_do_not_wait_for_their_answers(victim: BrokerProcess, count: int) -> None:
-    """One request follows the other as fast as it is answered, without end: others have their turns between them."""
+    """Endless pipelined requests must not starve other clients."""
     total = 8_000
     frames = framed(ApiKey.METADATA, 9, MetadataRequest(topics=None)) * (total // count)
     with Innocent(victim) as innocent, contextlib.ExitStack() as stack:
@@ -229,7 +229,7 @@ def test_clients_that_do_not_wait_for_their_answers(victim: BrokerProcess, count
 
 
 def test_a_client_that_left_is_noticed_behind_all_that_it_sent_before(victim: BrokerProcess) -> None:
-    """Nothing is received from a connection that has much waiting behind a parked fetch; its end must still be seen."""
+    """A connection with a backlog after a parked fetch is not read, but its close must still be detected."""
     wanted = FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1 << 20)
     fetch = FetchRequest(
         max_wait_ms=2**31 - 1, min_bytes=2**31 - 1, topics=(FetchTopic(topic="empty", partitions=(wanted,)),)
@@ -278,7 +278,7 @@ def test_connections_that_come_and_go(victim: BrokerProcess) -> None:
             with connect(victim) as sock:
                 if n % 3 == 1:
                     sock.sendall(b"\0")
-                elif n % 3 == 2:  # a reset instead of an end
+                elif n % 3 == 2:  # a reset instead of a clean close
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         wait_for_descriptors(victim, before + 1)
     assert innocent.worst_s < WORST_S
@@ -308,7 +308,7 @@ def test_readers_that_never_read_are_closed_in_the_end(victim: BrokerProcess) ->
 
 
 def test_large_frames_that_arrive_byte_by_byte(victim: BrokerProcess) -> None:
-    """Of a hundred megabytes that each announces, each sends some kilobytes, in the smallest pieces."""
+    """Each client announces a hundred megabytes and sends a few kilobytes, in tiny pieces."""
     head = struct.pack(">ihhih", 100 << 20, ApiKey.PRODUCE, 9, 1, -1)
     with contextlib.ExitStack() as stack, Innocent(victim) as innocent:
         socks = [stack.enter_context(connect(victim)) for _ in range(100)]
@@ -333,7 +333,7 @@ def join_frame(group_id: str, *, member_id: str = "", protocols: int = 1, metada
             JoinGroupRequestProtocol(name=f"p{i}", metadata=bytes(metadata_bytes)) for i in range(protocols)
         ),
     )
-    return framed(ApiKey.JOIN_GROUP, 3, request)  # a version that does not ask for a member id first
+    return framed(ApiKey.JOIN_GROUP, 3, request)  # a version that does not require a member id first
 
 
 def test_storms_of_members_with_huge_subscriptions(victim: BrokerProcess) -> None:

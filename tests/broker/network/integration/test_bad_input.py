@@ -1,4 +1,4 @@
-"""Bytes that no client should send: an answer or a closed connection, bounded memory, and nobody else is hurt."""
+"""Malformed input gets a response or a closed connection, uses bounded memory, and affects no other client."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def victim(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
 
 @pytest.fixture(autouse=True)
 def others_are_served(victim: BrokerProcess) -> Iterator[None]:
-    """A client that was served before is served after, and the attack was paid for by nobody's memory."""
+    """Check that an existing client is still served after the attack, and that memory stayed bounded."""
     with Wire(victim.port) as wire:
         assert wire.produce("topic", b"here").error_code is ErrorCode.NONE
         before_bytes = rss_bytes(victim)
@@ -160,7 +160,7 @@ def test_bytes_behind_an_unfinished_frame_do_not_answer_anything(victim: BrokerP
 
 
 def test_whoever_ends_only_its_own_side_gets_its_answers(victim: BrokerProcess) -> None:
-    """As from Apache Kafka; only a fetch that waits is answered sooner, as nearly everybody who does so is gone."""
+    """As in Apache Kafka, except that a parked fetch completes early: such a client has usually exited."""
     offset = OffsetCommitRequestPartition(partition_index=0, committed_offset=1)
     topics = (OffsetCommitRequestTopic(name="topic", partitions=(offset,)),)
     with Wire(victim.port) as wire:

@@ -1,4 +1,4 @@
-"""Connections, refusals and stopping, through real sockets."""
+"""Accepting, rejecting and closing connections, over real sockets."""
 
 from __future__ import annotations
 

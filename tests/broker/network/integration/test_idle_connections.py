@@ -1,4 +1,4 @@
-"""Thousands of connections that do nothing, or next to nothing, beside a few that are busy."""
+"""Thousands of idle or nearly idle connections alongside a few busy ones."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from tests.kit.wire import Wire
 
 CONNECTIONS: Final = 3000
 DESCRIPTORS_LEFT: Final = 1000
-"""For all else in the test's process and in the broker's."""
+"""Reserved for other uses in the test and broker processes."""
 SLOW_COUNT: Final = 50
 IDLE_MS: Final = 6000
 WORST_S: Final = 1.0
-"""How long anybody else may have to wait, on a slow machine with other things to do."""
+"""The latency limit for other clients, allowing for a slow, busy host."""
 CONNECTION_BYTES_MAX: Final = 16 << 10
 
 
@@ -101,7 +101,7 @@ def join(wire: Wire, group_id: str) -> tuple[str, int]:
         protocol_type="consumer",
         protocols=(JoinGroupRequestProtocol(name="range", metadata=b""),),
     )
-    joined = wire.ask(ApiKey.JOIN_GROUP, 3, request)  # a version that does not ask for a member id first
+    joined = wire.ask(ApiKey.JOIN_GROUP, 3, request)  # a version that does not require a member id first
     assert joined.error_code is ErrorCode.NONE
     sync = SyncGroupRequest(
         group_id=group_id,
@@ -151,7 +151,7 @@ def is_closed(sock: socket.socket) -> bool:
 
 
 def sockets(broker: BrokerProcess) -> int:
-    """Of a broker's process: its connections and its listener."""
+    """Count the sockets of a broker process: its connections and its listener."""
     found = 0
     for entry in Path(f"/proc/{broker.pid}/fd").iterdir():
         with contextlib.suppress(FileNotFoundError):
@@ -188,7 +188,7 @@ def test_idle_connections_cost_little_harm_nobody_and_are_closed(tmp_path: Path,
             for number in range(SLOW_COUNT, count):
                 IDLERS[number % len(IDLERS)](connect())
             with Wire(broker.port):
-                pass  # whoever was accepted before it is served by now
+                pass  # all earlier connections are being served by now
             assert sockets(broker) - before > count / 2, "most are idle at the same time"
             assert (memory_bytes(broker) - before_bytes) / count < CONNECTION_BYTES_MAX
             wait_until_closed(broker, before + SLOW_COUNT)

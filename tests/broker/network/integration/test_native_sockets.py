@@ -1,4 +1,4 @@
-"""The native calls on real sockets: large answers through small buffers, clients that stall, leave or send nonsense."""
+"""Native calls on real sockets: large responses, small buffers, and clients that stall, leave or send garbage."""
 
 from __future__ import annotations
 
@@ -84,13 +84,13 @@ def serve_until(lab: NativeLab, done: threading.Event) -> None:
 
 
 def step(lab: NativeLab) -> Any:
-    """What one step of the data plane brings."""
+    """Return the events of one data plane step."""
     lab.plane.step(now_ms(), wall_ms())
     return lab.plane.take()
 
 
 def ends(lab: NativeLab) -> bool:
-    """Whether the data plane says within a few seconds that the connection is over."""
+    """Return whether the data plane reports the connection as closed within a few seconds."""
     deadline = time.monotonic() + 5
     while time.monotonic() < deadline:
         lab.wait(0.02)
@@ -354,7 +354,7 @@ def test_a_watched_partition_that_a_writer_moved_is_told_of(lab: NativeLab) -> N
 
 
 def connected(lab: NativeLab, stack: ExitStack, count: int) -> list[tuple[int, socket.socket]]:
-    """So many more clients: the ids of their sessions, and their sockets."""
+    """Connect more clients, and return their session ids and sockets."""
     found = []
     for _ in range(count):
         client, server = socket.socketpair()

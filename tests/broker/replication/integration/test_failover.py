@@ -1,4 +1,4 @@
-"""Replicated partitions under load, while processes are killed: nothing acknowledged is lost, and it goes on soon."""
+"""Replicated partitions under load and kills: nothing acknowledged is lost, and failover is fast."""
 
 from __future__ import annotations
 
@@ -184,7 +184,7 @@ def test_a_broker_that_is_cut_off_ends_its_connections(tmp_path: Path) -> None:
 
 
 def test_a_new_controller_fences_no_broker_whose_address_for_clients_refuses_it(tmp_path: Path) -> None:
-    """As in a container that tells clients of `localhost` and a published port."""
+    """As in a container that advertises `localhost` and a published port."""
     cluster = LocalCluster(tmp_path, brokers=2, controllers=1, settings=PATIENT)
     one, two = cluster.nodes.values()
     inner, published = free_ports(2)

@@ -1,4 +1,4 @@
-"""Three data planes in this process that replicate over real sockets, with this test in the controller's place."""
+"""Three in-process data planes that replicate over real sockets. The test acts as the controller."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ class Broker:
         self.plane.follow(TOPIC, 0, leader_id=leader_id, leader_epoch=epoch, partition_epoch=partition_epoch, **clocks)
 
     def isr_change(self) -> list[int]:
-        """The next ISR that this leader asks for."""
+        """Return the next ISR that this leader proposes."""
         assert select.select([self.plane.replication_fileno()], [], [], SECONDS_MAX)[0], "it asks for none"
         ((topic, _, _, _, isr),) = self.plane.take_isr_changes()
         assert topic == TOPIC
@@ -185,7 +185,7 @@ def test_what_is_acknowledged_outlives_its_leader(brokers: dict[int, Broker]) ->
 
 def test_a_deposed_leader_drops_what_nobody_else_has_and_joins_again(brokers: dict[int, Broker]) -> None:
     assert brokers[1].produce(b"kept").error_code is ErrorCode.NONE
-    # The others follow somebody new, and the old leader does not know.
+    # The others follow a new leader, and the old leader does not know.
     brokers[2].lead(1, [2, 3], partition_epoch=1)
     brokers[3].follow(2, 1, partition_epoch=1)
     assert brokers[1].produce(b"lost", acks=1).error_code is ErrorCode.NONE
@@ -211,7 +211,7 @@ def test_a_deposed_leader_drops_what_nobody_else_has_and_joins_again(brokers: di
 
 
 def test_a_follower_learns_the_high_watermark_that_came_with_a_truncation(brokers: dict[int, Broker]) -> None:
-    """A fetch session tells each high watermark once."""
+    """A fetch session reports each high watermark once."""
     brokers[3].follow(2, 1, partition_epoch=1)
     brokers[1].produce(b"committed by the next leader", acks=1)
     wait_until(lambda: brokers[2].partition.offsets().log_end_offset == 1)
@@ -246,7 +246,7 @@ def test_a_silent_follower_leaves_the_isr_once_its_last_response_can_have_arrive
 def test_who_falls_behind_leaves_the_isr_until_too_few_are_left(brokers: dict[int, Broker]) -> None:
     assert brokers[1].produce(b"a").error_code is ErrorCode.NONE
     brokers[2].close()
-    # Whoever has everything is in sync, alive or not; with the next record it is not.
+    # A caught-up follower stays in sync, even if dead, until the next record is appended.
     waiting: list[PartitionProduceResponse] = []
     producer = threading.Thread(target=lambda: waiting.append(brokers[1].produce(b"b")))
     producer.start()

@@ -80,7 +80,7 @@ def test_a_regular_expression_does_not_match_hidden_topics(client: Connection) -
 
 
 def test_a_client_cannot_add_an_internal_topic_to_its_transaction(client: Connection) -> None:
-    """As Apache Kafka 4.3.1 answers, also to a super user."""
+    """As in Apache Kafka 4.3.1, even for a super user."""
     topics = tuple(AddPartitionsToTxnTopic(name=name, partitions=(0,)) for name in ("__transaction_state", "a"))
     request = AddPartitionsToTxnRequest(v3_and_below_transactional_id="t", v3_and_below_topics=topics)
     results = client.call(ApiKey.ADD_PARTITIONS_TO_TXN, 3, request).results_by_topic_v3_and_below

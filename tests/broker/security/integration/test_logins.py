@@ -1,4 +1,4 @@
-"""Listeners that ask who a client is: SASL in all mechanisms, TLS, and what a client is served before."""
+"""Authenticating listeners: all SASL mechanisms, TLS, and the requests allowed before authentication."""
 
 from __future__ import annotations
 
@@ -285,7 +285,7 @@ def test_nonsense_before_authentication_ends_one_connection_and_nothing_else(bro
     for _ in range(300):
         body = chance.randbytes(chance.choice((0, 3, 8, 14, 60, 2000)))
         if chance.random() < 0.7:
-            # A header that can be read, so that what is behind it is looked at.
+            # A valid header, so that the body is parsed.
             api = chance.choice((0, 1, 3, 17, 18, 36, chance.randrange(-2, 100)))
             body = struct.pack(">hhih", api, chance.randrange(4), 7, -1) + body
         with socket.create_connection(address) as peer:

@@ -33,7 +33,7 @@ def broker(tmp_path: Path) -> Iterator[EmbeddedBroker]:
         "sasl.enabled.mechanisms": "PLAIN",
         "sasl.jaas.config": f"{PLAIN_MODULE} required user_admin=x user_alice=x;",
         "super.users": "User:ANONYMOUS;User:admin",
-        "quota.window.num": "601",  # nothing is forgotten during a test, and a quota allows a burst of 600 seconds
+        "quota.window.num": "601",  # no sample expires during a test, and a quota allows a burst of 600 seconds
     }
     with EmbeddedBroker(tmp_path / "data", settings=settings) as broker:
         with connect(broker) as connection:

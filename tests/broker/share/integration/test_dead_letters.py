@@ -1,4 +1,4 @@
-"""What a share group gives up gets a record in its dead-letter topic, whatever happens in between (KIP-1191)."""
+"""Records that a share group archives unprocessed reach its dead-letter topic, despite faults (KIP-1191)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 
 def letters(broker: BrokerProcess, count: int) -> list[Letter]:
-    """Wait for so many dead letters."""
+    """Wait for the given number of dead letters."""
     deadline_s = time.monotonic() + 10
     found: list[Letter] = []
     with Wire(broker.port) as wire:
@@ -85,7 +85,7 @@ def test_a_record_without_a_dead_letter_is_held_until_it_has_one(broker: BrokerP
         wire.delete("dlq.t")
         with Sharer(broker, GROUP, "t") as member:
             assert member.fetch() == [(0, 3, 1)]
-            # It is the group that gives the record up: its member need not care what becomes of it.
+            # The group writes the dead letter, so the member's acknowledgement succeeds regardless.
             assert member.acknowledge(0, 0, REJECT) is ErrorCode.NONE
             assert member.acknowledge(1, 3, ACCEPT) is ErrorCode.NONE
         wait_until(lambda: "there is no topic dlq.t" in broker.output_path.read_text())

@@ -1,4 +1,4 @@
-"""Members of share groups over sockets: what they have when others come, leave, are slow, or the broker is killed."""
+"""ShareFetch over sockets: acquired records when members join, leave or stall, or the broker is killed."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def member(broker: BrokerProcess) -> Sharer:
 
 
 def produce(broker: BrokerProcess, *counts: int) -> None:
-    """Batches of so many records."""
+    """Produce batches with the given record counts."""
     with Wire(broker.port) as wire:
         for count in counts:
             assert wire.produce("t", *(b"%d" % i for i in range(count))).error_code is ErrorCode.NONE
@@ -62,7 +62,7 @@ def test_what_was_acknowledged_outlives_the_broker(broker: BrokerProcess) -> Non
         broker.kill()
     broker.start()
     with member(broker) as other:
-        # Only what was acknowledged is known: 4, 8 and 9 were delivered, but nobody said so.
+        # Only acknowledgements are persisted: 4, 8 and 9 were delivered, but never acknowledged.
         assert other.fetch() == [(4, 4, 1), (6, 7, 2), (8, 9, 1)]
         assert other.acknowledge(4, 4, ACCEPT) is ErrorCode.NONE
         assert other.acknowledge(6, 9, ACCEPT) is ErrorCode.NONE
@@ -76,7 +76,7 @@ def test_what_was_acknowledged_outlives_the_broker(broker: BrokerProcess) -> Non
 
 @pytest.mark.slow
 def test_records_in_the_place_of_lost_ones_are_delivered(broker: BrokerProcess, tmp_path: Path) -> None:
-    """A power failure has taken the end of the log and left what the group said of it."""
+    """A power failure lost the tail of the log, but not the group's state for it."""
     produce(broker, *[1] * 10)
     with member(broker) as one:
         taken = one.fetch()
@@ -90,7 +90,7 @@ def test_records_in_the_place_of_lost_ones_are_delivered(broker: BrokerProcess, 
     (tmp_path / "data" / ".boot-id").unlink()
     broker.start()
     produce(broker, *[1] * 9)
-    # The group has not been heard of since, and the log is longer than it was.
+    # The group has not fetched since, and the log is longer than before.
     broker.kill()
     broker.start()
     with member(broker) as other:

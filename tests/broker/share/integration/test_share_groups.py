@@ -52,7 +52,7 @@ def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
         wire.ask(ApiKey.CREATE_TOPICS, 7, CreateTopicsRequest(topics=(topic,), timeout_ms=10_000))
         find = FindCoordinatorRequest(coordinator_keys=(GROUP,))
         assert wire.ask(ApiKey.FIND_COORDINATOR, 6, find).coordinators[0].error_code is ErrorCode.NONE
-        # Targets at each change, so that nobody need wait for them.
+        # Compute the target assignment on each change, so that tests need not wait.
         entry = AlterableConfig(name="share.assignment.interval.ms", config_operation=0, value="0")
         resource = AlterConfigsResource(resource_type=GROUP_CONFIGS, resource_name=GROUP, configs=(entry,))
         response = wire.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, IncrementalAlterConfigsRequest(resources=(resource,)))
@@ -69,7 +69,7 @@ def beat(wire: Wire, member_id: str, epoch: int, *topics: str) -> Any:
 
 
 def beat_until_assigned(wire: Wire, member_id: str, epoch: int) -> tuple[int, set[int]]:
-    """Returns the member's epoch and partitions; the share coordinator begins the states between two heartbeats."""
+    """Return the member's epoch and partitions. Share state is initialized between two heartbeats."""
     deadline_s = time.monotonic() + 10
     while time.monotonic() < deadline_s:
         response = beat(wire, member_id, epoch, "t")

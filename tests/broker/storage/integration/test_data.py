@@ -161,7 +161,7 @@ def test_nothing_acknowledged_is_lost_when_the_broker_ends_under_load(data_dir: 
     assert len(acknowledged) > 200
     with broker, Wire(broker.port) as wire:
         found = wire.values("loaded")
-    # The one after the last acknowledged was perhaps written and never answered.
+    # The record after the last acknowledged one may have been written without a response.
     assert found[: len(acknowledged)] == acknowledged
     assert len(found) <= len(acknowledged) + 1
 

@@ -1,4 +1,4 @@
-"""Disks that fill up, directories that were damaged while the broker was down, and kills under load."""
+"""Full disks, directories corrupted while the broker was down, and kills under load."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_a_full_disk_heals_while_groups_go_on_committing(small_disk: Path) -> No
 
 
 def test_a_broker_starts_on_a_disk_without_any_room_and_serves_what_it_has(small_disk: Path) -> None:
-    """Others filled it to the last byte while the broker was down, or brought it down by that."""
+    """Other processes filled the disk while the broker was down, or crashed the broker by doing so."""
     broker = BrokerProcess(small_disk / "data")
     broker.output_path = small_disk.parent / "broker.log"
     values = [b"%d" % n for n in range(50)]
@@ -235,7 +235,7 @@ def test_what_can_be_made_again_is(whole: Path, tmp_path: Path, spoil: Callable[
 
 
 def test_records_that_are_gone_are_told_of(whole: Path, tmp_path: Path) -> None:
-    """What is missing cannot be served; nobody should have to find that out by counting."""
+    """Missing records cannot be served, so the broker must report the loss."""
     data_dir = tmp_path / "data"
     shutil.copytree(whole, data_dir)
     segments = sorted((data_dir / "topic-0").glob("*.log"))
@@ -258,7 +258,7 @@ def test_records_that_are_gone_are_told_of(whole: Path, tmp_path: Path) -> None:
 def test_a_partition_that_is_gone_at_the_first_start_after_it_was_made_is_told_of(
     tmp_path: Path, end: str, told: str
 ) -> None:
-    """After a kill it may as well have never been made."""
+    """After a kill, it may never have been created."""
     broker = BrokerProcess(tmp_path / "data").start()
     with Wire(broker.port) as wire:
         wire.create("topic")

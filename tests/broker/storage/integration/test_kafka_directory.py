@@ -28,7 +28,7 @@ CONFIGS = {"plain": {"segment_ms": "60000"}, "compact": {"segment_ms": "1000", "
 
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
-    """A broker whose topics of these names lie on Kafka's files."""
+    """A broker whose topics of these names use Kafka's files."""
     data_dir = tmp_path_factory.mktemp("adopted") / "data"
     broker = BrokerProcess(data_dir)
     with broker, closing(Lab(("127.0.0.1", broker.port))) as lab:

@@ -23,7 +23,7 @@ TOPICS = [f"topic-{n}" for n in range(6)]
 
 
 class Disks:
-    """Two directories, each on what can be broken."""
+    """Two log directories on disks that can be made to fail."""
 
     def __init__(self, path: Path) -> None:
         self.disks = {name: path / name for name in ("a", "b")}
@@ -173,7 +173,7 @@ def test_nobody_coordinates_what_is_on_a_dead_disk(disks: Disks) -> None:
 
 
 def test_directories_that_changed_places_are_refused(disks: Disks, tmp_path: Path) -> None:
-    """Without the metadata that it had, the broker would know no topic, and set them all aside."""
+    """Without its metadata, the broker would know no topic and treat all partitions as strays."""
     broker = disks.broker
     with broker, Wire(broker.port) as wire:
         placed = disks.fill(wire)
@@ -215,7 +215,7 @@ def test_metadata_in_a_directory_of_its_own_is_one_brokers(disks: Disks, tmp_pat
 
 
 def test_a_topic_that_was_made_again_while_its_disk_was_away_is_the_new_one(disks: Disks) -> None:
-    """The old one is set aside when its disk is back, as Kafka does; nothing stands in two directories."""
+    """The old topic becomes a stray when its disk returns, as in Kafka. No partition is in two directories."""
     broker = disks.broker
     with broker, Wire(broker.port) as wire:
         placed = disks.fill(wire)

@@ -21,7 +21,7 @@ def log_bytes(directory: Path) -> int:
 
 
 def fill(wire: Wire, topic: str, *, rounds: int, timestamp_ms: int) -> None:
-    """Batches of 100 kB of a hundred keys each; the last round's number is every key's value."""
+    """Produce 100 kB batches of a hundred keys each. The last round's number is every key's final value."""
     for number in range(rounds):
         records = [(b"key %d" % key, b"%d " % number + bytes(1000), timestamp_ms, []) for key in range(100)]
         assert wire.produce_batch(topic, build_batch(records)).error_code is ErrorCode.NONE

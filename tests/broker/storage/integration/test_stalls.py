@@ -1,4 +1,4 @@
-"""The disk of one log directory does not answer for seconds: what has nothing to do with it goes on."""
+"""When the disk of one log directory stalls for seconds, unrelated work continues."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from tests.kit.wire import Wire
 WORST_S = 1.0
 STALL_S = 3.0
 STOP_S = 10.0
-"""Until all else is closed: a thread that waits for the disk is given up meanwhile, and so is a request's."""
+"""The time to close everything else. Threads that are blocked on the disk are abandoned meanwhile."""
 GIVE_UP_S = 30.0
 CLEAN = ".kafka_cleanshutdown"
 HELD_UP_S = 6.0
@@ -41,7 +41,7 @@ HELD_UP_S = 6.0
 
 
 class StallingDisk:
-    """A file system that can be made to let every write wait."""
+    """A file system that can block all writes."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -126,7 +126,7 @@ def test_a_disk_that_stalls_holds_up_its_own_partitions_only(tmp_path: Path, slo
 
 
 class UnreadableDisk:
-    """The disk of a mounted file system, which can be made to let a process wait for all that it reads."""
+    """The disk of a mounted file system, which can block all reads of a process."""
 
     THROTTLE = Path("/sys/fs/cgroup/blkio")
 
@@ -166,7 +166,7 @@ def unreadable_disk(slow_disk: StallingDisk) -> Iterator[UnreadableDisk]:
 
 
 def forget(directory: Path) -> None:
-    """Have the kernel forget what it holds of the files of a directory."""
+    """Evict the files of a directory from the page cache."""
     for path in directory.iterdir():
         with path.open("rb") as file:
             os.fsync(file.fileno())
@@ -242,7 +242,7 @@ def test_topics_are_made_and_deleted_beside_a_disk_that_stalls(tmp_path: Path, s
         try:
             for number, thread in enumerate(threads):
                 thread.start()
-                # The deletion first, and each creation when the one before is answered or known to be held up.
+                # The deletion first, then each creation once the previous request has completed or is blocked.
                 thread.join(HELD_UP_S if number else 0.2)
             answered = {name for name in made if name != "deleted"}
             assert "deleted" not in made
@@ -265,7 +265,7 @@ def test_topics_are_made_and_deleted_beside_a_disk_that_stalls(tmp_path: Path, s
 
 
 def test_a_stop_beside_a_disk_that_stalls_ends(tmp_path: Path, slow_disk: StallingDisk) -> None:
-    """All else is closed cleanly; that disk is not said to be clean, and what was acknowledged on it is there later."""
+    """Other directories close cleanly. The stalled one is not marked clean, and keeps its acknowledged data."""
     fast, slow = tmp_path / "data", slow_disk.path / "data"
     with two_disks(fast, slow) as broker:
         with Wire(broker.port) as wire:
@@ -335,7 +335,7 @@ def test_a_stop_beside_the_stalled_disk_of_the_metadata_ends(tmp_path: Path, slo
         assert not (slow / CLEAN).exists()
         broker.start()
         with Wire(broker.port) as wire:
-            # The deletion was not answered: it may have been kept, or not.
+            # The deletion got no response: it may or may not have been persisted.
             if topic in {found.name for found in wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=None)).topics}:
                 assert wire.values(topic) == [b"0"]
             wire.create("more")
@@ -392,17 +392,17 @@ def is_over(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] == "Z"
     except (FileNotFoundError, ProcessLookupError):
-        return True  # somebody has waited for it
+        return True  # already reaped
 
 
 def waits_for_disk(pid: int) -> bool:
-    """Whether a thread of a process does (`proc_pid_stat(5)`)."""
+    """Return whether a thread of the process is in disk sleep (`proc_pid_stat(5)`)."""
     stats = [path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/stat")]
     return any(stat.rsplit(")", 1)[1].split()[0] == "D" for stat in stats)
 
 
 def two_disks(first: Path, second: Path) -> BrokerProcess:
-    """A broker, not yet started, that keeps the metadata in the first directory and writes its log beside that."""
+    """An unstarted broker with its metadata in the first directory and its log file next to that."""
     broker = BrokerProcess(Path(f"{first},{second}"), settings={"offsets.topic.num.partitions": "1"})
     broker.output_path = first.with_suffix(".log")
     return broker

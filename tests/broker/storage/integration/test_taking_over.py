@@ -23,7 +23,7 @@ from tests.broker.metadata.test_records import GOLDEN, values_in
 from tests.kit.wire import Wire
 
 AGED = GOLDEN / "kafka-4.3.1-aged"
-"""The metadata of a default cluster of Apache Kafka 4.3.1 after so long that its log no longer begins at 0, killed."""
+"""The metadata of a default Apache Kafka 4.3.1 cluster, killed after its log start offset had moved past 0."""
 META = "version=1\ncluster.id=MkU3OEVBNTcwNTJENDM2Qg\nnode.id=1\ndirectory.id=ukCigj8nT5-_JyRn_2vdtQ\n"
 
 

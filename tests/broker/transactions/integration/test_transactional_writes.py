@@ -1,7 +1,7 @@
-"""Transactional records through a whole broker, over sockets, with a table for a transaction coordinator.
+"""Transactional records through a broker, over sockets, with a table in place of the transaction coordinator.
 
-The table is as simple as can be: which partitions are in whose transaction. What partitions make of its answers, of
-markers and of a restart is what is looked at here.
+The table only lists the partitions of each transaction. The tests cover how partitions handle its responses, markers
+and restarts.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Table:
         self.members: dict[str, set[TopicPartition]] = {}
         self.asked: list[tuple[str, list[TopicPartition], bool]] = []
         self.errors: list[ErrorCode] = []
-        """Answered once each, before anything else."""
+        """Errors to return first, once each."""
 
     async def __call__(
         self,
@@ -120,7 +120,7 @@ def end(wire: Wire, *, commit: bool, epoch: int = 0, transaction_version: int = 
 
 
 def committed(wire: Wire) -> tuple[int, list[bytes], list[tuple[int, int]]]:
-    """What a reader of committed records sees of partition 0: last stable offset, values, aborted transactions."""
+    """Return the read_committed view of partition 0: last stable offset, values, aborted transactions."""
     wanted = FetchTopic(
         topic="t", partitions=(FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1 << 20),)
     )

@@ -1,4 +1,4 @@
-"""Transactions through a whole broker: deaths, timeouts, deleted topics and features."""
+"""Transactions through a broker: kills, timeouts, deleted topics and features."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_a_silent_producer_keeps_readers_waiting_no_longer_than_its_timeout(wire
     assert other.produce("t", b"kept") is ErrorCode.NONE
     assert other.end(commit=True) is ErrorCode.NONE
     assert committed_values(wire, "t", until=4) == [b"kept"]
-    # Readers go on with the marker; that it is complete is written after that.
+    # The marker unblocks readers. The completion is written afterwards.
     wait_for_state(wire, "silent", "CompleteAbort")
     assert silent.produce("t", b"late") is ErrorCode.INVALID_PRODUCER_EPOCH
     assert silent.end(commit=True) is ErrorCode.INVALID_TXN_STATE
@@ -134,7 +134,7 @@ def write_marker(
 
 
 def test_a_commit_is_complete_when_no_partition_has_it_open(wire: Wire) -> None:
-    """A marker from a coordinator that there never was has the partition refuse the real one's."""
+    """A marker with a bogus coordinator epoch makes the partition reject the real coordinator's marker."""
     wire.create("t")
     producer = TransactionalProducer(wire, "tx").init()
     assert producer.produce("t", b"a") is ErrorCode.NONE
