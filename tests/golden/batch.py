@@ -11,7 +11,7 @@ import crc32c
 import zstandard
 
 T0_MS = 1_700_000_000_000
-"""Timestamp of the first record where nothing else is said."""
+"""The default timestamp of the first record."""
 
 GZIP, SNAPPY, LZ4, ZSTD = 1, 2, 3, 4
 

@@ -1,4 +1,4 @@
-"""Answers that differ from Apache Kafka's on purpose. A deviation that no longer occurs has to go from here."""
+"""Responses that differ from Apache Kafka's on purpose. Remove a deviation once it no longer occurs."""
 
 from __future__ import annotations
 

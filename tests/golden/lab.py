@@ -1,4 +1,4 @@
-"""What a probe works with: requests to one broker, topics of its own, and the table of all probes."""
+"""Probe infrastructure: requests to one broker, per-run topics, and the registry of probes."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ GROUP, TRANSACTION = 0, 1
 GUESSED_PRODUCER_ID_MAX = 7
 
 ENDING = {"PrepareCommit", "PrepareAbort", "PrepareEpochFence"}
-"""The states of a transaction whose markers are on their way."""
+"""The states of a transaction whose markers are in flight."""
 
 
 class NotAdvertised(Exception):
@@ -67,7 +67,7 @@ class Lab:
         self.start_run()
 
     def start_run(self) -> None:
-        """From now on all that is named is new: no probe finds what another has left."""
+        """Switch to a new run name, so that no probe sees another's leftovers."""
         self.run = uuid.uuid4().hex[:10]
         self._served.clear()
 
@@ -90,7 +90,7 @@ class Lab:
             raise NotAdvertised(api.name)
 
     def call(self, api: ApiKey, message: Any, *, version: int | None = None, client_id: str | None = "probe") -> Any:
-        """Send on a connection that only such calls use and return the answer as a dataclass. Raises ClosedByBroker."""
+        """Send a request on a dedicated connection and return the response dataclass. Raises ClosedByBroker."""
         self.need(api)
         if api is ApiKey.DELETE_TOPICS:
             self._served.clear()
@@ -104,20 +104,20 @@ class Lab:
         return answer
 
     def ask(self, api: ApiKey, message: Any, *, version: int | None = None, client_id: str | None = "probe") -> Answer:
-        """Like `call`, with the answer as plain values, or CLOSED."""
+        """Like `call`, but return the response as plain values, or CLOSED."""
         try:
             return self.plain(self.call(api, message, version=version, client_id=client_id))
         except ClosedByBroker:
             return CLOSED
-        except MalformedMessage as error:  # kio has no value for "no time" in some answers: their bytes are compared
+        except MalformedMessage as error:  # kio has no value for "no time" in some responses: compare their bytes
             return str(error)
 
     def settle(self) -> None:
-        """Give a change time to be seen: Kafka answers before its broker has applied it."""
+        """Wait for a change to become visible: Kafka responds before its broker has applied it."""
         time.sleep(self.settle_seconds)
 
     def name(self, stem: str) -> str:
-        """A name that nobody else uses. It shows in answers as `stem-RUN`."""
+        """Return a unique name, which appears in responses as `stem-RUN`."""
         return f"{stem}-{self.run}"
 
     def topic(self, stem: str, *, partitions: int = 1, **configs: str) -> str:
@@ -139,7 +139,7 @@ class Lab:
         return name
 
     def wait_for_topic(self, name: str) -> None:
-        """Wait until the partition leaders answer: Kafka tells of a topic a little before they do."""
+        """Wait until the partition leaders respond: Kafka lists a topic shortly before they do."""
         for _ in range(200):
             found = self.metadata(name).partitions
             if found:
@@ -160,7 +160,7 @@ class Lab:
         return found
 
     def produce(self, name: str, *batches: bytes, partition: int = 0) -> list[PartitionProduceResponse]:
-        """Append batches one request each; every one has to be taken."""
+        """Append batches, one per request. All must be accepted."""
         found = []
         for records in batches:
             data = PartitionProduceData(index=partition, records=records)
@@ -181,7 +181,7 @@ class Lab:
         return offset
 
     def wait_for_coordinators(self) -> None:
-        """Have the topics of groups and transactions created, and producer ids ready beyond those that probes guess."""
+        """Create the group and transaction topics, and allocate producer ids beyond those that probes guess."""
         for _ in range(300):
             errors = {self._coordinator_error(key_type) for key_type in (GROUP, TRANSACTION)}
             producer = self.call(ApiKey.INIT_PRODUCER_ID, InitProducerIdRequest(transaction_timeout_ms=1000))
@@ -197,13 +197,13 @@ class Lab:
         return error
 
     def transaction(self, transactional_id: str) -> Any:
-        """What DescribeTransactions says of it."""
+        """Return the DescribeTransactions entry of a transactional id."""
         request = DescribeTransactionsRequest(transactional_ids=(transactional_id,))
         (state,) = self.call(ApiKey.DESCRIBE_TRANSACTIONS, request).transaction_states
         return state
 
     def wait_for_markers(self, transactional_id: str) -> None:
-        """Wait until those of a transaction that was ended are written."""
+        """Wait until the markers of an ended transaction are written."""
         for _ in range(300):
             if self.transaction(transactional_id).transaction_state not in ENDING:
                 return
@@ -213,9 +213,9 @@ class Lab:
 
 @dataclass(frozen=True)
 class Probe:
-    """A question to a broker. `each` are the variants (API versions, mostly) that are asked one after the other.
+    """A check of a broker's responses. `each` lists its variants (mostly API versions), which run in order.
 
-    With `is_by_version` the answer is a dictionary of dictionaries by version.
+    With `is_by_version` the result is a dictionary of dictionaries by version.
     """
 
     area: str
@@ -234,13 +234,13 @@ class Probe:
             lab.close()
 
     def stored(self, answer: Answer) -> Answer:
-        """Join what is the same, to be read and kept."""
+        """Merge identical results into a compact, readable form for storage."""
         if self.is_by_version:
             return fold({what: fold(by_version) for what, by_version in answer.items()})
         return answer if self.each is None else fold(answer)
 
     def loaded(self, stored: Answer) -> Answer:
-        """The answer that was `stored`."""
+        """Reverse `stored`."""
         if self.is_by_version:
             return {what: unfold(by_version) for what, by_version in unfold(stored).items()}
         return stored if self.each is None else unfold(stored)
@@ -280,7 +280,7 @@ def versions(api: ApiKey, *, least: int = 0, most: int = 99) -> Iterator[int]:
 
 
 def fold(answers: dict[str, Answer]) -> Answer:
-    """Join neighbouring variants with the same answer, to be read and kept: [[["3", "4"], ...], [["5"], ...]]."""
+    """Merge adjacent variants with the same response: [[["3", "4"], ...], [["5"], ...]]."""
     return [[list(group), answer] for answer, group in itertools.groupby(answers, key=answers.__getitem__)]
 
 
@@ -289,7 +289,7 @@ def unfold(folded: Answer) -> dict[str, Answer]:
 
 
 def differences(expected: Answer, found: Answer, path: str = "") -> list[str]:
-    """Name every place where two answers differ, from the outside in."""
+    """List every path where two responses differ, outermost first."""
     if isinstance(expected, dict) and isinstance(found, dict):
         keys = dict.fromkeys([*expected, *found])
         return [line for key in keys for line in differences(expected.get(key), found.get(key), f"{path}/{key}")]

@@ -1,8 +1,8 @@
-"""Ask a broker all probes and keep its answers: `python -m tests.golden.record HOST:PORT [AREA...]`.
+"""Run all probes on a broker and record its responses: `python -m tests.golden.record HOST:PORT [AREA...]`.
 
-The tables in tests/golden/answers were recorded from a fresh Apache Kafka 4.3.1, and what 4.4.0 answers otherwise
-beside them (`tests.golden.recorded`): one node with both roles, replication factors of 1 and
-group.initial.rebalance.delay.ms=0, all else as it comes.
+The tables in tests/golden/answers were recorded from a fresh Apache Kafka 4.3.1, with the differences of 4.4.0 stored
+next to them (`tests.golden.recorded`). The broker was one node with both roles, replication factors of 1,
+group.initial.rebalance.delay.ms=0, and defaults otherwise.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def load(area: str) -> dict[str, Answer]:
 
 
 def expected(probe: Probe) -> Answer:
-    """The recorded answer; that of a probe with variants as a dictionary."""
+    """Return the recorded response, as a dictionary for a probe with variants."""
     return probe.loaded(load(probe.area)[probe.name])
 
 

@@ -1,8 +1,8 @@
-"""Kafka's recorded answers: those of 4.3.1 as a whole, and beside them what 4.4.0 answers otherwise.
+"""Kafka's recorded responses: those of 4.3.1 in full, and those of 4.4.0 as differences.
 
 The difference of two JSON values is `{"=": new}`; for objects `{"keys": {key: difference}, "gone": [key]}`; for lists
-`{"items": [[from, to, differences or new items]]}`, where as many items took the place of others as there were, each as
-its difference. None: there is none.
+`{"items": [[from, to, differences or new items]]}`, with per-item differences where a range keeps its length. None
+means no difference.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ LATER = ".4.4.0.json"
 
 
 def load(path: Path) -> Any:
-    """What Apache Kafka 4.4.0 answered."""
+    """Load the responses of Apache Kafka 4.4.0."""
     later = path.with_suffix(LATER)
     return patched(json.loads(path.read_text()), json.loads(later.read_text()) if later.exists() else None)
 
 
 def keep(path: Path, answers: Any) -> None:
-    """Keep what Apache Kafka 4.4.0 answered beside what is there."""
+    """Store the responses of Apache Kafka 4.4.0 as differences from the existing recording."""
     difference = difference_of(json.loads(path.read_text()), json.loads(json.dumps(answers)))
     later = path.with_suffix(LATER)
     if difference is None:

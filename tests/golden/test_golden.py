@@ -1,4 +1,4 @@
-"""Ottla answers odd requests as Apache Kafka does: what `tests.golden.record` recorded is the specification."""
+"""Ottla responds to unusual requests as Apache Kafka does. The recordings of `tests.golden.record` are the spec."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PROBES = all_probes()
 
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
-    """At an own broker, or at the one named by OTTLA_COMPAT_BOOTSTRAP (an Apache Kafka, to test the probes)."""
+    """A lab on a new broker, or on OTTLA_COMPAT_BOOTSTRAP (an Apache Kafka, to test the probes)."""
     if bootstrap := os.environ.get("OTTLA_COMPAT_BOOTSTRAP"):
         host, _, port = bootstrap.rpartition(":")
         with closing(Lab((host, int(port)), settle_seconds=0.15)) as lab:

@@ -1,4 +1,4 @@
-"""Answers as plain JSON values that can be compared between brokers."""
+"""Responses as plain JSON values that can be compared between brokers."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ def newest(api: ApiKey) -> int:
 
 
 def plain(value: Any, *, run: str, name: str = "") -> Any:
-    """Turn an answer into JSON values, without what differs between two brokers that behave alike.
+    """Convert a response to JSON values, without what differs between two equivalent brokers.
 
-    Fields that have their default are left out, as are addresses and throttle times. Broker ids, uuids, texts for
-    humans and the name of the run are replaced by placeholders; lists of structures are sorted, as Kafka sends many
-    in the order of a hash map.
+    Fields with default values, addresses and throttle times are omitted. Broker ids, UUIDs, human-readable texts and
+    the run name are replaced by placeholders. Lists of structures are sorted, because Kafka sends many in hash map
+    order.
     """
     if isinstance(value, ErrorCode):
         return value.name

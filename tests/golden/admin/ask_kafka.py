@@ -1,7 +1,7 @@
-"""Put the scenario to an Apache Kafka and keep its answers. usage: python -m tests.golden.admin.ask_kafka PORT
+"""Run the scenario on Apache Kafka and record its responses. Usage: python -m tests.golden.admin.ask_kafka PORT
 
-The answers that are checked in were given by Apache Kafka 4.3.1 and 4.4.0, freshly formatted with an empty
-directory, under the configuration of `scenario.SETTINGS` and listeners of its own.
+The checked-in responses came from freshly formatted Apache Kafka 4.3.1 and 4.4.0 brokers, configured with
+`scenario.SETTINGS` and their own listeners.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.kit.wire import Wire
 
 ANSWERS: Final = Path(__file__).with_name("answers.json")
 _SETTLED_S: Final = 0.5
-"""Kafka applies what it has decided a moment later."""
+"""Kafka applies a change shortly after it responds."""
 
 
 def main(port: int) -> None:

@@ -1,4 +1,4 @@
-"""Answers as plain data that two brokers can be compared by."""
+"""Responses as plain data, for comparing two brokers."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from ottla._protocol.messages.create_topics import CreatableTopicConfigs
 from ottla._protocol.messages.describe_configs import DescribeConfigsResourceResult
 
 _SENTENCES: Final = {"error_message", "documentation", "throttle_time_ms"}
-"""Left out: words are each broker's own."""
+"""Omitted fields: their wording differs between brokers."""
 _OF_THE_PLACE: Final = {"advertised.listeners", "controller.quorum.voters", "listeners", "log.dirs"}
-"""Left out of a broker's configuration: where it ran."""
+"""Omitted broker configs: they depend on the host."""
 _DEFAULT_CONFIG: Final = 5
 
 
@@ -25,9 +25,9 @@ def _counts(entry: Any) -> bool:
 
 
 def plain(value: Any) -> Any:
-    """A message as JSON: error codes by name, of ids whether there is one, lists sorted but for synonyms.
+    """Convert a message to JSON: error codes by name, ids as present or absent, lists sorted except synonyms.
 
-    Of a new topic's configuration only what is not a default is kept; DescribeConfigs shows the rest.
+    Only the non-default configs of a new topic are kept; DescribeConfigs shows the rest.
     """
     if isinstance(value, Struct):
         fields = {f.name: getattr(value, f.name) for f in structs.fields(value) if f.name not in _SENTENCES}

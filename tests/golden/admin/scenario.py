@@ -1,8 +1,7 @@
-"""What both brokers are asked, in this order, beginning with an empty cluster of one broker, number 1.
+"""The requests sent to both brokers, in order, starting with an empty cluster of one broker with id 1.
 
-`ask_kafka.py` puts it to a real Apache Kafka and keeps the answers;
-`tests/broker/controller/test_as_kafka.py` puts it to
-our controller.
+`ask_kafka.py` records the responses of Apache Kafka. `tests/broker/controller/test_as_kafka.py` sends the same requests
+to our controller.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ SETTINGS: Final = {
     "group.initial.rebalance.delay.ms": "0",
     "group.coordinator.rebalance.protocols": "classic,consumer,streams",
 }
-"""The static configuration under which the answers were given, listeners and directories left out."""
+"""The static configuration used for the recording, without listeners and directories."""
 
 TOPIC, BROKER, LOGGER, METRICS, GROUP = 2, 4, 8, 16, 32
 SET, DELETE, APPEND, SUBTRACT = 0, 1, 2, 3

@@ -1,1 +1,1 @@
-"""What each kind of principal may do with each API: Apache Kafka's answers, and ours."""
+"""What each kind of principal may do with each API, in Apache Kafka and in Ottla."""

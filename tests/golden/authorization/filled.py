@@ -1,4 +1,4 @@
-"""Requests that are filled in by the names of their fields. Only the refusals in their answers are compared."""
+"""Requests generated from their field names. Only the authorization errors in their responses are compared."""
 
 from __future__ import annotations
 
@@ -62,5 +62,5 @@ def _fill(cls: type, values: Mapping[str, Any]) -> Any:
 
 
 def refusals(answer: Any) -> list[str]:
-    """The authorization errors anywhere in an answer."""
+    """Return the authorization errors anywhere in a response."""
     return sorted(set(re.findall(r"\w+_AUTHORIZATION_FAILED", repr(answer))))

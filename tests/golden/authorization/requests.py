@@ -76,7 +76,7 @@ def commit_of(group: str, topic: str, topic_id: Any = None) -> offset_commit.Off
 
 
 def requests(kind: str, topic_ids: dict[str, Any]) -> Iterator[tuple[str, ApiKey, int, Any]]:
-    """(what it is, API, version, request); what changes anything comes last."""
+    """Yield (description, API, version, request). Requests that change state come last."""
     topic, group, transaction = f"{kind}-t", f"{kind}-g", f"{kind}-x"
     topic_id = topic_ids[topic]
     Topic = metadata.MetadataRequestTopic
@@ -450,7 +450,7 @@ def requests(kind: str, topic_ids: dict[str, Any]) -> Iterator[tuple[str, ApiKey
     yield "quorum", ApiKey.DESCRIBE_QUORUM, 2, describe_quorum.DescribeQuorumRequest(topics=(metadata_log,))
     yield "features", ApiKey.UPDATE_FEATURES, 1, update_features.UpdateFeaturesRequest(validate_only=True)
     yield "unregister", ApiKey.UNREGISTER_BROKER, 0, unregister_broker.UnregisterBrokerRequest(broker_id=99)
-    # Tokens. Described first: Kafka shows a new token only a moment after it has answered.
+    # Tokens. Describe comes first, because Kafka lists a new token only shortly after creating it.
     yield (
         "tokens",
         ApiKey.DESCRIBE_DELEGATION_TOKEN,
@@ -478,7 +478,7 @@ def requests(kind: str, topic_ids: dict[str, Any]) -> Iterator[tuple[str, ApiKey
         2,
         expire_delegation_token.ExpireDelegationTokenRequest(hmac=b"x"),
     )
-    # What changes something
+    # Requests that change state
     yield (
         "producer id",
         ApiKey.INIT_PRODUCER_ID,

@@ -1,8 +1,8 @@
-"""Every API, asked by every kind of principal.
+"""Every API, called by every kind of principal.
 
-`python -m tests.golden.authorization.scenario HOST:PORT` asks an Apache Kafka that runs with `SETTINGS` and keeps its
-answers. Each principal has a topic, a group and a transactional id of its own, whose names begin with its name, and
-ACLs of its kind for them. With the further argument `refusals` it records those, on a fresh Kafka as well.
+`python -m tests.golden.authorization.scenario HOST:PORT` records the responses of an Apache Kafka that runs with
+`SETTINGS`. Each principal has a topic, a group and a transactional id prefixed with its name, and ACLs of its kind for
+them. The additional argument `refusals` records the authorization errors instead, also on a fresh Kafka.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ SETTINGS: Final = {
     ),
     "delegation.token.secret.key": "of the tests",
 }
-"""Beside a listener named LOGIN: clients log in there."""
+"""Broker settings. They assume a listener named LOGIN, where clients log in."""
 
 
 def log_in(address: tuple[str, int], name: str) -> Connection:
@@ -74,7 +74,7 @@ def log_in(address: tuple[str, int], name: str) -> Connection:
 
 
 class World:
-    """A broker with what the principals have."""
+    """A broker with the principals' resources."""
 
     def __init__(self, address: tuple[str, int]) -> None:
         self.address = address
@@ -131,7 +131,7 @@ class World:
         raise AssertionError(answer)
 
     def answers(self, kind: str) -> dict[str, Any]:
-        """What a principal is answered to each request, as plain values."""
+        """Return a principal's response to each request, as plain values."""
         found: dict[str, Any] = {}
         connection = log_in(self.address, kind)
         for title, api, version, message in requests(kind, self.topic_ids):
@@ -145,13 +145,13 @@ class World:
                 found[title] = "no answer"
                 connection.close()
                 connection = log_in(self.address, kind)
-            except MalformedMessage as error:  # kio has no value for "no time" in some answers
+            except MalformedMessage as error:  # kio has no value for "no time" in some responses
                 found[title] = str(error)
         connection.close()
         return found
 
     def refusals(self, kind: str) -> dict[str, list[str]]:
-        """How a principal is refused by the APIs of `filled`, for its own topic and for another."""
+        """Return a principal's authorization errors from the APIs of `filled`, for its own topic and another."""
         found = {}
         with log_in(self.address, kind) as connection:
             for whose, topic in (("own", f"{kind}-t"), ("other", "other")):

@@ -1,4 +1,4 @@
-"""Ottla allows and refuses what Apache Kafka does, with the same errors: each API, each kind of principal."""
+"""Ottla allows and denies what Apache Kafka does, with the same errors, for each API and kind of principal."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from tests.golden.lab import differences
 DEVIATIONS: Final = {
     "users": "Kafka fails over its own refusal, and gives no answer",
 }
-"""What differs on purpose, by the request, and why."""
+"""Intentional differences by request, with the reason."""
 
 CHANGING: Final = ("token_id", "expiry_timestamp_ms", "issue_timestamp_ms", "max_timestamp_ms")
-"""What is another thing each time, where there is one."""
+"""Fields whose values differ in each run."""
 
 
 def comparable(answer: Any) -> Any:
-    """Without what has nothing to do with who asks: the defaults of topics have tests of their own."""
+    """Drop what does not depend on the principal. Topic defaults have separate tests."""
     if isinstance(answer, list):
         return [comparable(item) for item in answer]
     if not isinstance(answer, dict):

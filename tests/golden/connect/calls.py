@@ -1,6 +1,6 @@
-"""The same calls of Kafka Connect's REST API for any worker, and what is compared of the answers.
+"""A fixed sequence of Kafka Connect REST calls for any worker, and the comparable parts of the responses.
 
-Left out: texts that people read (documentation, messages, traces), versions, times and addresses.
+Omitted: human-readable texts (documentation, messages, traces), versions, times and addresses.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ READ_BY_PEOPLE = {"documentation", "message", "trace", "version", "last_modified
 
 
 class Rest:
-    """One worker's REST API, and the answers so far."""
+    """One worker's REST API, and the responses so far."""
 
     def __init__(self, address: str, directory: Path) -> None:
         self.address, self.directory = address, directory
@@ -46,7 +46,7 @@ class Rest:
         return status, location, content
 
     def call(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
-        """Ask, and keep the answer for comparison."""
+        """Send a request, and record the response for comparison."""
         status, location, content = self.ask(method, path, body, **options)
         kept: dict[str, Any] = {"call": f"{method} {path}", "body": self._plain(body), "status": status}
         if location is not None:
@@ -84,7 +84,7 @@ class Rest:
 
 
 def make(rest: Rest, run: str) -> None:
-    """Connectors: made, changed, listed, refused, deleted."""
+    """Create, change, list and delete connectors, including invalid requests."""
     lines, name = rest.directory / "in.txt", f"source-{run}"
     lines.write_text("one\ntwo\n")
     config: dict[str, Any] = {
@@ -232,7 +232,7 @@ def sinks(rest: Rest, run: str) -> None:
 
 
 def plugins(rest: Rest, run: str) -> None:
-    """What there is, what each takes, and validation."""
+    """List plugins and their configs, and validate configurations."""
     rest.call("GET", "/connector-plugins")
     rest.call("GET", "/connector-plugins?connectorsOnly=false")
     for plugin in rest.ask("GET", "/connector-plugins?connectorsOnly=false")[2]:
@@ -269,7 +269,7 @@ def plugins(rest: Rest, run: str) -> None:
 
 
 def loggers(rest: Rest, run: str) -> None:
-    """Loggers are changed, and say what changed."""
+    """Change log levels. The responses list the affected loggers."""
     name = "org.apache.kafka.connect.file"
     rest.call("PUT", f"/admin/loggers/{name}", {"level": "debug"})
     rest.call("GET", f"/admin/loggers/{name}")
@@ -290,7 +290,7 @@ CHAPTERS: dict[str, Callable[[Rest, str], None]] = {
 
 
 def record(address: str, directory: Path) -> dict[str, list[dict[str, Any]]]:
-    """Run all chapters against a worker without connectors."""
+    """Run all call sequences against a worker without connectors."""
     found = {}
     for chapter, run in CHAPTERS.items():
         rest = Rest(address, directory)

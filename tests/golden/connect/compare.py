@@ -1,4 +1,4 @@
-"""How answers of a worker differ from those that Kafka Connect 4.3.1 gave to the same calls."""
+"""Compares a worker's responses with those recorded from Kafka Connect 4.3.1."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _without_versions(answer: Any, own: str) -> Any:
 
 
 def _shared(theirs: Any, ours: Any) -> Any:
-    """Ours without the plugins that only we have."""
+    """Drop the plugins that only Ottla has from our response."""
     if isinstance(theirs, dict) and isinstance(ours, dict):
         return {
             key: sorted(set(value) & set(theirs.get(key) or ()))
@@ -37,7 +37,7 @@ def _shared(theirs: Any, ours: Any) -> Any:
 
 
 def differences(chapter: str, ours: list[dict[str, Any]]) -> list[tuple[Any, Any]]:
-    """Pairs of Kafka's answer and ours to the same call, where they are not the same."""
+    """Return pairs of Kafka's response and ours for the calls where they differ."""
     left, found = list(ours), []
     for theirs in recorded(chapter):
         same = [a for a in left if (a["call"], a["body"]) == (theirs["call"], theirs["body"])]

@@ -1,8 +1,8 @@
-"""Have an Apache Kafka write two small partitions: `python -m tests.golden.directory.record BOOTSTRAP LOG_DIR`.
+"""Write two small partitions with Apache Kafka: `python -m tests.golden.directory.record BOOTSTRAP LOG_DIR`.
 
-Stop the broker cleanly afterwards and run it again with `--copy` to take the directories along. `plain` has several
-segments with batches of every codec; `compact` has been compacted, so that its offsets have gaps. What a consumer read
-from them is kept beside them.
+Then stop the broker cleanly and run this again with `--copy` to copy the directories. `plain` has several segments with
+batches of every codec; `compact` has been compacted, so its offsets have gaps. The records that a consumer read are
+stored next to them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Ask RE2/J what expressions match: `python -m tests.golden.expressions.record RE2J_JAR`.
+"""Record what RE2/J matches: `python -m tests.golden.expressions.record RE2J_JAR`.
 
 The jar is among Apache Kafka's libraries. `re2j-1.8.json` holds the texts, and for each expression those that it
-matches from end to end; null: it cannot be read. To ask about another expression, write it there with any answer first.
+matches in full, or null if it is invalid. To add an expression, first write it there with any result.
 """
 
 from __future__ import annotations

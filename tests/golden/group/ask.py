@@ -1,7 +1,7 @@
-"""Ask a running Apache Kafka for the answers to all scenarios and keep them.
+"""Record the responses of a running Apache Kafka to all scenarios.
 
-`python -m tests.golden.group.ask PORT` needs a lone broker of version 4.4.0 with
-`group.initial.rebalance.delay.ms=0`; it creates the topic.
+`python -m tests.golden.group.ask PORT` needs a single broker of version 4.4.0 with
+`group.initial.rebalance.delay.ms=0`. It creates the topic.
 """
 
 from __future__ import annotations

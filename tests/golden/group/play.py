@@ -1,4 +1,4 @@
-"""Plays a scenario against a broker and writes down its answers, with what differs from run to run replaced."""
+"""Plays a scenario against a broker and records its responses, with placeholders for run-specific values."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Ask = Callable[[str, Send], None]
 
 
 def substitute(value: Any, names: Mapping[str, Any]) -> Any:
-    """Put what names stand for into a message."""
+    """Replace the placeholders in a message with their values."""
     if isinstance(value, str) and value.startswith("$"):
         for name in sorted(names, key=len, reverse=True):
             if value == f"${name}":
@@ -41,7 +41,7 @@ def substitute(value: Any, names: Mapping[str, Any]) -> Any:
 
 
 def plain(value: Any, names: Mapping[str, Any]) -> Any:
-    """A message as JSON, with names for what is not the same twice."""
+    """Convert a message to JSON, with placeholders for run-specific values."""
     if isinstance(value, ErrorCode):
         return value.name
     if isinstance(value, str):
@@ -66,7 +66,7 @@ def plain(value: Any, names: Mapping[str, Any]) -> Any:
 
 
 def settle_order(api: ApiKey, answer: Any, names: Mapping[str, Any]) -> Any:
-    """Sort what has no order, and leave out other groups of the broker."""
+    """Sort unordered lists, and omit the broker's other groups."""
     if not isinstance(answer, dict):
         return answer
     if api is ApiKey.LIST_GROUPS:
@@ -106,7 +106,7 @@ class Player:
             return topic.topic_id  # type: ignore[no-any-return]
 
     def play(self, steps: list[Step], *, group_id: str) -> list[Any]:
-        """Returns the answers in the order of the steps that take them; "closed" for a closed connection."""
+        """Return the responses in the order of the receiving steps, with "closed" for a closed connection."""
         names: dict[str, Any] = {"g": group_id, "topic": TOPIC, "topic-id": self.topic_id()}
         wires: dict[str, Wire] = {}
         sent: dict[str, Send] = {}
@@ -129,7 +129,8 @@ class Player:
                             for _ in range(DESCRIBE_RETRIES_MAX):
                                 if asked.api is not ApiKey.DESCRIBE_GROUPS or response.groups[0].group_state != "Dead":
                                     break
-                                # A refused first join creates the group, and is answered before its record is written.
+                                # A rejected first join creates the group, and gets its response before the record is
+                                # written.
                                 time.sleep(0.02)
                                 message = substitute(asked.message, names)
                                 response = wires[connection].ask(asked.api, asked.version, message)

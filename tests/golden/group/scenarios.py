@@ -1,6 +1,6 @@
-"""Conversations with a group coordinator, for Apache Kafka to answer once and for Ottla to answer the same.
+"""Exchanges with a group coordinator. Ottla must give the responses recorded from Apache Kafka.
 
-The answers are in kafka-4.3.1.json beside this file; `python -m tests.golden.group.ask` asks again.
+The recording is kafka-4.3.1.json in this directory; `python -m tests.golden.group.ask` records again.
 """
 
 from __future__ import annotations

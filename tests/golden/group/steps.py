@@ -1,7 +1,7 @@
-"""The steps that scenarios are made of: requests of the group APIs over named connections, and their answers.
+"""Scenario steps: group API requests over named connections, and their responses.
 
-Text that starts with a dollar sign stands for what an earlier answer contained (`keep`) or for what the player
-provides: `$g` is a group id of its own, `$topic` a topic with two partitions and `$topic-id` its id.
+Text that starts with a dollar sign is a placeholder for a value from an earlier response (`keep`) or from the player:
+`$g` is a unique group id, `$topic` a topic with two partitions and `$topic-id` its id.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from ottla._protocol.versions import ApiKey
 
 @dataclass(frozen=True)
 class Send:
-    """Send a request; its answer is taken by `Receive`."""
+    """Send a request. `Receive` reads its response."""
 
     connection: str
     api: ApiKey
@@ -50,7 +50,7 @@ class Send:
 
 @dataclass(frozen=True)
 class Receive:
-    """Take the answer of a connection's last request, and keep fields of it under names."""
+    """Read the response to a connection's last request, and bind its fields to placeholders."""
 
     connection: str
     keep: Mapping[str, str] = field(default_factory=dict)

@@ -1,1 +1,1 @@
-"""The questions, one module an area. See `tests.golden.lab.probe`."""
+"""The probes, one module per area. See `tests.golden.lab.probe`."""

@@ -1,4 +1,4 @@
-"""What tools and consoles ask of any broker: ACLs, quotas, credentials, the quorum, log directories."""
+"""Requests that tools and consoles send to any broker: ACLs, quotas, credentials, the quorum, log directories."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def reassignments(lab: Lab) -> Answer:
 
 @probe(each=versions(ApiKey.DESCRIBE_QUORUM))
 def quorum(lab: Lab, version: int) -> Answer:
-    """Epochs and offsets of the metadata log are the cluster's own."""
+    """Epochs and offsets of the metadata log are cluster-specific."""
 
     def ask(name: str, partition: int) -> Answer:
         partitions = (DescribeQuorumRequestPartitionData(partition_index=partition),)
@@ -154,7 +154,7 @@ def log_dirs(lab: Lab, version: int) -> Answer:
 
 @probe(each=versions(ApiKey.UPDATE_FEATURES))
 def update_features(lab: Lab, version: int) -> Answer:
-    """Only what cannot succeed."""
+    """Only updates that must fail."""
 
     def ask(*updates: FeatureUpdateKey, **fields: Any) -> Answer:
         return lab.ask(
@@ -173,7 +173,7 @@ def update_features(lab: Lab, version: int) -> Answer:
 
 @probe(each=versions(ApiKey.INIT_PRODUCER_ID))
 def init_producer_id(lab: Lab, version: int) -> Answer:
-    """Of idempotent producers."""
+    """For idempotent producers."""
 
     def ask(**fields: Any) -> Answer:
         return lab.ask(ApiKey.INIT_PRODUCER_ID, InitProducerIdRequest(**fields), version=version)

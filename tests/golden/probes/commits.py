@@ -74,7 +74,7 @@ def fetch(
 
 @probe(each=versions(ApiKey.OFFSET_COMMIT))
 def simple_commit(lab: Lab, version: int) -> Answer:
-    """Of a consumer that is no member of the group."""
+    """A commit by a consumer that is not a group member."""
     topic = lab.topic("committed", partitions=2)
     group = lab.name(f"simple-{version}")
     epoch = 3 if version >= 6 else -1

@@ -41,7 +41,7 @@ RECORDED_WITH = {
     "transaction.state.log.min.isr",
     "transaction.state.log.replication.factor",
 }
-"""Set in the configuration of the Kafka that was asked: value and source are not its defaults."""
+"""Keys set on the recorded Kafka broker, so their values and sources are not the defaults."""
 
 
 def without_own_settings(configs: list[dict[str, Any]]) -> None:
@@ -86,7 +86,7 @@ def topic_configs(lab: Lab, version: int) -> Answer:
 
 @probe()
 def broker_configs(lab: Lab) -> Answer:
-    """Each key with its source, type and flags. Values that name this machine are left out."""
+    """Each key with its source, type and flags. Host-specific values are omitted."""
     answer = describe(lab, BROKER, str(node_id(lab)), every_key=True, include_synonyms=True, include_documentation=True)
     without_own_settings(answer["results"][0]["configs"])
     return {config.pop("name"): config for config in answer["results"][0]["configs"]}
@@ -252,7 +252,7 @@ def broker_changes(lab: Lab, number: int) -> Answer:
     )
 )
 def security_without_a_listener(lab: Lab, key: str) -> Answer:
-    """Keys that may be set for single listeners, set for a broker and for all of them with the value that they have."""
+    """Per-listener keys, set to their current values for one broker and cluster-wide."""
     values = {
         "principal.builder.class": "org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder",
         "sasl.enabled.mechanisms": "GSSAPI",
@@ -276,7 +276,7 @@ def security_without_a_listener(lab: Lab, key: str) -> Answer:
 
 @probe()
 def broker_default_is_seen_by_topics(lab: Lab) -> Answer:
-    """A changed cluster default shows at a topic, with its source among the synonyms, and goes again."""
+    """A changed cluster default appears at a topic, with its source among the synonyms, until it is deleted."""
     topic = lab.topic("inherits")
     keys = ("segment.ms", "flush.ms")
     own = str(node_id(lab))

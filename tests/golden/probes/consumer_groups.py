@@ -1,4 +1,4 @@
-"""Consumer groups of KIP-848: heartbeats, what they are told, and commits with member epochs."""
+"""Consumer groups (KIP-848): heartbeats, their responses, and commits with member epochs."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Group:
         time.sleep(1.1)
 
     def share(self) -> list[Answer]:
-        """Two members come to share the topic; returns what they are told on the way."""
+        """Join two members that share the topic, and return all responses."""
         told = [self.enter("a")]
         self.wait_for_interval()
         told.append(self.enter("b"))

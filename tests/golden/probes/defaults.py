@@ -1,4 +1,4 @@
-"""Every API in every version, asked with nothing but defaults: that alone tells most formats and many checks."""
+"""Every API in every version with only default values, which covers most formats and many validations."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from ottla._protocol.versions import ApiKey
 from tests.golden.lab import CLIENT_APIS, Answer, Lab, probe, versions
 
 UNSAFE = {ApiKey.UNREGISTER_BROKER, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE, ApiKey.PRODUCE}
-"""Not asked: would change the cluster, or has probes of its own."""
+"""Skipped: these would change the cluster, or have dedicated probes."""
 
 UNANSWERED = {(ApiKey.ADD_PARTITIONS_TO_TXN, 4), (ApiKey.ADD_PARTITIONS_TO_TXN, 5)}
-"""Kafka 4.3.1 never answers an empty batch of transactions."""
+"""Kafka 4.3.1 never responds to an empty batch of transactions."""
 
 WHOLE_CLUSTER = {
     ApiKey.METADATA,
@@ -23,7 +23,7 @@ WHOLE_CLUSTER = {
     ApiKey.DESCRIBE_LOG_DIRS,
     ApiKey.DESCRIBE_TOPIC_PARTITIONS,
 }
-"""Their answer to a default request lists all there is: only its error code is compared."""
+"""Their default request lists everything in the cluster, so only the error code is compared."""
 
 
 def default_request(api: ApiKey) -> Any:

@@ -119,7 +119,7 @@ def last_fetched_epoch(lab: Lab, epoch: int) -> Answer:
 
 @probe(each=[0, 1, 7, -2, -3])
 def replica_id(lab: Lab, replica: int) -> Answer:
-    """A consumer that says it is a replica."""
+    """A consumer that claims to be a replica."""
     topic = filled(lab)
     state = ReplicaState(replica_id=replica)
     return [
@@ -159,7 +159,7 @@ def zstd_in_each_version(lab: Lab, version: int) -> Answer:
 
 
 def without_size(answer: Answer) -> Answer:
-    """Compressors differ in what they make of the same records."""
+    """Compressors produce different sizes for the same records."""
     for batch in answer["responses"][0]["partitions"][0].get("records") or []:
         del batch["size"]
     return answer
@@ -173,7 +173,7 @@ def zstd_topic_in_each_version(lab: Lab, version: int) -> Answer:
 
 
 class Session:
-    """One incremental fetch session (KIP-227) on one connection, told step by step."""
+    """One incremental fetch session (KIP-227) on one connection, recorded step by step."""
 
     def __init__(self, lab: Lab, connection: Connection) -> None:
         self.lab, self.connection = lab, connection

@@ -1,4 +1,4 @@
-"""Frames, headers and bodies that are not what they should be."""
+"""Invalid frames, headers and bodies."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ UNUSED_KEYS = [-1, 4, 5, 6, 7, 52, 53, 54, 56, 58, 59, 62, 63, 67, 70, 73, 82, 9
 
 
 def raw(lab: Lab, data: bytes) -> Answer:
-    """What comes back for these bytes: an answer's size is not told, only that there is one."""
+    """Send raw bytes, and report only whether a response arrives, not its size."""
     with lab.connect() as connection:
         try:
             connection.send_bytes(data)
@@ -62,7 +62,7 @@ def version_too_low(lab: Lab, api: ApiKey) -> Answer:
 
 @probe(each=[-1, 6, 99, 32767])
 def api_versions_of_an_unknown_version(lab: Lab, version: int) -> Answer:
-    """Answered in version 0, so that a newer client learns what to use."""
+    """The response uses version 0, so that a newer client learns which version to use."""
     with lab.connect() as connection:
         connection.send_frame(connection.request_header(18, version, flexible=True) + b"\x02a\x02b\0")
         body = connection.receive_body(flexible=False)

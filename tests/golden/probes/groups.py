@@ -1,4 +1,4 @@
-"""Classic consumer groups: finding the coordinator, joining, syncing, leaving, and what is told of a group."""
+"""Classic consumer groups: finding the coordinator, joining, syncing, leaving, and describing a group."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def join_request(group: str, **fields: Any) -> JoinGroupRequest:
 
 
 class Member:
-    """One member on a connection of its own, which may have a request under way."""
+    """One member on a dedicated connection, which may have a request in flight."""
 
     def __init__(self, lab: Lab, group: str, *, client_id: str = "probe") -> None:
         self.lab, self.group = lab, group
@@ -71,7 +71,7 @@ class Member:
         self.start(ApiKey.JOIN_GROUP, join_request(self.group, member_id=self.member_id, **fields), version=version)
 
     def join(self, *, version: int | None = None, **fields: Any) -> Answer:
-        """Join, coming back with the id that was handed out where that is asked for."""
+        """Join, and rejoin with the assigned member id if the coordinator requires it."""
         self.start_join(version=version, **fields)
         answer = self.finish()
         if answer.error_code is ErrorCode.MEMBER_ID_REQUIRED:
@@ -105,7 +105,7 @@ class Member:
         return self.lab.plain(self.finish())
 
     def await_rebalance(self) -> Answer:
-        """Heartbeat until the group rebalances: another's join is under way on another connection."""
+        """Heartbeat until the group rebalances: another member's join is in flight on another connection."""
         for _ in range(500):
             answer = self.heartbeat()
             if answer:
@@ -177,13 +177,13 @@ def first_join(lab: Lab, kind: str) -> Answer:
     group = lab.name("join-" + kind.replace(" ", "-"))
     answer = lab.ask(ApiKey.JOIN_GROUP, join_request(group, **JOINS[kind]))
     if "error_code" in answer:
-        return answer  # whether an empty group is seen at once is a matter of luck
+        return answer  # whether an empty group is visible immediately depends on timing
     return [answer, described(lab, group)]
 
 
 @probe()
 def life_of_a_group(lab: Lab) -> Answer:
-    """Two members come and go; every answer on the way."""
+    """Two members join and leave. Records every response."""
     group = lab.name("life")
     one, two = Member(lab, group, client_id="one"), Member(lab, group, client_id="two")
     told = [["one joins", one.join(protocols=(RANGE, ROUND))]]
@@ -289,7 +289,7 @@ def leave_by_instance(lab: Lab) -> Answer:
 
 @probe()
 def requests_of_nobody(lab: Lab) -> Answer:
-    """To a group that does not exist, and with an empty group id."""
+    """Requests to a group that does not exist, and with an empty group id."""
     told = []
     for group in (lab.name("no-such-group"), ""):
         sync = SyncGroupRequest(

@@ -1,4 +1,4 @@
-"""Bodies that are damaged: cut, too long, or another message. Told is whether there is an answer."""
+"""Corrupt bodies: truncated, too long, or another message. Records whether there is a response."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.golden.wire import CLOSED
 from tests.kit.wire import ClosedByBroker
 
 SOURCES = (odd_cluster, odd_commits, odd_groups, odd_logs, odd_members, odd_reassignments, odd_topics, odd_transactions)
-"""Imported for the good requests that they register."""
+"""Imported for the valid requests that they register."""
 
 DAMAGES: dict[str, Callable[[bytes], bytes]] = {
     "last byte missing": lambda body: body[:-1],
@@ -38,7 +38,7 @@ DAMAGES: dict[str, Callable[[bytes], bytes]] = {
 }
 
 SILENT = {(ApiKey.PRODUCE, "all zeros")}
-"""Not asked: nobody awaits an answer to acks=0."""
+"""Skipped: acks=0 has no response."""
 
 
 def told(lab: Lab, api: ApiKey, version: int, body: bytes) -> Answer:

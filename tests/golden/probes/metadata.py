@@ -39,7 +39,7 @@ def unknown_topic(lab: Lab, version: int) -> Answer:
 
 @probe(each=versions(ApiKey.METADATA))
 def all_or_none(lab: Lab, version: int) -> Answer:
-    """Null asks for all from version 1 on, an empty list for none; in version 0 an empty list asks for all."""
+    """Null requests all topics from version 1 on, and an empty list none. In version 0 an empty list requests all."""
     topic = lab.topic("known", partitions=2)
     told = {}
     for kind, topics in (("null", None), ("empty", ())):
@@ -72,7 +72,7 @@ def by_id(lab: Lab, version: int) -> Answer:
         "name and unknown id": MetadataRequestTopic(name=topic, topic_id=unknown),
         "no name, no id": MetadataRequestTopic(),
     }
-    if version < 12:  # a name could not be null, and an id was refused
+    if version < 12:  # a name could not be null, and an id was rejected
         entries = {"name and id": MetadataRequestTopic(name=topic, topic_id=lab.topic_id(topic))}
     told = {}
     for kind, entry in entries.items():
@@ -90,7 +90,7 @@ def authorized_operations(lab: Lab, version: int) -> Answer:
 
 @probe(each=[0, 1, 3, 4, 9, 12])
 def auto_creation(lab: Lab, version: int) -> Answer:
-    """The first answer may come before the topic is there; a later one has it."""
+    """The first response may precede the topic's creation; a later one includes it."""
     name = lab.name(f"auto-{version}")
     for _ in range(200):
         request = MetadataRequest(topics=(MetadataRequestTopic(name=name),), allow_auto_topic_creation=True)
@@ -164,7 +164,7 @@ def api_versions(lab: Lab, version: int) -> Answer:
 
 @probe()
 def whom_a_client_means_to_reach(lab: Lab) -> Answer:
-    """From version 5 of ApiVersions on it may name cluster and node, by what Metadata told it."""
+    """From version 5, ApiVersions may name the cluster and node that the client learned from Metadata."""
     told = lab.call(ApiKey.METADATA, MetadataRequest(topics=()))
     cluster_id, node_id = told.cluster_id, told.brokers[0].node_id
 

@@ -44,7 +44,7 @@ class Mixed:
         self.fields = {"protocols": (self.protocol,), "session_timeout_ms": 45_000, **fields}
 
     def start(self) -> Answer:
-        """Have the classic member stable, with all partitions."""
+        """Make the classic member stable, with all partitions."""
         joined = self.classic.join(**self.fields)
         return [joined, self.classic.sync((self.classic.member_id, assignment(self.topic, 0, 1)))]
 
@@ -63,7 +63,7 @@ class Mixed:
         return self.beat(member_id, 0, **(whole | fields))
 
     def state(self) -> Answer:
-        """As classic and as consumer group, and what lists say of it. Ids of members sort by chance."""
+        """Describe the group as classic and as consumer group, and list it. Member ids sort randomly."""
         modern = self.lab.ask(ApiKey.CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest(group_ids=(self.group,)))
         listed = self.lab.call(ApiKey.LIST_GROUPS, ListGroupsRequest())
         own = [group for group in listed.groups if group.group_id == self.group]
@@ -162,7 +162,7 @@ def classic_joins_a_consumer_group(lab: Lab) -> Answer:
 
 @probe()
 def groups_that_may_not_change(lab: Lab) -> Answer:
-    """Members that are no consumers, or whose metadata cannot be read."""
+    """Members that are not consumers, or whose metadata cannot be parsed."""
     told = {}
     kinds: dict[str, dict[str, Any]] = {
         "connect": {"protocol_type": "connect"},
@@ -183,7 +183,7 @@ def groups_that_may_not_change(lab: Lab) -> Answer:
 
 @probe(each=["joined, not synced", "rebalancing"])
 def consumer_enters_in_the_middle_of_a_rebalance(lab: Lab, kind: str) -> Answer:
-    """For another topic: who gets which partition of the same one depends on their ids."""
+    """Uses another topic, because the assignment of a shared one depends on the member ids."""
     mixed = Mixed(lab, kind.replace(", ", "-").replace(" ", "-"))
     one, other_topic = mixed.classic, lab.topic("mixed-other")
     if kind == "joined, not synced":

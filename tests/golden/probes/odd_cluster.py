@@ -162,7 +162,7 @@ def listed_reassignments(lab: Lab, _name: str) -> Any:
 
 @odd(ApiKey.UPDATE_FEATURES)
 def features(_lab: Lab, _name: str) -> Any:
-    """That the feature is unknown keeps it from succeeding."""
+    """The feature is unknown, so the update cannot succeed."""
     update = FeatureUpdateKey(feature="no.such.feature", max_version_level=1)
     return UpdateFeaturesRequest(feature_updates=(update,), timeout_ms=5000)
 
@@ -174,7 +174,7 @@ def features_validated(_lab: Lab, _name: str) -> Any:
 
 
 def reduced_quorum(_lab: Lab, answer: Answer) -> Answer:
-    """Epochs and offsets of the metadata log are the cluster's own."""
+    """Epochs and offsets of the metadata log are cluster-specific."""
     for topic in answer.get("topics", ()):
         for entry in topic.get("partitions", ()):
             for key in ("leader_epoch", "high_watermark"):

@@ -179,7 +179,7 @@ def deleted_offsets_of_several_entries(lab: Lab) -> Answer:
 
 @odd(ApiKey.TXN_OFFSET_COMMIT, leave_out=OTHERS)
 def transactional_commit(lab: Lab, name: str) -> Any:
-    """Of a producer without a transaction: some versions add the offsets to one."""
+    """From a producer without a transaction: some versions add the offsets to one."""
     producer = Transactional(lab, name).init()
     topic = TxnOffsetCommitRequestTopic(
         name=committed_topic(lab),
@@ -197,7 +197,7 @@ def transactional_commit(lab: Lab, name: str) -> Any:
 
 @odd(ApiKey.TXN_OFFSET_COMMIT, stem="-added", least=3, leave_out=[*OTHERS, "group_id illegal", "group_id long"])
 def transactional_commit_of_a_member(lab: Lab, name: str) -> Any:
-    """Of a producer that has added the group's offsets, and by chance those of some other groups."""
+    """From a producer that has added the group's offsets, and incidentally those of some other groups."""
     member = stable(lab, stem_of(lab, name), committed_topic(lab))
     producer = Transactional(lab, name).init()
     add = AddOffsetsToTxnRequest(
@@ -222,7 +222,7 @@ def transactional_commit_of_a_member(lab: Lab, name: str) -> Any:
 
 @probe(each=versions(ApiKey.TXN_OFFSET_COMMIT))
 def transactional_commits_of_several_entries(lab: Lab, version: int) -> Answer:
-    """Each refused as a whole: the producer is in no transaction, or nobody's."""
+    """Each is rejected as a whole: the producer has no transaction, or is unknown."""
     topic, absent = committed_topic(lab), lab.name("absent")
 
     def ask(*entries: tuple[str, tuple[int, ...]]) -> Answer:

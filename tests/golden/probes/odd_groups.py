@@ -1,4 +1,4 @@
-"""Each field wrong in turn: classic groups, their members and what administrators ask of them."""
+"""Each field wrong in turn: classic groups, their members and admin requests."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.golden.odd import odd
 from tests.golden.probes.groups import RANGE, Member, described, join_request, stable, subscription
 
 UNANSWERED = ["protocols twice"]
-"""By Kafka, or with UNKNOWN_SERVER_ERROR."""
+"""Kafka does not respond to these, or responds with UNKNOWN_SERVER_ERROR."""
 
 
 def stem_of(lab: Lab, name: str) -> str:
@@ -166,7 +166,7 @@ def static_members_in_disagreement(lab: Lab) -> Answer:
 
 @probe()
 def odd_subscriptions(lab: Lab) -> Answer:
-    """Consumers' metadata that is no subscription. (To some of it Kafka never answers.)"""
+    """Consumer metadata that is not a subscription. (Kafka never responds to some of it.)"""
     told = {}
     for what, metadata in {
         "nothing": b"",

@@ -1,4 +1,4 @@
-"""Each field wrong in turn: producing, fetching, offsets in logs, and what is deleted of them."""
+"""Each field wrong in turn: producing, fetching, listing offsets, and deleting records."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.golden.probes.fetch import at, fetch, filled
 
 BATCH = Batch().encode()
 UNANSWERED = ["acks 0", "topic_data / partition_data / records null"]
-"""By Kafka. In the second case a client waits for ever."""
+"""Kafka does not respond to these. In the second case a client waits forever."""
 
 
 def without_offsets(_lab: Lab, answer: Answer) -> Answer:
@@ -51,7 +51,7 @@ def produced_by_id(lab: Lab, _name: str) -> Any:
 
 
 def without_session(_lab: Lab, answer: Answer) -> Answer:
-    """Ids of sessions are drawn by lot."""
+    """Session ids are random."""
     if isinstance(answer, dict) and "session_id" in answer:
         answer["session_id"] = "<session>"
     return answer
@@ -81,7 +81,7 @@ def fetched_by_id(lab: Lab, _name: str) -> Any:
 
 @probe(each=[0, 4, 9, 100, -1])
 def negative_limit_of_a_partition(lab: Lab, offset: int) -> Answer:
-    """Looked at where there is something to read, behind all else."""
+    """The limit is checked last, and only if there is something to read."""
     topic = filled(lab, "odd-filled")
     found = [{}, {"current_leader_epoch": 3}, {"last_fetched_epoch": 0}, {"last_fetched_epoch": 9}]
     return [fetch(lab, topic, at(offset, max_bytes=-1, **fields)) for fields in found]

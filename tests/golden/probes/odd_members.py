@@ -36,7 +36,7 @@ def enter(lab: Lab, group: str, **fields: Any) -> None:
 
 
 def own_member_id(_lab: Lab, answer: Answer) -> Answer:
-    """Version 0 hands out ids."""
+    """In version 0 the coordinator assigns member ids."""
     if isinstance(answer, dict) and answer.get("member_id") not in (None, MEMBER):
         answer["member_id"] = "<handed out>"
     return answer

@@ -1,4 +1,4 @@
-"""Each field wrong in turn: replicas that shall move, on a cluster of one broker."""
+"""Each field wrong in turn: partition reassignments, on a single-broker cluster."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ TOPIC_RESOURCE = 2
 
 
 def without_configs(_lab: Lab, answer: Answer) -> Answer:
-    """What CreateTopics tells of configs has a probe of its own."""
+    """The configs in a CreateTopics response have a dedicated probe."""
     if answer != CLOSED:
         for topic in answer.get("topics", ()):
             topic.pop("configs", None)
@@ -90,7 +90,7 @@ def grown_topic(lab: Lab, _name: str) -> Any:
 
 @probe(each=versions(ApiKey.CREATE_PARTITIONS))
 def several_faults_in_one_entry(lab: Lab, version: int) -> Answer:
-    """Which one is named."""
+    """Which of the errors is reported."""
     topic, own = lab.topic("odd-grown", partitions=2), node_id(lab)
 
     def ask(name: str, count: int, *replicas: tuple[int, ...], assigned: bool = True) -> Answer:
@@ -123,7 +123,7 @@ def known_topic(lab: Lab) -> str:
 
 
 def own_topics(lab: Lab, answer: Answer) -> Answer:
-    """Null asks for all topics there are."""
+    """Null requests all topics."""
     if answer != CLOSED and len(answer.get("topics", ())) > 3:
         answer["topics"] = "many"
     return answer
@@ -158,7 +158,7 @@ def described_partitions(lab: Lab, _name: str) -> Any:
 
 @probe()
 def described_partitions_of_several_topics(lab: Lab) -> Answer:
-    """Which of several faults is named, and where a page begins."""
+    """Which of several errors is reported, and where a page begins."""
     first, second = lab.topic("odd-described", partitions=3), lab.topic("odd-described-too", partitions=2)
 
     def ask(*names: str, cursor: tuple[str, int] | None = None, limit: int = 100) -> Answer:
@@ -206,7 +206,7 @@ def described_configs(lab: Lab, _name: str) -> Any:
     return DescribeConfigsRequest(resources=(entry,))
 
 
-@odd(ApiKey.ALTER_CONFIGS, leave_out=["resources twice"])  # Kafka never answers that
+@odd(ApiKey.ALTER_CONFIGS, leave_out=["resources twice"])  # Kafka never responds to that
 def altered_configs(lab: Lab, _name: str) -> Any:
     entry = AlterConfigsResource(
         resource_type=TOPIC_RESOURCE,
@@ -263,7 +263,7 @@ def listed_resources(lab: Lab, _name: str) -> Any:
 
 @probe()
 def deletions_by_id_that_is_shared(lab: Lab) -> Answer:
-    """The same topic by name and by id, with others beside it."""
+    """The same topic by name and by id, among other topics."""
     topic, other = lab.topic("odd-doomed"), lab.topic("odd-doomed-too")
     by_id = DeleteTopicState(topic_id=lab.topic_id(topic))
     unknown = DeleteTopicState(topic_id=uuid.UUID(int=0x4D << 64))

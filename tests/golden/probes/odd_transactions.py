@@ -63,7 +63,7 @@ def added_partitions(lab: Lab, name: str) -> Any:
 
 @odd(ApiKey.ADD_PARTITIONS_TO_TXN, stem="-batched", least=4, leave_out=["transactions none"])
 def added_partitions_of_transactions(lab: Lab, name: str) -> Any:
-    """Kafka never answers a request without transactions."""
+    """Kafka never responds to a request without transactions."""
     producer = Transactional(lab, name).init()
     one = AddPartitionsToTxnTransaction(
         transactional_id=name,
@@ -127,10 +127,10 @@ def ended(lab: Lab, name: str) -> Any:
 
 @odd(
     ApiKey.WRITE_TXN_MARKERS,
-    leave_out=["markers / topics twice", "markers / topics / partition_indexes twice"],  # Kafka never answers that
+    leave_out=["markers / topics twice", "markers / topics / partition_indexes twice"],  # Kafka never responds to that
 )
 def markers(lab: Lab, name: str) -> Any:
-    """Of a producer that the partition does not know. A marker changes what the next one may say: each has a topic."""
+    """For a producer unknown to the partition. Each request gets a new topic, because markers change state."""
     topic = WritableTxnMarkerTopic(name=lab.topic(stem_of(lab, name), partitions=2), partition_indexes=(1,))
     marker = WritableTxnMarker(
         producer_id=987_654_321, producer_epoch=3, transaction_result=True, topics=(topic,), coordinator_epoch=2

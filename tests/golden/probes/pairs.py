@@ -1,4 +1,4 @@
-"""Two fields wrong at once: which fault is named tells the order in which an API checks."""
+"""Two fields wrong at once: the reported error reveals the order of an API's validations."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from tests.golden.odd import Bend, GoodRequest, bends, good_requests
 from tests.golden.probes.malformed import SOURCES
 
 TELLING = {"-2", "empty", "illegal", "unknown", "null", "none"}
-"""Values that are refused in most places; others would tell little more."""
+"""Values that most fields reject. Others would add little."""
 
 UNASKED = {ApiKey.API_VERSIONS, ApiKey.LIST_GROUPS, ApiKey.LIST_CONFIG_RESOURCES, ApiKey.LIST_TRANSACTIONS}
-"""They filter what others have made."""
+"""Skipped: their results depend on what other probes have created."""
 
 WAITS = (ApiKey.JOIN_GROUP, "-again")
 """Some of these begin a rebalance."""
 
 
 def codes(answer: Answer) -> Answer:
-    """The error codes of an answer, or that there is none: its form is told where one field is wrong."""
+    """Return a response's error codes, or that there is no response. Single-field probes cover its form."""
     if not isinstance(answer, dict):
         return answer
     found = set()
@@ -42,7 +42,7 @@ def field_of(what: str) -> str:
 
 
 def telling(good: GoodRequest, request: Any, *, only: str | None = None) -> Iterator[Bend]:
-    """Yield those bends that tell something; or just one of them."""
+    """Yield the informative mutations, or just one of them."""
 
     def wanted(what: str) -> bool:
         is_telling = what.rpartition(" ")[2] in TELLING and what not in good.leave_out
@@ -52,7 +52,7 @@ def telling(good: GoodRequest, request: Any, *, only: str | None = None) -> Iter
 
 
 def pairs(good: GoodRequest, request: Any) -> Iterator[Bend]:
-    """Bend two fields, in the order in which the request has them."""
+    """Mutate two fields, in request order."""
     order = {what: index for index, (what, _) in enumerate(telling(good, request))}
     for first, bent in telling(good, request):
         for second, both in telling(good, bent):

@@ -1,4 +1,4 @@
-"""Produce: which batches are taken, and how the others are refused."""
+"""Produce: which batches are accepted, and how the others are rejected."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def request(
 
 
 def send(lab: Lab, topic: str, records: bytes | None, *, version: int = 12, **fields: Any) -> Answer:
-    """The answer for the one partition, with what the log's end became."""
+    """Return the partition's response and the resulting log end offset."""
     answer = lab.ask(ApiKey.PRODUCE, request(lab, topic, records, version=version, **fields), version=version)
     if answer == CLOSED:
         return CLOSED
@@ -51,7 +51,7 @@ def good_batch(lab: Lab, version: int) -> Answer:
 
 @probe(each=[-2, 0, 1, 2, 32767])
 def acks(lab: Lab, acks: int) -> Answer:
-    """Nothing comes back for acks=0: the next answer on the connection belongs to the next request."""
+    """With acks=0 there is no response: the next one on the connection belongs to the next request."""
     topic = lab.topic(f"acks{acks}")
     if acks:
         return send(lab, topic, ONE, acks=acks)
@@ -60,7 +60,7 @@ def acks(lab: Lab, acks: int) -> Answer:
         connection.send_body(ApiKey.PRODUCE, 12, body)
         software = ApiVersionsRequest(client_software_name="a", client_software_version="1")
         connection.call(ApiKey.API_VERSIONS, 3, software)
-    for _ in range(100):  # nobody said that it is there already
+    for _ in range(100):  # without an acknowledgement, the append may still be pending
         if lab.end_offset(topic):
             break
         time.sleep(0.02)
@@ -129,7 +129,7 @@ def several_partitions(lab: Lab, kind: str) -> Answer:
 
 @probe(each=[3, 8, 9, 12])
 def no_records(lab: Lab, version: int) -> Answer:
-    """Empty, that is: Kafka 4.3.1 never answers null, its error path fails on it."""
+    """Empty records only: Kafka 4.3.1 never responds to null, because its error path fails on it."""
     return send(lab, lab.topic("no-records"), b"", version=version)
 
 

@@ -1,4 +1,4 @@
-"""Share fetches of KIP-932: sessions, what a member acquires, and what becomes of what it acknowledges."""
+"""Share fetches (KIP-932): sessions, acquisition, and the effects of acknowledgements."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def acked(*ranges: tuple[int, ...]) -> tuple[AcknowledgementBatch, ...]:
 
 
 class Sharing:
-    """A share group at the beginning of a topic of its own, whose partition 0 has batches of so many records."""
+    """A share group at the start of a dedicated topic, whose partition 0 has batches of the given sizes."""
 
     def __init__(self, lab: Lab, stem: str, *counts: int, partitions: int = 1, **configs: str) -> None:
         self.group = Group(lab, stem)
@@ -79,7 +79,7 @@ class Sharing:
 
 
 class Member:
-    """A member with a connection of its own, as share sessions end with their connections."""
+    """A member with a dedicated connection, because share sessions end with their connections."""
 
     def __init__(self, sharing: Sharing, member_id: str) -> None:
         self.sharing, self.member_id = sharing, member_id
@@ -175,7 +175,7 @@ class Member:
         return self.ask(ApiKey.SHARE_ACKNOWLEDGE, request, version)
 
     def error(self, *acknowledged: tuple[int, ...], **fields: Any) -> str:
-        """What the acknowledgement came to, in a word."""
+        """Return the acknowledgement's outcome as one word."""
         answer = self.acknowledge(*acknowledged, **fields)
         if isinstance(answer, str):
             return answer
@@ -272,7 +272,7 @@ def a_group_that_is_not_there(lab: Lab) -> Answer:
 
 @probe()
 def acquired_batches(lab: Lab) -> Answer:
-    """How maximum and batch size cut what is acquired, in both modes (KIP-1206)."""
+    """How the record limit and batch size bound what is acquired, in both modes (KIP-1206)."""
     found = {}
     for name, fields in {
         "optimized": {"max_records": 4},
@@ -356,7 +356,7 @@ def renewals(lab: Lab) -> Answer:
 
 @probe()
 def overlapping_renewals(lab: Lab) -> Answer:
-    """An offset that is named twice, once or twice to be renewed: each time of a batch that nobody has touched."""
+    """An offset listed twice, once or twice with RENEW. Each case uses a fresh batch."""
     sharing = Sharing(lab, "overlaps", 5, 5, 5, 5, 5, 5, 5)
     one = sharing.first
     found: dict[str, Answer] = {"all": one.acquire()}
@@ -393,7 +393,7 @@ def partitions_that_nobody_fetched(lab: Lab) -> Answer:
 
 @probe()
 def partitions_of_a_session(lab: Lab) -> Answer:
-    """Partitions that are added and forgotten, and which are in an answer."""
+    """Partitions that are added and forgotten, and which of them a response includes."""
     sharing = Sharing(lab, "session", 1, partitions=3)
     for partition in (1, 2):
         sharing.produce(2, partition=partition)
@@ -455,7 +455,7 @@ def transactions(lab: Lab) -> Answer:
 
 @probe()
 def throttled(lab: Lab) -> Answer:
-    """Records that were delivered in vain come in smaller and smaller parts, so that the bad one is found."""
+    """Repeatedly redelivered records come in ever smaller portions, to isolate the bad one."""
     sharing = Sharing(lab, "throttled", 16, 4)
     member = sharing.first
     rounds = []
@@ -470,7 +470,7 @@ def throttled(lab: Lab) -> Answer:
 
 @probe()
 def ends_of_sessions(lab: Lab) -> Answer:
-    """What a member had is there again, and how often it counts as delivered."""
+    """A member's records become available again when its session ends. Checks their delivery counts."""
     sharing = Sharing(lab, "ends", 4)
     one, two = sharing.first, sharing.enter()
     found: dict[str, Answer] = {"first": one.acquire(), "second": two.acquire(wait_ms=0)}
@@ -489,7 +489,7 @@ def ends_of_sessions(lab: Lab) -> Answer:
 
 @probe()
 def deliveries(lab: Lab) -> Answer:
-    """Releases until a record is given up, and what the coordinator is told."""
+    """Release a record up to its delivery limit, and check the coordinator's state."""
     sharing = Sharing(lab, "deliveries", 2)
     member = sharing.first
     found: dict[str, Answer] = {"offsets before": sharing.group.offsets()}

@@ -1,4 +1,4 @@
-"""Share groups of KIP-932: heartbeats, what they are told, and where the groups are."""
+"""Share groups (KIP-932): heartbeats, their responses, and group offsets."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class Group:
         return found
 
     def wait_for_states(self, partitions: int = 3) -> None:
-        """Wait until the share coordinator has begun the states of so many partitions."""
+        """Wait until the share coordinator has initialized the given number of partitions."""
         for _ in range(200):
             request = DescribeShareGroupOffsetsRequestGroup(group_id=self.group, topics=None)
             message = DescribeShareGroupOffsetsRequest(groups=(request,))
@@ -79,7 +79,7 @@ class Group:
         raise AssertionError("the states do not begin")
 
     def offsets(self, *partitions: int, topic: str | None = None, version: int = 1) -> Answer:
-        """Of the given partitions, or of all that there are."""
+        """Return the offsets of the given partitions, or of all."""
         topics = None
         if partitions:
             topics = (DescribeShareGroupOffsetsRequestTopic(topic_name=topic or self.topic, partitions=partitions),)
@@ -168,7 +168,7 @@ def life_of_a_group(lab: Lab) -> Answer:
 
 @probe()
 def other_protocols(lab: Lab) -> Answer:
-    """What those who speak of consumers are told of a share group, and the other way round."""
+    """Consumer group requests sent to a share group, and the reverse."""
     group = Group(lab, "others")
     group.enter("a")
     group.wait_for_states()

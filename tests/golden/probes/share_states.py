@@ -1,4 +1,4 @@
-"""The share coordinator: states that are begun, read, written and deleted, and who may not."""
+"""The share coordinator: initializing, reading, writing and deleting state, and fencing."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ class States:
 
 
 def in_order(answer: Answer) -> Answer:
-    """Kafka's partitions come in the order of a hash."""
+    """Kafka returns partitions in hash order."""
     for topic in answer.get("results", ()):
         topic["partitions"].sort(key=lambda partition: partition.get("partition", 0))
     return answer

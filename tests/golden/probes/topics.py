@@ -24,7 +24,7 @@ from tests.golden.lab import Answer, Lab, probe, versions
 def create(lab: Lab, *topics: CreatableTopic, version: int = 7, **fields: Any) -> Answer:
     answer = lab.ask(ApiKey.CREATE_TOPICS, CreateTopicsRequest(topics=topics, **fields), version=version)
     for topic in answer["topics"]:
-        topic.pop("configs", None)  # have a probe of their own
+        topic.pop("configs", None)  # covered by a dedicated probe
     return answer
 
 

@@ -1,4 +1,4 @@
-"""What partitions and groups say to producers in transactions."""
+"""The responses of partitions and groups to transactional producers."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Transactional:
     epoch: int = -1
 
     def init(self) -> Transactional:
-        """Take the transactional id (once more): another epoch."""
+        """Initialize the transactional id, which gives a new epoch."""
         self.lab.need(ApiKey.ADD_PARTITIONS_TO_TXN)
         self.lab.need(ApiKey.TXN_OFFSET_COMMIT)
         find = FindCoordinatorRequest(key_type=1, coordinator_keys=(self.transactional_id,))
@@ -132,7 +132,7 @@ class Transactional:
 
 @probe(each=[3, 8, 9, 10, 11, 12, 13])
 def produce(lab: Lab, version: int) -> Answer:
-    """One transaction's whole life, with everything done wrong on the way."""
+    """One transaction from start to end, with every possible mistake along the way."""
     topic = lab.topic(f"written-{version}", partitions=3)
     one = Transactional(lab, lab.name(f"producer-{version}")).init()
     other = Transactional(lab, lab.name(f"other-{version}")).init()
@@ -216,7 +216,7 @@ def producers(lab: Lab, topic: str, *partitions: int) -> Answer:
 
 @probe(each=[1, 2])
 def markers(lab: Lab, version: int) -> Answer:
-    """Markers from a client: right ones, late ones, and ones about nothing. Under transaction.version 0 and 2."""
+    """Valid, stale and unmatched markers from a client, under transaction.version 0 and 2."""
     answers: dict[str, Answer] = {}
     for transaction_version in (0, 2) if version >= 2 else (0,):
         topic = lab.topic(f"marked-{version}-{transaction_version}", partitions=2)

@@ -1,4 +1,4 @@
-"""What the transaction coordinator says: every step right, repeated, late, by somebody else, and out of order."""
+"""The transaction coordinator's responses to each step: valid, repeated, late, by another producer, out of order."""
 
 from __future__ import annotations
 

@@ -1,11 +1,12 @@
-"""Asks a running broker what it makes of odd produce requests, and writes its answers to produce_checks.tsv.
+"""Sends unusual produce requests to a running broker, and writes its responses to produce_checks.tsv.
 
-Run against an Apache Kafka: `python -m tests.golden.records.ask_kafka 127.0.0.1:9092 > produce_checks.tsv`. The file is
-checked in (made with Apache Kafka 4.3.1); `rust/ottla-record/tests/produce_checks.rs` holds our validation to it.
+Run against an Apache Kafka: `python -m tests.golden.records.ask_kafka 127.0.0.1:9092 > produce_checks.tsv`. The
+checked-in file came from Apache Kafka 4.3.1; `rust/ottla-record/tests/produce_checks.rs` checks our validation against
+it.
 
 Columns: name, Produce version, topic configs, wall clock in ms, records of the request (hex), error code ("silent": no
-answer came), record errors (indexes), log_append_time_ms, base offset, the batch as stored (hex; "=" if that of the
-request but for base offset and leader epoch, "-" if nothing was stored).
+response), record errors (indexes), log_append_time_ms, base offset, the batch as stored (hex; "=" if it equals that of
+the request except for base offset and leader epoch, "-" if nothing was stored).
 """
 
 from __future__ import annotations
@@ -494,7 +495,7 @@ class Broker:
         self._connection = Connection(self._address)
 
     def call(self, api_key: int, version: int, body: bytes) -> bytes | None:
-        """The response's body; None if the broker closed the connection or said nothing for long."""
+        """Return the response body, or None if the broker closed the connection or timed out."""
         request = struct.pack(">hhi", api_key, version, 7) + struct.pack(">h", 3) + b"ask" + body
         try:
             self._connection.send_frame(request)

@@ -1,6 +1,6 @@
-"""Put the scenario to three Apache Kafka brokers and keep what they say. usage: ask_kafka KAFKA_LIB_DIR
+"""Run the scenario on three Apache Kafka brokers and record the results. Usage: ask_kafka KAFKA_LIB_DIR
 
-Written down: Apache Kafka 4.3.1. It takes some two minutes.
+Recorded with Apache Kafka 4.3.1. It takes about two minutes.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from tests.kit.wire import Connection
 
 PORT: Final = 19_500
 REST_S: Final = 4.5
-"""So long nothing may change before it counts as at rest: longer than sessions and the lag that is allowed."""
+"""How long the state must be unchanged to count as stable: longer than the session timeout and the allowed lag."""
 CLUSTER_ID: Final = "MkU3OEVBNTcwNTJENDM2Qg"
 
 
@@ -164,7 +164,7 @@ class Kafka:
         return found
 
     def rest(self) -> dict[str, Any]:
-        """What is, once it does not change any more."""
+        """Return the state once it is stable."""
         state, since = self.state(), time.monotonic()
         while time.monotonic() - since < REST_S:
             time.sleep(0.3)

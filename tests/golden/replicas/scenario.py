@@ -1,7 +1,7 @@
-"""Three brokers that die and come back while replicas move: Apache Kafka and our controller are both put through it.
+"""Broker failures and restarts during reassignments, run on both Apache Kafka and our controller.
 
-Broker 1 is the controller too and never stops. After each step everything comes to rest, and `ANSWERS` has what each
-partition is then.
+Broker 1 is also the controller and never stops. `ANSWERS` has the state of each partition once the cluster has
+stabilized after each step.
 """
 
 from __future__ import annotations
@@ -25,4 +25,4 @@ STEPS: Final[tuple[tuple[str, ...], ...]] = (
     ("kill", "2"),
     ("start", "3"),
 )
-"""At the beginning broker 3 is registered and away. `move` with an empty list cancels."""
+"""Initially broker 3 is registered and offline. `move` with an empty list cancels."""
