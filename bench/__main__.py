@@ -49,14 +49,14 @@ PERFORMANCE_FOOT = """\
 Where the time goes under each load: flame graphs in [profiles](profiles), written by `make profile`.
 """
 PUBLISHED = Path("docs/performance.json")
-"""The figures of the page beside it."""
+"""The figures behind docs/performance.md."""
 SETTINGS = (
     "Apache Kafka is 4.3.1 with 1 GiB of heap. Both have group.initial.rebalance.delay.ms and "
     "group.consumer.assignment.interval.ms at 0. Load and broker share the cores; CPU is the broker process's user and "
     "system time."
 )
 SETTLE_SECONDS = 2.0
-"""For what a broker does first when it was stopped for a minute."""
+"""Time for a broker to catch up on background work after being paused for a minute."""
 README_FIGURES = {
     ("idle", "start to first acknowledged record s"): "startup to the first acknowledged record, seconds",
     ("idle", "resident MiB"): "memory at rest, MiB",
@@ -69,11 +69,13 @@ README_FIGURES = {
 def measure(
     servers: Sequence[Server], nothing: Server, tools: Tools, scenarios: Sequence[Scenario]
 ) -> tuple[list[Figures], Figures]:
-    """Put each load on one server after the other, so that all meet the same minute of the machine.
+    """Run each load on the servers in turn, so that all see similar host conditions.
 
     Args:
-        nothing: Keeps nothing, and has its turn where a load tells what it is without a broker that does.
-    Returns: The figures of each server, and those of the last.
+        nothing: The discarding broker, used for loads that measure their own upper bound.
+
+    Returns:
+        The figures of each server, and those of the discarding broker.
     """
     found: dict[Server, Figures] = {server: {} for server in (*servers, nothing)}
     memory.touch_free_memory()
@@ -96,15 +98,15 @@ def measure(
 
 
 class Met(NamedTuple):
-    """What a load met with."""
+    """The outcome of one load on one server."""
 
     figures: dict[str, float]
     stolen_s: float
 
 
 def _put_on(server: Server, name: str, load: Load, tools: Tools) -> Met:
-    """Run a load on a server that waits, and have it wait again."""
-    os.sync()  # what the one before has left to the kernel is not this one's to write
+    """Resume a paused server, run a load on it, and pause it again."""
+    os.sync()  # do not charge this server for the previous one's dirty pages
     server.resume()
     settled = time.monotonic() + SETTLE_SECONDS
     memory.touch_free_memory(memory.LOAD_BYTES)
@@ -131,7 +133,7 @@ def main() -> int:
     if args.publish and args.without_kafka:
         parser.error("only what was measured on both brokers is published")
     tools = Tools(args.jars)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # the servers end with whoever started them
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # the servers exit with this process
     with tempfile.TemporaryDirectory(prefix="ottla-bench-") as directory:
         base = Path(directory)
         memory.touch_free_memory()
@@ -154,7 +156,7 @@ def main() -> int:
 
 
 def circumstances() -> str:
-    """When, on what and with which build."""
+    """Describe the date, host and build."""
     build = _native.build_info()
     return (
         f"{datetime.now(UTC).date().isoformat()} on {os.cpu_count()} cores of {platform.machine()}, "
@@ -184,7 +186,7 @@ def page(found: Published) -> str:
 
 
 def publish(found: Published) -> None:
-    """Put the figures where readers look for them."""
+    """Write the figures to the published pages."""
     found.write(PUBLISHED)
     report.plot(rows(found), PUBLISHED.with_suffix(".png"))
     PUBLISHED.with_suffix(".md").write_text(f"{PERFORMANCE_HEAD}\n{page(found)}\n{PERFORMANCE_FOOT}")
@@ -193,7 +195,7 @@ def publish(found: Published) -> None:
 
 
 def for_readme(found: Published) -> str:
-    """The figures that say most to a newcomer, and where they come from."""
+    """Return the headline figures for the README, with their source."""
     loads = {load for load, _ in README_FIGURES}
     measured = dict.fromkeys(run.circumstances for run in found.runs if loads & {*run.loads})
     return f"{report.headlines(rows(found), README_FIGURES)}\nMeasured {' and '.join(measured)}.\n"

@@ -1,6 +1,7 @@
-"""Three brokers of Ottla beside three of Apache Kafka: `python -m bench.cluster --jars .tools/java/lib`.
+"""Compare three-broker clusters of Ottla and Apache Kafka: `python -m bench.cluster --jars .tools/java/lib`.
 
-The clusters take turns, fresh in each round, and the medians count. The load shares the machine with the brokers.
+The clusters alternate and are recreated for each round; medians are reported. The load shares the host with the
+brokers.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ def _wait(condition: Callable[[], bool]) -> None:
 
 
 def _create(cluster: Cluster, topics: Sequence[str], partitions: int) -> None:
-    """Return when all three replicas of the last partitions have taken a record."""
+    """Create the topic, and wait until all three replicas of the last partitions have a record."""
     admin = _admin(cluster[0])
     for topic in topics:
         admin.create_topics([NewTopic(topic, partitions, 3)], request_timeout=PATIENCE_S)[topic].result()
@@ -171,7 +172,7 @@ def _latency(cluster: Cluster, seconds: float, topic: str = "load") -> dict[str,
 
 
 def _busy_follower(cluster: Cluster, seconds: float) -> dict[str, float]:
-    """Node 3 only follows. It describes thousands of configurations, rests half a second, and does it again."""
+    """Node 3 is only a follower. It describes thousands of configurations, with half-second pauses."""
     admin = _admin(cluster[0])
     admin.create_topics([NewTopic("led-by-1", 6, replica_assignment=[[1, 2, 3]] * 6)])["led-by-1"].result()
     resources = (DescribeConfigsResource(resource_type=2, resource_name="load", configuration_keys=None),) * 10_000

@@ -1,7 +1,7 @@
-"""Ottla Connect beside Kafka Connect: `python -m bench.connect [--records N] [--runs N]`.
+"""Compare Ottla Connect with Kafka Connect: `python -m bench.connect [--records N] [--runs N]`.
 
 Each run starts a distributed worker on a fresh Ottla broker, copies a file of 100-byte lines into a topic, and then the
-topic into a file. The first quarter warms the JVM up and is not timed. The sides take turns; medians are shown.
+topic into a file. The first quarter warms the JVM up and is not timed. The two alternate; medians are shown.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How fast the console feels: `python -m bench.console`. Needs `make compat-tools` and a quiet machine."""
+"""Console responsiveness: `python -m bench.console`. Needs `make compat-tools` and an idle host."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A broker that keeps nothing: what a load makes of it is what that load can do at most.
+"""A broker that discards all records, to measure the upper bound of a load generator.
 
-An Ottla behind it names its address to clients and answers all else; Produce is received, answered at once and
-forgotten. `python -m bench.discarding PORT DIRECTORY` serves until it is killed.
+It is a proxy for an Ottla broker, which advertises the proxy's address and handles all other requests. Produce is
+acknowledged immediately and discarded. `python -m bench.discarding PORT DIRECTORY` serves until it is killed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 
 VERSION = 13
-"""Of Produce: what the clients of Apache Kafka 4.3.1 send, and all that is understood here."""
+"""The only supported Produce version, which the clients of Apache Kafka 4.3.1 send."""
 REQUEST_BYTES_MAX = 8 * 2**20
 _HEAD = struct.Struct(">hhih")
 _ACKS_AND_TIMEOUT_BYTES = 6
@@ -57,7 +57,7 @@ def produced_to(frame: memoryview) -> Iterator[tuple[uuid.UUID, list[int]]]:
 
 
 def answer(frame: memoryview) -> bytes:
-    """The response to a Produce request, with its size in front: all was appended. Raises: RuntimeError."""
+    """Return a size-prefixed success response to a Produce request. May raise RuntimeError."""
     _, version, correlation_id, _ = _HEAD.unpack_from(frame)
     if version != VERSION:
         raise RuntimeError(f"Produce version {version} where only {VERSION} is understood")
@@ -86,7 +86,7 @@ class _Frames:
         self._buffer = memoryview(bytearray(REQUEST_BYTES_MAX))
 
     def next(self) -> memoryview:
-        """The next frame with its size in front, until the one after it is read. Raises: EOFError, OSError."""
+        """Return the next size-prefixed frame, valid until the next call. May raise EOFError or OSError."""
         self._fill(0, 4)
         end = 4 + int.from_bytes(self._buffer[:4])
         self._fill(4, end)

@@ -35,7 +35,7 @@ PATIENCE_S: Final = 90.0
 PAUSE_S: Final = 0.01
 PRODUCER: Final = {"enable.idempotence": True, "retry.backoff.ms": 50, "reconnect.backoff.max.ms": 200, "log_level": 0}
 SHORT_TIMEOUTS: Final = {"request.timeout.ms": 2000, "socket.timeout.ms": 3000}
-"""For a frozen broker: with its defaults the client waits a minute before it asks another one."""
+"""For a frozen broker: by default the client waits a minute before it tries another one."""
 LIBRDKAFKA_ONLY: Final = ("log_level", "socket.timeout.ms")
 
 
@@ -48,9 +48,9 @@ def _wait(condition: Callable[[], object]) -> None:
 
 
 class Load:
-    """About 100 records a second. A record that fails ends the run.
+    """About 100 records per second. A failed record ends the run.
 
-    A light load is the harder case: a request in flight makes librdkafka ask for metadata more often.
+    A light load is the harder case: a request in flight makes librdkafka refresh metadata more often.
     """
 
     def __init__(self, settings: dict[str, Any]) -> None:
@@ -120,7 +120,7 @@ class JavaLoad(Load):
 
 
 class _Cluster:
-    """Three brokers. They are the controllers too, unless three nodes of their own are."""
+    """Three brokers, which are also the controllers unless there are three dedicated ones."""
 
     def __init__(self, directory: Path, *, is_separate: bool) -> None:
         self.local = LocalCluster(

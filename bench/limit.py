@@ -1,4 +1,4 @@
-"""The machine's own limit, by `rust/ottla-io/examples/limit.rs`: what no broker can do for less."""
+"""The host's lower bound on CPU cost for any broker, measured by `rust/ottla-io/examples/limit.rs`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ COMMAND = ["cargo", "run", "--quiet", "--release", "--package", "ottla-io", "--e
 
 
 def measure(directory: Path) -> dict[str, float]:
-    """CPU seconds of one thread per GB, by what it does; the median of a few runs."""
+    """Return one thread's CPU seconds per GB by operation, as the median of a few runs."""
     runs: list[dict[str, float]] = []
     for _ in range(RUNS):
         done = subprocess.run([*COMMAND, str(directory)], check=True, capture_output=True, text=True)

@@ -19,7 +19,7 @@ class Tools:
     jars: Path
 
     def run(self, tool: str, *args: str) -> str:
-        """Run a class of org.apache.kafka.tools. Raises RuntimeError with its last words."""
+        """Run a class of org.apache.kafka.tools. On failure, raise RuntimeError with the end of its output."""
         command = ["java", "-Xmx512m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", f"{self.jars}/*"]
         done = subprocess.run(
             [*command, f"org.apache.kafka.tools.{tool}", *args],
@@ -45,7 +45,7 @@ class Tools:
         properties: list[str],
         transaction_ms: int | None = None,
     ) -> float:
-        """Write as fast as it goes, in transactions of `transaction_ms` if that is given; returns records a second."""
+        """Produce at full speed, in transactions of `transaction_ms` if given. Return records per second."""
         transactions = [] if transaction_ms is None else ["--transaction-duration-ms", str(transaction_ms)]
         out = self.run(
             "ProducerPerformance", "--bootstrap-server", bootstrap, "--topic", topic, "--throughput", "-1",
@@ -58,7 +58,7 @@ class Tools:
         return float(found[-1])
 
     def consume(self, bootstrap: str, topic: str, *, records: int) -> float:
-        """Read from the start; returns MiB a second of fetching, without the join."""
+        """Read from the start. Return MiB/s of fetching, excluding the join."""
         out = self.run(
             "ConsumerPerformance", "--bootstrap-server", bootstrap, "--topic", topic, "--num-records", str(records)
         )
@@ -70,12 +70,13 @@ class Tools:
     def copy(
         self, bootstrap: str, source: str, target: str, *, records: int, transaction_records: int, name: str
     ) -> tuple[float, int]:
-        """Consume a partition, produce what was read and commit how far, in one transaction after the other.
+        """Copy a partition and commit the consumed offsets, in consecutive transactions.
 
         Args:
-            name: Of the group, which goes on where it was, and the transactional id.
+            name: The transactional id and the group, which resumes from its committed offsets.
+
         Returns:
-            Records a second, from the first transaction to the last but one, and the number of transactions.
+            Records per second from the first transaction to the last but one, and the number of transactions.
         """
         return copied(
             self.run(
@@ -87,7 +88,7 @@ class Tools:
         )  # fmt: skip
 
     def share(self, bootstrap: str, topic: str, *, group: str, records: int) -> float:
-        """Read and accept records as a share group of one consumer; returns MiB a second, without the join."""
+        """Read and accept records in a share group with one consumer. Return MiB/s, excluding the join."""
         return shared(
             self.run(
                 "ShareConsumerPerformance", "--bootstrap-server", bootstrap, "--topic", topic, "--group", group,
@@ -98,7 +99,7 @@ class Tools:
         )  # fmt: skip
 
     def end_to_end(self, bootstrap: str, topic: str, *, records: int) -> tuple[float, float, float]:
-        """One record at a time there and back; returns mean, p99 and p99.9 in milliseconds."""
+        """Measure single-record round trips. Return mean, p99 and p99.9 in milliseconds."""
         out = self.run("EndToEndLatency", bootstrap, topic, str(records), "all", "100")
         mean = re.search(r"Avg latency: ([\d.]+) ms", out)
         tail = re.search(r"99th = (\d+), 99.9th = (\d+)", out)
@@ -108,9 +109,9 @@ class Tools:
 
 
 def copied(out: str, records: int) -> tuple[float, int]:
-    """What TransactionalMessageCopier's progress says: records a second, and the number of transactions.
+    """Parse TransactionalMessageCopier's progress into records per second and the number of transactions.
 
-    It reports before each transaction and once at the end, some time after the last one. Raises: RuntimeError.
+    It reports before each transaction and once at the end, some time after the last one. May raise RuntimeError.
     """
     reports = [json.loads(line) for line in out.splitlines() if line.startswith("{")]
     if not reports or reports[-1]["totalProcessed"] < records:
@@ -129,7 +130,7 @@ def copied(out: str, records: int) -> tuple[float, int]:
 
 
 def shared(out: str, records: int) -> float:
-    """What ShareConsumerPerformance's reports say: MiB a second from the first records on. Raises: RuntimeError."""
+    """Parse ShareConsumerPerformance's reports into MiB/s since the first records. May raise RuntimeError."""
     reports: list[tuple[datetime, float]] = []
     rows = [line.split(", ") for line in out.splitlines() if re.match(r"\d{4}-", line)]
     for _, at, mib, *_ in rows[:-1]:

@@ -1,7 +1,7 @@
-"""Members of groups as a load: they join, notice rebalances by their heartbeats, take their assignment, and leave.
+"""Group members as a load: they join, detect rebalances by heartbeats, receive their assignment, and leave.
 
-All join at once in `rust/ottla-io/examples/members`, a compiled program, so that the brokers are measured and not
-their clients; what they leave behind, their ids and epochs, is what heartbeats are made of here.
+All join at once in the compiled program `rust/ottla-io/examples/members`, so that the brokers are measured and not
+their clients. This module builds heartbeats from the resulting ids and epochs.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ class Member(ABC):
 
     @abstractmethod
     def beat(self) -> bytes:
-        """The heartbeat of a member that has nothing to say, as a frame."""
+        """Return a keep-alive heartbeat as a frame."""
 
     @staticmethod
     @abstractmethod
     def leave(port: int, members: Sequence[Any]) -> None:
-        """Take the members out of their group."""
+        """Remove the members from their group."""
 
 
 class ClassicMember(Member):
@@ -100,11 +100,13 @@ def program(profile: str = "release") -> Path:
 def gather(
     kind: type[Member], port: int, group: str, topic: str, *, count: int, partitions: int, profile: str = "release"
 ) -> tuple[float, Sequence[Member]]:
-    """Have members join a group at once, all connected beforehand; it needs a coordinator by then.
+    """Connect members, then join them to a group all at once. The group must already have a coordinator.
 
     Returns:
-        The seconds from the first request until all were settled, and the members.
-    Raises: RuntimeError (an answer that has no place there, or it took more than a minute).
+        The seconds from the first request until all members were stable, and the members.
+
+    Raises:
+        RuntimeError: A response was unexpected, or joining took more than a minute.
     """
     command = [program(profile), kind.protocol, str(port), group, topic, str(count), str(partitions)]
     done = subprocess.run(command, check=False, capture_output=True, text=True)

@@ -1,7 +1,7 @@
-"""The MySQL source's snapshot beside PyMySQL alone and Debezium's embedded engine: `python -m bench.mysql_snapshot`.
+"""Compare MySQL snapshots by Ottla, plain PyMySQL and embedded Debezium: `python -m bench.mysql_snapshot`.
 
-All read the same table of one MySQL server, in turn. Each is measured from its first batch to its last, so that no
-start counts. Debezium and Ottla make JSON of keys and envelopes, without schemas.
+All read the same table of one MySQL server, in turn. Each is measured from its first batch to its last, to exclude
+startup. Debezium and Ottla convert keys and envelopes to JSON, without schemas.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A frame for each of many connections, sent at an even pace: how long the answers take, and what the broker pays."""
+"""Sends one frame on each of many connections at a fixed rate, and measures latency and broker CPU time."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ WARM_SECONDS = 3.0
 
 @dataclass(frozen=True, slots=True)
 class Paced:
-    """What came of it."""
+    """The result of a paced load."""
 
     latencies_ms: list[float]
-    """Of each answer."""
+    """The latency of each response."""
     cpu_s: float
     """The broker's user and system time."""
     seconds: float
-    """How long the load went on."""
+    """The duration of the load."""
 
 
 def paced(
@@ -34,7 +34,7 @@ def paced(
     warm_seconds: float = WARM_SECONDS,
     seconds: float = SECONDS,
 ) -> Paced:
-    """Send each frame on a connection of its own every `interval_s` seconds (0: as soon as the last is answered)."""
+    """Send each frame on a separate connection every `interval_s` seconds (0: right after each response)."""
 
     async def main() -> Paced:
         async with trio.open_nursery() as nursery:

@@ -1,8 +1,8 @@
 """`make profile`: where a broker's time goes under each load, as flame graphs in docs/profiles.
 
-`perf` sees every thread and the kernel, and knows nothing of Python; `py-spy` sees the Python functions of the event
-loop's thread with what they call, and no thread that Rust started. So loads of bytes are profiled by the first, those
-that Python answers by the second.
+`perf` sees every thread and the kernel, but no Python frames. `py-spy` sees the Python functions of the event loop's
+thread and their callees, but no Rust threads. So data plane loads use `perf`, and requests handled in Python use
+`py-spy`.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from bench.scenarios import SCENARIOS
 from bench.servers import Ottla
 
 SAMPLES_A_SECOND: Final = 199
-"""No divisor of what else happens at regular times."""
+"""Chosen to avoid lockstep with periodic activity."""
 STACK_BYTES: Final = 8192
-"""Of each sample's stack, for `perf` to unwind: Rust's release builds have no frame pointers."""
+"""Stack bytes per sample, for `perf` to unwind: Rust's release builds have no frame pointers."""
 NARROWEST_PERCENT: Final = 0.8
 FLAME_GRAPH: Final = ("--minwidth", str(NARROWEST_PERCENT), "--deterministic", "--colors", "rust")
 
@@ -41,11 +41,11 @@ class Recorder(ABC):
 
     @abstractmethod
     def command(self, pid: int) -> list[str]:
-        """What records until it is interrupted."""
+        """Return the command that records until it is interrupted."""
 
     @abstractmethod
     def folded(self) -> bytes:
-        """The recording, a stack and its count in a line."""
+        """Return the recording as folded stacks: one stack and its count per line."""
 
     def __enter__(self) -> Recorder:
         self._process = subprocess.Popen(self._command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
@@ -61,7 +61,7 @@ class Recorder(ABC):
                 raise RuntimeError(f"{self._command[0]}: {complaint.decode(errors='replace')[-1000:]}")
 
     def draw(self, title: str, path: Path) -> None:
-        """Write the flame graph. Raises: CalledProcessError."""
+        """Write the flame graph. May raise CalledProcessError."""
         command = ["inferno-flamegraph", "--title", title, *FLAME_GRAPH]
         drawn = subprocess.run(command, input=self.folded(), check=True, capture_output=True)
         path.write_bytes(drawn.stdout)

@@ -1,4 +1,4 @@
-"""The figures that are published, load by load: a load that was measured again takes the place of the one before."""
+"""The published figures by load. A new measurement of a load replaces the previous one."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from bench.report import Figures
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """What was measured together."""
+    """The loads that were measured together."""
 
     circumstances: str
-    """When, on what and with which build."""
+    """The date, host and build."""
     loads: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Published:
-    """Figures of both brokers, each load of both of them from one run."""
+    """Figures of both brokers. For each load, both come from the same run."""
 
     runs: tuple[Run, ...]
     limit: dict[str, float]
-    """What one bare thread takes, in the first run."""
+    """The cost of one bare thread, from the first run."""
     nothing: Figures
-    """Of a broker that keeps nothing."""
+    """The figures of the discarding broker."""
     kafka: Figures
     ottla: Figures
 
     @classmethod
     def read(cls, path: Path) -> Published:
-        """Raises: OSError, ValueError."""
+        """Read the figures from a file. May raise OSError or ValueError."""
         found = json.loads(path.read_text())
         runs = tuple(Run(run["circumstances"], tuple(run["loads"])) for run in found.pop("runs"))
         return cls(runs=runs, **found)
@@ -41,7 +41,7 @@ class Published:
         path.write_text(json.dumps(asdict(self), indent=1) + "\n")
 
     def renewed(self, run: Published) -> Published:
-        """These figures with those of another run in the place of what they are about."""
+        """Return these figures, with the loads of another run replacing their earlier results."""
         again = {load for part in run.runs for load in part.loads}
         kept = [Run(part.circumstances, tuple(load for load in part.loads if load not in again)) for part in self.runs]
         return Published(
@@ -53,7 +53,7 @@ class Published:
         )
 
     def circumstances(self) -> str:
-        """Of the first run, and of those that came later."""
+        """Describe the first run and all later ones."""
         first, *later = self.runs
         again: dict[str, list[str]] = {}
         for run in later:

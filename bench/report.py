@@ -1,4 +1,4 @@
-"""Two sets of figures side by side: tables in Markdown, what is left to gain, a plot of the ratios."""
+"""Compares two sets of figures: Markdown tables, distance from the goals, and a plot of the ratios."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Figures = dict[str, dict[str, float]]
 
 
 def median(rounds: Sequence[Mapping[str, float]]) -> dict[str, float]:
-    """Of each figure."""
+    """Return the median of each figure."""
     return {figure: statistics.median(found[figure] for found in rounds) for figure in rounds[0]}
 
 
@@ -26,7 +26,7 @@ class Row:
     ottla: float
     goal: str
     share: float | None
-    """Of what the goal allows: 1 is just reached, above is missed."""
+    """The figure relative to its goal: 1 just meets it, and more misses it."""
 
     @property
     def ratio(self) -> float | None:
@@ -72,7 +72,7 @@ def table(shown: Sequence[Row]) -> str:
 
 
 def headlines(shown: Sequence[Row], phrases: Mapping[tuple[str, str], str]) -> str:
-    """A few figures in words. Args: phrases: What is said of a figure, by its scenario and name."""
+    """Describe a few figures in words, using `phrases` keyed by scenario and figure name."""
     by_name = {(row.scenario, row.figure): row for row in shown}
     lines = ["| | Ottla | Apache Kafka |", "|---|---:|---:|"]
     lines += [f"| {phrase} | {by_name[at].ottla:.3g} | {by_name[at].kafka:.3g} |" for at, phrase in phrases.items()]
@@ -88,7 +88,7 @@ def left_to_gain(shown: Iterable[Row]) -> str:
 
 
 def distance_from_limit(limit: Mapping[str, float], ottla: Figures) -> str:
-    """CPU of the broker over that of one bare thread which does only what no broker can leave out."""
+    """Report the broker's CPU time relative to one bare thread that does only the unavoidable work."""
     lines = ["| what | bare thread, CPU s/GB | load | Ottla, CPU s/GB | times the limit |", "|---|---:|---|---:|---:|"]
     pairs = (("receive, CRC-32C, write", "produce CPU s/GB"), ("sendfile", "consume CPU s/GB"))
     for bare, figure in pairs:
@@ -101,7 +101,7 @@ def distance_from_limit(limit: Mapping[str, float], ottla: Figures) -> str:
 
 
 def distance_from_load(unhindered: Figures, kafka: Figures, ottla: Figures) -> str:
-    """Figures beside those of the same load on a broker that keeps nothing: more than that no broker can make of it."""
+    """Compare figures with their upper bound: the same load on the discarding broker."""
     lines = [
         "| load | figure | Apache Kafka | Ottla | keeps nothing | Ottla's share |",
         "|---|---|---:|---:|---:|---:|",
@@ -117,7 +117,7 @@ def distance_from_load(unhindered: Figures, kafka: Figures, ottla: Figures) -> s
 
 
 def replaced(text: str, name: str, content: str) -> str:
-    """A page with what stands between `<!-- name -->` and `<!-- /name -->` exchanged. Raises: ValueError."""
+    """Replace the text between `<!-- name -->` and `<!-- /name -->` in a page. May raise ValueError."""
     begin, end = f"<!-- {name} -->\n", f"<!-- /{name} -->"
     before, found_begin, rest = text.partition(begin)
     _, found_end, after = rest.partition(end)

@@ -1,8 +1,8 @@
-"""What security costs. `python -m bench.security tls|acls|floods`; each takes under two minutes.
+"""The cost of security. `python -m bench.security tls|acls|floods`; each takes under two minutes.
 
-tls: MiB a second of broker CPU over TLS with librdkafka, beside Apache Kafka.
-acls: broker CPU a Produce request for a user with ACLs, beside a super user, whose requests skip the check.
-floods: a logged-in producer's p99 latency during bounded floods on loopback, beside its quiet value.
+tls: MiB per second of broker CPU over TLS with librdkafka, compared with Apache Kafka.
+acls: broker CPU per Produce request for a user with ACLs, compared with a super user, who skips the check.
+floods: an authenticated producer's p99 latency during bounded floods on loopback, compared with no flood.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ TOPIC: Final = "measured"
 RECORDS, RECORD_BYTES = 300_000, 1000
 WARMING_ROUNDS, ROUNDS = 4, 5
 FLOOD_S, FLOOD_RATE, FLOOD_OPEN = 2.0, 2000, 400
-"""A flood's length, its new connections a second at most, and the connections that it keeps open."""
+"""A flood's duration, its maximum new connections per second, and the connections that it keeps open."""
 
 
 class SecuredOttla(Ottla):

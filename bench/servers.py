@@ -17,7 +17,7 @@ from pathlib import Path
 TICKS_A_SECOND = os.sysconf("SC_CLK_TCK")
 START_SECONDS_MAX = 300.0
 BOTH = {"group.initial.rebalance.delay.ms": 0, "group.consumer.assignment.interval.ms": 0}
-"""What both brokers are set to: no rebalance waits for a moment that has nothing to do with the work."""
+"""Settings for both brokers, which remove artificial delays from rebalances."""
 
 
 def free_port() -> int:
@@ -65,7 +65,7 @@ class Server(ABC):
 
     @abstractmethod
     def command(self) -> list[str]:
-        """What starts the broker in the foreground."""
+        """Return the command that starts the broker in the foreground."""
 
     def start(self) -> float:
         """Start and wait until the port listens; returns the seconds that took."""
@@ -91,7 +91,7 @@ class Server(ABC):
         return self.start()
 
     def pause(self) -> None:
-        """Have the process do nothing at all until `resume`: as little as another one beside it could wish."""
+        """Suspend the process until `resume`, so that it does not disturb the other broker."""
         os.killpg(self.process.pid, signal.SIGSTOP)
 
     def resume(self) -> None:
@@ -131,7 +131,7 @@ class Ottla(Server):
 
 
 class KeepsNothing(Server):
-    """Receives what is produced, and forgets it (`bench.discarding`)."""
+    """Acknowledges and discards produced records (`bench.discarding`)."""
 
     name = "a broker that keeps nothing"
 
@@ -145,7 +145,7 @@ class ApacheKafka(Server):
     name = "Apache Kafka"
 
     def __init__(self, directory: Path, jars: Path, *, settings: str = "", format_options: Sequence[str] = ()) -> None:
-        """Args: settings: Further lines of server.properties; a later line counts instead of an earlier one."""
+        """Configure the broker. `settings` adds lines to server.properties; later lines override earlier ones."""
         super().__init__(directory)
         self.jars = jars
         self.settings, self.format_options = settings, format_options

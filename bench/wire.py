@@ -39,7 +39,7 @@ PRODUCE, FETCH, COMMIT, JOIN, SYNC, HEARTBEAT = 9, 11, 7, 3, 2, 2
 
 
 def framed(api: ApiKey, version: int, message: Any) -> bytes:
-    """A request with its size in front."""
+    """Encode a request as a size-prefixed frame."""
     frame = encode_request_frame(api, version, message, correlation_id=1, client_id="bench")
     return struct.pack(">i", len(frame)) + frame
 
@@ -67,7 +67,7 @@ def alter_group(port: int, group: str, key: str, value: str) -> None:
 
 
 def commit_frame(group: str, topic: str) -> bytes:
-    """A commit of a consumer that is no member."""
+    """Encode a commit by a consumer that is not a group member."""
     partition = OffsetCommitRequestPartition(partition_index=0, committed_offset=1, committed_metadata="")
     request = OffsetCommitRequest(
         group_id=group, topics=(OffsetCommitRequestTopic(name=topic, partitions=(partition,)),)
@@ -76,7 +76,7 @@ def commit_frame(group: str, topic: str) -> bytes:
 
 
 def stamped_value() -> bytes:
-    """A value that tells when it was made."""
+    """Return a value that contains its creation time."""
     return struct.pack(">d", time.monotonic())
 
 
@@ -96,7 +96,7 @@ class Client:
         return cls(await trio.open_tcp_stream("127.0.0.1", port))
 
     async def ask(self, frame: bytes) -> bytes:
-        """Send a frame with its size; returns the answer without."""
+        """Send a size-prefixed frame, and return the response without its size."""
         await self._stream.send_all(frame)
         while len(self._buffer) < 4 or len(self._buffer) < 4 + int.from_bytes(self._buffer[:4]):
             chunk = await self._stream.receive_some()
@@ -115,7 +115,7 @@ class Client:
 async def repeat(
     client: Client, frame: bytes, latencies_ms: list[float], interval_s: float, seconds: float, lag_s: float
 ) -> None:
-    """Send a frame every `interval_s` (0: as soon as the last is answered) and note how long each answer took."""
+    """Send a frame every `interval_s` (0: right after each response) and record each latency."""
     size_bytes = None
     next_s = time.monotonic() + lag_s
     end_s = next_s + seconds
@@ -125,7 +125,7 @@ async def repeat(
         answer = await client.ask(frame)
         now_s = time.monotonic()
         latencies_ms.append((now_s - began_s) * 1e3)
-        # Decoding each would be half of the load: that they are alike is enough where the same frame is repeated.
+        # Decoding each response would be half of the load. For a repeated frame, comparing sizes is enough.
         size_bytes = size_bytes or len(answer)
         if len(answer) != size_bytes:
             raise RuntimeError(f"an answer of {len(answer)} bytes where {size_bytes} were expected")
@@ -156,7 +156,7 @@ def check(code: ErrorCode, what: str) -> None:
 
 
 def ask(port: int, api: ApiKey, version: int, message: Any) -> Any:
-    """One request on a connection of its own; returns the response."""
+    """Send one request on a new connection, and return the response."""
     return decode_response_frame(api, version, _ask_bytes(port, framed(api, version, message))).message
 
 
@@ -169,7 +169,7 @@ def _ask_bytes(port: int, frame: bytes) -> bytes:
 
 
 def create_topic(port: int, topic: str, *, partitions: int) -> None:
-    """Make a topic, and wait until each partition has acknowledged a record unless there are very many."""
+    """Create a topic, and wait until each partition has acknowledged a record unless there are very many."""
     wanted = CreatableTopic(name=topic, num_partitions=partitions, replication_factor=1)
     request = CreateTopicsRequest(topics=(wanted,), timeout_ms=int(PATIENCE_S * 1000))
     check(ask(port, ApiKey.CREATE_TOPICS, 5, request).topics[0].error_code, "CreateTopics")
@@ -191,14 +191,14 @@ def record_to_each(port: int, topic: str, partitions: int) -> None:
 
 
 def first_acknowledged(port: int, topic: str) -> None:
-    """Return when a record is acknowledged; the topic is made where it is missing."""
+    """Wait until a record is acknowledged. Create the topic if it is missing."""
     wanted = CreatableTopic(name=topic, num_partitions=1, replication_factor=1)
     ask(port, ApiKey.CREATE_TOPICS, 5, CreateTopicsRequest(topics=(wanted,), timeout_ms=30_000))
     record_to_each(port, topic, 1)
 
 
 def find_coordinator(port: int, group: str) -> None:
-    """Return when a group has a coordinator that answers."""
+    """Wait until a group has a responsive coordinator."""
     deadline_s = time.monotonic() + PATIENCE_S
     while time.monotonic() < deadline_s:
         answer = ask(port, ApiKey.FIND_COORDINATOR, 2, FindCoordinatorRequest(key=group, key_type=0))

@@ -1,1 +1,1 @@
-"""What a record costs the client: `python -m bench.clients`."""
+"""Client cost per record: `python -m bench.clients`."""

@@ -1,6 +1,6 @@
-"""ottla.client beside confluent-kafka on one broker: CPU time a record, and the median time to an acknowledgement.
+"""Compare ottla.client with confluent-kafka on one broker: CPU time per record, and median acknowledgement latency.
 
-Each measurement is a process of its own. The clients take turns; medians of the rounds are compared.
+Each measurement runs in a separate process. The clients alternate; medians of the rounds are compared.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ TITLES = {
     "latency": "one record, linger 0",
 }
 Medians = dict[str, dict[str, float]]
-"""Microseconds a record, by case and client."""
+"""Microseconds per record, by case and client."""
 
 
 def goal(case: str, client: str) -> float:
-    """At most this share of confluent-kafka's time."""
+    """Return the allowed fraction of confluent-kafka's time."""
     latency = 1.2 if client == "blocking" else 2
     return {"produce": 0.5, "send_many": 0.3, "consume": 0.8, "arrow": 0.15, "latency": latency}[case]
 
@@ -49,7 +49,7 @@ def measure(servers: str, cases: list[str], count: int, rounds: int) -> Medians:
             for client, values in clients.items():
                 topic = full if case in ("consume", "arrow") else broker.create_topic(partitions=PARTITIONS)
                 command = [sys.executable, "-m", "bench.clients.cases", case, client, servers, topic, str(count)]
-                # NumPy comes with pyarrow, and its idle threads would spin on the clients' account.
+                # pyarrow loads NumPy, whose idle threads would spin and count as client CPU time.
                 values.append(
                     1e6 * float(subprocess.check_output(command, env=os.environ | {"OPENBLAS_NUM_THREADS": "1"}))
                 )

@@ -1,4 +1,4 @@
-"""A client that must not notice what others do: a probe beside a load."""
+"""Isolation between clients: a latency probe that runs concurrently with a load."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ PROBE_INTERVAL_S = 0.02
 
 
 def _probe_beside(server: Server, frame: bytes, load: Callable[[], object]) -> list[float]:
-    """Latencies in ms of a request that is sent fifty times a second until the load ends."""
+    """Return the latencies in ms of a request sent 50 times per second until the load ends."""
     latencies: list[float] = []
 
     async def main() -> None:
@@ -58,7 +58,7 @@ def _heartbeat_beside_gzip(server: Server, tools: Tools) -> dict[str, float]:
 
 
 def _produce_beside(server: Server, topic_count: int, question: Callable[[list[str]], bytes]) -> dict[str, float]:
-    """A small producer beside a client that asks one question about many topics again and again."""
+    """A small producer runs while another client repeats one request about many topics."""
     probed, names = server.fresh("small"), [server.fresh(f"asked-{number}") for number in range(topic_count)]
     create_topic(server.port, probed, partitions=1)
     wanted = tuple(CreatableTopic(name=name, num_partitions=1, replication_factor=1) for name in names)
@@ -90,7 +90,7 @@ def _produce_beside_metadata(server: Server, _: Tools) -> dict[str, float]:
 
 
 def _drop_from_cache(directory: Path) -> None:
-    """Have the kernel forget what it cached of all files below; what is dirty is written first."""
+    """Flush all files under a directory, and evict them from the page cache."""
     for path in directory.rglob("*"):
         if path.is_file():
             fd = os.open(path, os.O_RDONLY)
@@ -100,7 +100,7 @@ def _drop_from_cache(directory: Path) -> None:
 
 
 def _cold_replay(server: Server, tools: Tools) -> dict[str, float]:
-    """A consumer reads a topic from the start that is in nobody's memory any more, and a producer goes on elsewhere."""
+    """A consumer reads an uncached topic from the start while a producer writes to another."""
     records, record_bytes = 1_000_000, 1_000
     cold, probed = server.fresh("cold"), server.fresh("probe")
     tools.create_topic(server.bootstrap, cold, 6)

@@ -1,4 +1,4 @@
-"""Groups with many members, in both protocols: how long a rebalance takes, and what it costs that they stay."""
+"""Large groups in both protocols: rebalance time, and the cost of heartbeats."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from bench.wire import create_topic, find_coordinator, percentile
 MEMBERS = 50
 PARTITIONS = 100
 REBALANCES = 5
-"""Those that count in a round, of a new group each, after as many for the JIT of a fresh broker."""
+"""Measured rebalances per round, each of a new group, after as many to warm up a fresh broker's JIT."""
 ROUNDS = 9
-"""Short ones, so that the brokers take turns within seconds: as often does the speed of a machine change."""
+"""Short rounds, so that the brokers alternate within seconds: the host's speed changes that often."""
 BEATING_GROUPS = 20
 """With 50 members each."""
 BEATING_SECONDS = 15.0

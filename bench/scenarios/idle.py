@@ -1,4 +1,4 @@
-"""What a broker costs that has nothing to do, and what the load leaves behind."""
+"""The cost of an idle broker, before and after load."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from bench.wire import first_acknowledged
 
 IDLE_SECONDS = 20.0
 STARTS = 5
-"""Of which the median counts."""
+"""The median of this many startups is reported."""
 
 
 def _idle(server: Server, tools: Tools) -> dict[str, float]:
-    """On a fresh broker, so that start-up and idleness are its own."""
+    """Uses a fresh broker, so that earlier loads affect neither startup nor idle cost."""
     del tools
     listening_s, acknowledged_s = [], []
     for _ in range(STARTS):

@@ -1,4 +1,4 @@
-"""What a scenario is: a load for one server, the figures that it returns, and what they should be."""
+"""The definition of a scenario: a load for one server, the figures that it returns, and their goals."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Goal:
 class Scenario:
     """A load. Scenarios of one run share a server, in order; `run` returns figures by name.
 
-    Of several rounds the medians count: for what takes seconds, and changes with the machine from one to the next.
+    With several rounds, medians are reported. That suits short loads that vary with the host's speed.
     """
 
     name: str
@@ -33,12 +33,12 @@ class Scenario:
     goals: tuple[Goal, ...]
     rounds: int = 1
     unhindered: Callable[[Server, Tools], dict[str, float]] | None = None
-    """The figures that are the load's own, of a server that keeps nothing: no broker can reach better ones."""
+    """Measures the load's upper bound on the discarding broker."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterScenario:
-    """A load for the nodes of a cluster, which lasts about so many seconds."""
+    """A load for the nodes of a cluster, with an approximate duration in seconds."""
 
     name: str
     run: Callable[[Sequence[Server], float], dict[str, float]]

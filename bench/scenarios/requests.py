@@ -40,7 +40,7 @@ def _end_to_end(server: Server, tools: Tools) -> dict[str, float]:
 
 
 def _many_producers(server: Server, tools: Tools) -> dict[str, float]:
-    """Two records of 100 B a second from each connection."""
+    """Two records of 100 B per second from each connection."""
     del tools
     create_topic(server.port, "many-producers", partitions=PARTITIONS)
     frames = [produce_frame("many-producers", i % PARTITIONS, b"v" * 100) for i in range(PRODUCERS)]
@@ -57,7 +57,7 @@ def _answers(found: Paced) -> dict[str, float]:
 
 
 def _commits(server: Server, tools: Tools, clients: int = 10) -> dict[str, float]:
-    """Clients commit one offset after the other, each waiting for its answer."""
+    """Clients commit offsets one at a time, waiting for each response."""
     del tools
     topic = server.fresh("commits")
     create_topic(server.port, topic, partitions=1)
@@ -69,7 +69,7 @@ def _commits(server: Server, tools: Tools, clients: int = 10) -> dict[str, float
 
 
 def _heartbeats(server: Server, tools: Tools) -> dict[str, float]:
-    """A hundred groups of one member, each with ten heartbeats a second."""
+    """A hundred single-member groups, each with ten heartbeats per second."""
     del tools
     frames = [heartbeat_frame(server.port, f"beating-{i}") for i in range(100)]
     found = _answers(paced(server, frames, interval_s=0.1))
@@ -77,7 +77,7 @@ def _heartbeats(server: Server, tools: Tools) -> dict[str, float]:
 
 
 def _waiting_consumers(server: Server, tools: Tools) -> dict[str, float]:
-    """Twenty records a second, each for fifty consumers whose fetches wait for it."""
+    """Twenty records per second, each delivered to fifty consumers with parked fetches."""
     del tools
     create_topic(server.port, "waiting", partitions=1)
     deliveries: list[float] = []

@@ -13,7 +13,7 @@ PARTITIONS = 5_000
 
 
 def _hot_segment(server: Server, tools: Tools) -> dict[str, float]:
-    """Kill -9 with nearly 1 GiB in one segment; back is who acknowledges a record for it."""
+    """Kill -9 with nearly 1 GiB in one segment. Recovery ends when a record for that partition is acknowledged."""
     create_topic(server.port, "hot", partitions=1)
     properties = ["acks=all", "batch.size=131072", "linger.ms=5"]
     tools.produce(server.bootstrap, "hot", records=1_000_000, record_bytes=1_000, properties=properties)
@@ -25,8 +25,10 @@ def _hot_segment(server: Server, tools: Tools) -> dict[str, float]:
 
 
 def _many_partitions(server: Server, tools: Tools) -> dict[str, float]:
-    """Times are from the request that creates the topic, and from the start after kill -9. There is nothing else on the
-    broker: the loads before have left more partitions, and gigabytes."""
+    """Measure from the request that creates the topic, and from the startup after kill -9.
+
+    The broker starts empty, because earlier loads leave more partitions and gigabytes of data.
+    """
     del tools
     server.start_over()
     began = time.monotonic()

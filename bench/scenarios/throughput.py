@@ -1,4 +1,4 @@
-"""One fat producer, then one fat consumer: Kafka's own perf tools, as fast as they go."""
+"""One high-volume producer, then one consumer: Kafka's own perf tools at full speed."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ class _Records:
 
 
 def _first_load(name: str, records: _Records, goals: tuple[Goal, ...]) -> Scenario:
-    """What a broker that was just started makes of its first load.
+    """Measure the first load on a freshly started broker.
 
-    So were the figures of Apache Kafka measured that the goals for producing were derived from. A broker that has run
-    for a while is judged by the same goals, in the loads of the same names: its JIT has seen the load by then.
+    The produce goals were derived from Apache Kafka figures measured this way. The loads of the same names apply the
+    same goals to a broker whose JIT has warmed up.
     """
 
     def run(server: Server, tools: Tools) -> dict[str, float]:
@@ -59,7 +59,7 @@ def _first_load(name: str, records: _Records, goals: tuple[Goal, ...]) -> Scenar
 def _produce_and_consume(name: str, records: _Records, goals: tuple[Goal, ...]) -> Scenario:
     def produce(server: Server, tools: Tools, topic: str) -> dict[str, float]:
         tools.create_topic(server.bootstrap, topic, PARTITIONS)
-        # The JIT of a fresh broker compiles during the first load: it is not what a running one costs.
+        # Warm-up: a fresh broker's JIT compiles during the first load, which would inflate its cost.
         replace(records, count=records.count // 5).produce(server, tools, topic)
         return records.produce(server, tools, topic)
 

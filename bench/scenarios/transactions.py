@@ -12,7 +12,7 @@ TRANSACTION_MS = 100
 COPIED_RECORDS = 60_000
 TRANSACTION_RECORDS = 200
 WARM = 5
-"""A fifth of the load goes before, for the JIT of a fresh broker."""
+"""A fifth of the load runs first, to warm up a fresh broker's JIT."""
 
 
 def _produce(server: Server, tools: Tools) -> dict[str, float]:
@@ -40,7 +40,7 @@ def _consume_transform_produce(server: Server, tools: Tools) -> dict[str, float]
     """Transactions of up to 200 records, each with the offset of its group."""
     tools.create_topic(server.bootstrap, "copy-from", 1)
     tools.create_topic(server.bootstrap, "copy-to", 6)
-    # A transaction is not cut short where enough was copied: there must be some records more.
+    # The last transaction continues past the target count, so extra records are needed.
     records = COPIED_RECORDS + COPIED_RECORDS // WARM + 10 * TRANSACTION_RECORDS
     tools.produce(server.bootstrap, "copy-from", records=records, record_bytes=RECORD_BYTES, properties=PROPERTIES)
 

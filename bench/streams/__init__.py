@@ -1,1 +1,1 @@
-"""Ottla Streams beside Kafka Streams, Quix Streams and Faust: `python -m bench.streams --help`."""
+"""Compare Ottla Streams with Kafka Streams, Quix Streams and Faust: `python -m bench.streams --help`."""

@@ -1,7 +1,7 @@
-"""Runs the same loads in Ottla Streams, Kafka Streams, Quix Streams and Faust, on one Ottla broker.
+"""Run the same loads in Ottla Streams, Kafka Streams, Quix Streams and Faust, on one Ottla broker.
 
-The applications take turns. In a round one of them is stopped, its input is written, and it goes on. The round ends
-when it has committed all input and written all results. The first rounds warm up and do not count. Figures are medians.
+The applications alternate. In each round one of them is paused, its input is written, and it resumes. The round ends
+when it has committed all input and written all results. The first rounds are warm-up. Figures are medians.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from ottla.client.sync import Admin, Consumer, Producer
 HERE = Path(__file__).parent
 VALUE, ROW = b"an order of about fifty bytes, as plain text......", b" by a customer"
 GOALS = {"stateless": 0.5, "count": 0.5, "join": 0.5, "count-uncached": 0.25, "join-uncached": 0.25, "arrow": 1.0}
-"""Ottla's records a CPU second, by those of Kafka Streams."""
+"""Ottla's records per CPU second, relative to Kafka Streams."""
 PYTHON_LOADS, PYTHON_GOAL = ("stateless", "count", "join"), 3.0
-"""Ottla's records a second, by those of Quix Streams and of Faust."""
+"""Ottla's records per second, relative to Quix Streams and Faust."""
 SMALLER = {"ottla": 1, "kafka": 1, "quix": 10, "faust": 100}
 """The slower libraries get fewer records, so that all rounds take seconds."""
 WARM_UPS = {"ottla": 1, "kafka": 3, "quix": 1, "faust": 1}
@@ -37,7 +37,7 @@ ROUND_SECONDS_MAX = 180
 
 
 class Application:
-    """One load in one library, with topics of its own."""
+    """One load in one library, with dedicated topics."""
 
     def __init__(
         self, library: str, load: str, command: list[str], servers: str, admin: Admin, directory: Path, keys: int
@@ -46,7 +46,7 @@ class Application:
         self.library, self.load, self.name = library, load, f"{library}-{load}"
         self.servers, self.admin, self.written = servers, admin, 0
         self.rounds: list[tuple[float, float]] = []
-        """Seconds a record: of CPU, and by the clock."""
+        """CPU seconds and wall-clock seconds per record."""
         admin.topics.create([NewTopic(name=f"{self.name}-{topic}", partitions=2) for topic in ("in", "table", "out")])
         self.log = directory / f"{self.name}.log"
         with self.log.open("wb") as log:

@@ -1,4 +1,4 @@
-"""How soon an application goes on: a standby after a clean stop and after `kill -9`, and a restore from a snapshot.
+"""Recovery times: standby takeover after a clean shutdown and after `kill -9`, and restore from a snapshot.
 
 `python -m bench.streams.recovery [takeover] [restore]` prints medians of three runs.
 """
