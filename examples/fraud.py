@@ -1,4 +1,4 @@
-"""Tells of cards that pay more than 1000 within ten minutes: topic `payments` (key: card, value: amount) to `alerts`.
+"""Reports cards that pay more than 1000 within ten minutes: topic `payments` (key: card, value: amount) to `alerts`.
 
 ottla serve --data-dir ./data &
 python examples/fraud.py localhost:9092 &

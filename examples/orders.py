@@ -1,4 +1,4 @@
-"""Joins orders with their customers, whom Connect copies from the MySQL table shop.customers (id, name).
+"""Joins orders with their customers, which Connect copies from the MySQL table shop.customers (id, name).
 
 pip install 'ottla[mysql]'
 ottla serve --data-dir ./data &

@@ -1,4 +1,4 @@
-"""ApiVersions names what has a handler, and nothing else."""
+"""ApiVersions advertises exactly the APIs that have a handler."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ with sync.Consumer("a:1", key_deserializer=serializers.string().deserialize) as 
 
 def pyright(*arguments: str | Path) -> None:
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    environment = os.environ | {"PATH": path, "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"}  # no look for newer versions
+    environment = os.environ | {"PATH": path, "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"}  # no check for newer versions
     command = [sys.executable, "-m", "pyright", *arguments]
     ran = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert ran.returncode == 0, [line for line in ran.stdout.splitlines() if "error" in line] or ran.stderr

@@ -13,7 +13,7 @@ TABLES: Final = tuple(
     for name in ("__init__.py", "keys", "effective.py", "group.py", "topic.py")
 )
 OTHERS: Final = tuple(ROOT / "python" / "ottla" / name for name in ("client", "streams", "registry", "cli"))
-"""They have keys of their own, some of the same name."""
+"""These packages have separate config keys, some with the same names."""
 SOURCES: Final = "\n".join(
     path.read_text()
     for folder, pattern in (("python/ottla", "*.py"), ("rust", "*.rs"))
@@ -21,7 +21,7 @@ SOURCES: Final = "\n".join(
     if not any(path.is_relative_to(folder) for folder in (*TABLES, *OTHERS)) and "target" not in path.parts
 )
 STAND_INS: Final = {name for key in TOPIC_KEYS.values() if key.honoured for name, _ in key.synonyms}
-"""Broker keys that are read through the topic key that they stand in for."""
+"""Broker keys that are read as synonyms of a topic key."""
 
 
 def is_read(name: str) -> bool:

@@ -38,7 +38,7 @@ def copied_tree(tmp_path: Path) -> Path:
 
 @pytest.mark.check
 def test_planted_violations_are_noticed(copied_tree: Path) -> None:
-    """What `make check` says of the package as it is means something."""
+    """The contracts that `make check` runs can actually fail."""
     planted = {
         "errors.py": "from ottla._protocol import codec",
         "_common/planted.py": "import ottla._protocol.versions",

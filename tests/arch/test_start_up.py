@@ -22,7 +22,7 @@ def test_kio_is_not_imported(entry_point: str) -> None:
 
 
 def test_a_broker_starts_without_the_libraries_that_explain_a_command_line() -> None:
-    """They take a third of what a start takes; nor are groups imported before there are any."""
+    """They would take a third of the startup time. Group modules are not imported until needed either."""
     heavy = ("typer", "rich", "pydantic", "h11", "httpx", "hypercorn", "starlette", "ottla.broker.groups.core.machine")
     code = (
         "import sys, ottla.cli.entry, ottla.broker.foreground; from ottla.broker.command_line import parse; "

@@ -10,7 +10,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 LINES_MAX = 600
 LONGER: dict[str, int] = {}
-"""Files above the cap and the length each may have: entries may shrink and go, not grow and come."""
+"""Files above the cap and their allowed lengths. Entries may shrink or be removed, but not grow or be added."""
 
 SOURCES = sorted(
     path

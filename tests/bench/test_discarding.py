@@ -1,4 +1,4 @@
-"""The broker that keeps nothing tells clients that it kept all."""
+"""The discarding broker acknowledges all records."""
 
 from __future__ import annotations
 

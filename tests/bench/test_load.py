@@ -1,4 +1,4 @@
-"""What Kafka's tools print, and what the bench makes of it."""
+"""Parsing the output of Kafka's perf tools."""
 
 from __future__ import annotations
 

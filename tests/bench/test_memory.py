@@ -1,4 +1,4 @@
-"""What the bench reads of the machine's memory."""
+"""Parsing the host's memory statistics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Loads that are measured again, and the others that stay as they were."""
+"""New measurements replace the figures of their loads and leave the others unchanged."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the bench says of two sets of figures."""
+"""The benchmark's comparison of two sets of figures."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bytes become lines, lines become records, however they come."""
+"""Splitting bytes into lines and records, however the input is chunked."""
 
 from __future__ import annotations
 

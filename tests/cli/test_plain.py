@@ -1,4 +1,4 @@
-"""Plain command lines mean what they mean to Typer."""
+"""The fast parser for plain command lines agrees with Typer."""
 
 from __future__ import annotations
 

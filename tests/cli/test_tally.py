@@ -1,4 +1,4 @@
-"""The demonstration's proof finds what it is there to find."""
+"""The demo's verification detects the errors that it checks for."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The assignors deal every partition of a wanted topic to exactly one member that wants it."""
+"""The assignors give every partition of a subscribed topic to exactly one subscriber."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A member of a group whose partitions the broker deals (KIP-848)."""
+"""A member of a group with broker-side assignment (KIP-848)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NAMES = {TOPIC_ID: "t"}
 
 
 def answer(member: ConsumerMembership, *partitions: int, epoch: int, now_ms: int = 0) -> ConsumerGroupHeartbeatRequest:
-    """Have a heartbeat answered with an assignment."""
+    """Respond to a heartbeat with an assignment."""
     request = member.heartbeat_request(now_ms=now_ms)
     topic = ConsumerGroupHeartbeatResponseTopicPartitions(topic_id=TOPIC_ID, partitions=partitions)
     response = ConsumerGroupHeartbeatResponse(

@@ -1,4 +1,4 @@
-"""Whom a consumer fetches from, and what it tells them."""
+"""Which broker a consumer fetches from, and what its requests contain."""
 
 from __future__ import annotations
 
@@ -64,12 +64,12 @@ def test_a_session_that_is_lost_begins_anew() -> None:
     session.request({P: FetchPosition(5, 1)}, **LIMITS)
     session.on_response(FetchResponse(error_code=ErrorCode.FETCH_SESSION_ID_NOT_FOUND))
     assert named(session.request({P: FetchPosition(5, 1)}, **LIMITS)) == [(0, 5)]
-    session.on_response(FetchResponse(session_id=0))  # no room for one
+    session.on_response(FetchResponse(session_id=0))  # the session cache is full
     assert session.request({P: FetchPosition(5, 1)}, **LIMITS).session_epoch == 0
 
 
 class Brokers:
-    """A network of two, of which the first leads `P`."""
+    """A fake network of two brokers. The first leads `P`."""
 
     request_timeout_ms = 1_000
 
@@ -89,7 +89,7 @@ class Brokers:
 
 
 async def fetch(brokers: Brokers, subscription: Subscription, reset: OffsetReset = OffsetReset.EARLIEST) -> list[int]:
-    """Fetch until there is something; returns the offsets. Raises: KafkaError."""
+    """Fetch until there are records, and return their offsets. May raise KafkaError."""
     errors: list[KafkaError] = []
     options = FetchOptions(
         max_wait_ms=0,

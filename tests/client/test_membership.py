@@ -1,4 +1,4 @@
-"""A member's conversation with its coordinator, as the machine leads it."""
+"""The membership state machine's exchange with the group coordinator."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a client is told about TLS and SASL, and what is wrong with it."""
+"""A client's TLS and SASL settings, and their validation."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class Tokens(BaseHTTPRequestHandler):
         self.wfile.write(json.dumps(answer).encode())
 
     def log_message(self, *_: object) -> None:
-        """Nobody reads it."""
+        """Suppress request logging."""
 
 
 def test_tokens_are_fetched_once_for_their_lifetime() -> None:

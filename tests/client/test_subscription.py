@@ -1,4 +1,4 @@
-"""Positions and buffers of a consumer, as answers come in."""
+"""A consumer's positions and buffers as responses arrive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames of one connection, however they are cut."""
+"""The frames of one connection, however the bytes are split."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ RE2J = Path(__file__).parents[1] / "golden" / "expressions" / "re2j-1.8.json"
 
 
 def test_time_is_linear() -> None:
-    """An engine that backtracks would take longer than anybody waits."""
+    """A backtracking engine would take exponential time."""
     assert compiled(["(a|aa)+(a|aa)+(a|aa)+b"]).matching("a" * 100_000) == []
 
 

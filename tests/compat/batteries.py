@@ -40,9 +40,10 @@ def run(*command: str | Path, timeout_s: float = 180) -> dict[str, str]:
 def survive(
     broker: BrokerProcess, *command: str | Path, timeout_s: float = 150, fault: Callable[[], None] | None = None
 ) -> str:
-    """Run a battery that says "now" when the broker is to be killed and started again; return its one outcome.
+    """Run a battery that prints "now" when the broker must be killed and restarted. Return its single outcome.
 
-    Args: fault: What happens at "now" instead.
+    Args:
+        fault: What to do at "now" instead.
     """
     with subprocess.Popen(
         [*map(str, command), broker.bootstrap_servers, "survive"],

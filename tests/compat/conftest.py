@@ -1,7 +1,7 @@
-"""Fixtures of the tests of foreign clients, and a record of what passed for docs/compatibility.md.
+"""Fixtures for tests of third-party clients, and a record of what passed for docs/compatibility.md.
 
 Every module tests one client and names it in `CLIENT` (name, version or a callable that returns it). The first line of
-a test's docstring is what the table of clients says for it.
+a test's docstring is its entry in the table of clients.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.path.is_relative_to(HERE):
             item.add_marker(pytest.mark.compat)
-            item.add_marker(pytest.mark.filterwarnings("default"))  # other people's deprecations are not ours
+            item.add_marker(pytest.mark.filterwarnings("default"))  # ignore third-party deprecations
 
 
 @cache
@@ -51,7 +51,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """Where several processes share the tests, the one that started them is told of all."""
+    """Record an outcome. With xdist, the controller process receives the reports of all workers."""
     for key, value in report.user_properties:
         if key == "client":
             name, version, phrase = value
@@ -84,7 +84,7 @@ def bootstrap(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture
 def mortal(tmp_path: Path) -> Iterator[BrokerProcess]:
-    """A broker of the test's own, to be killed."""
+    """A dedicated broker that the test may kill."""
     if os.environ.get("OTTLA_COMPAT_BOOTSTRAP"):
         pytest.skip("the named broker is not ours to kill")
     with BrokerProcess(tmp_path / "data") as broker:
@@ -93,6 +93,6 @@ def mortal(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 @pytest.fixture
 def unique() -> Callable[[str], str]:
-    """Makes names that no other test has."""
+    """A factory of names that no other test uses."""
     run = uuid4().hex[:8]
     return lambda stem: f"{stem}-{run}"

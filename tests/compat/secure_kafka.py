@@ -1,4 +1,4 @@
-"""An Apache Kafka with every kind of listener, and what clients need to get past them."""
+"""An Apache Kafka with every kind of listener, and the credentials that clients need for them."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ from tests.kit.certificates import pem
 USER, PASSWORD = "ann", "cor=rect horse"
 LISTENERS: Final = ("SSL", "MUTUAL", "SASL_PLAINTEXT", "SASL_SSL")
 SESSION_MS: Final = 1_500
-"""A client has to prove anew that often who it is."""
+"""The interval at which a client must re-authenticate."""
 
 
 @dataclass(frozen=True)
 class SecureKafka:
-    """Where its listeners are, by name, and files for clients."""
+    """The listener addresses by name, and files for clients."""
 
     servers: dict[str, str]
     ca: str
-    """PEM: who vouches for the brokers."""
+    """PEM: the CA of the brokers."""
     certificate: str
-    """PEM: a client's, with its key."""
+    """PEM: a client certificate with its key."""
 
 
 def token(subject: str, *, lifetime_s: float = 3600) -> str:
-    """A token without a signature, which Kafka takes unless it is told otherwise."""
+    """Return an unsigned token, which Kafka accepts by default."""
     now_s = time.time()
 
     def part(fields: dict[str, object]) -> str:

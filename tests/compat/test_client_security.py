@@ -1,4 +1,4 @@
-"""`ottla.client` gets past the listeners of Apache Kafka: TLS, mutual TLS, and each mechanism of SASL."""
+"""`ottla.client` connects to Apache Kafka's secured listeners: TLS, mutual TLS, and each SASL mechanism."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ async def test_settings_of_librdkafka(kafka: SecureKafka, tmp_path: Path) -> Non
     )
 
 
-# What goes wrong is said, and soon
+# Failures are reported clearly and quickly
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256"])
@@ -167,7 +167,7 @@ async def test_no_sasl_where_it_is_needed(kafka: SecureKafka) -> None:
     assert "sasl_mechanism" in str(error)
 
 
-# What administrators do about it
+# Security administration
 
 
 async def test_users_and_quotas(kafka: SecureKafka) -> None:
@@ -176,7 +176,7 @@ async def test_users_and_quotas(kafka: SecureKafka) -> None:
         await admin.access.set_password(name, "pass")
         assert await admin.access.users(name) == {name: {"SCRAM-SHA-512": 8192}}
         await admin.access.set_quotas({"user": name}, {"producer_byte_rate": 1e9})
-        with anyio.fail_after(30):  # Kafka's brokers learn of a change after it is answered
+        with anyio.fail_after(30):  # Kafka's brokers apply a change after the response
             while (("user", name),) not in (quotas := await admin.access.quotas()):
                 await anyio.sleep(0.05)
         assert quotas[(("user", name),)] == {"producer_byte_rate": 1e9}

@@ -40,7 +40,7 @@ def done(futures: dict[Any, Future[Any]]) -> list[Any]:
 
 def create(bootstrap: str, topic: str, *, partitions: int = 1, **config: str) -> str:
     new = NewTopic(topic, partitions, 1, config={key.replace("_", "."): value for key, value in config.items()})
-    client = admin(bootstrap)  # a local of its own: its end would cancel what is under way
+    client = admin(bootstrap)  # keep a reference: destroying the client would cancel requests in flight
     done(client.create_topics([new]))
     return topic
 

@@ -1,4 +1,4 @@
-"""What lies in a data directory, read by Apache Kafka's DumpLogSegments."""
+"""The contents of a data directory, read by Apache Kafka's DumpLogSegments."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def tools() -> Iterator[JavaTools]:
 
 @pytest.fixture(scope="module", params=["stopped", "killed"])
 def data_dir(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """What a broker leaves behind that has served all codecs, rolled segments, compacted and kept a group's offsets."""
+    """The directory of a broker that has served all codecs, rolled segments, compacted, and stored offsets."""
     if os.environ.get("OTTLA_COMPAT_BOOTSTRAP"):
         pytest.skip("the named broker's directory is not ours to read")
     directory = tmp_path_factory.mktemp("dumped") / "data"
@@ -65,7 +65,7 @@ def data_dir(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 def dump(tools: JavaTools, files: list[Path], *options: str, status: int | None = 0) -> str:
     assert files
-    # What is wrong with indexes and offsets it says on standard error, and ends with status 0.
+    # The tool reports index and offset problems on standard error, and exits with status 0.
     return tools.run("dump-log", "--files", ",".join(map(str, files)), *options, status=status, warnings=True)
 
 

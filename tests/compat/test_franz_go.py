@@ -1,4 +1,4 @@
-"""franz-go, the client in Go: a battery of ours, and the tests that the client brings for itself."""
+"""franz-go, the Go client: our battery, and the client's own test suite."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every query of docs/grafana.json has an answer in a real Prometheus that scrapes a cluster."""
+"""Every query of docs/grafana.json returns data from a real Prometheus that scrapes a cluster."""
 
 from __future__ import annotations
 

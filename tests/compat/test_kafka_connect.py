@@ -42,7 +42,7 @@ def wait_until(is_so: Callable[[], bool], what: str) -> None:
 
 
 class Worker:
-    """A Connect worker in a process of its own, asked through its REST interface."""
+    """A Connect worker in a separate process, controlled through its REST API."""
 
     def __init__(self, directory: Path, kind: str, *files: Path, port: int) -> None:
         self.command = [*JAVA, f"org.apache.kafka.connect.cli.{kind}", *map(str, files)]
@@ -88,7 +88,7 @@ class Worker:
         return True
 
     def put(self, name: str, config: dict[str, str]) -> None:
-        """Make a connector; a worker that is just joining its group is asked again."""
+        """Create a connector. Retry while the worker is joining its group."""
 
         def is_done() -> bool:
             try:
@@ -205,7 +205,7 @@ def test_distributed_and_exactly_once(mortal: BrokerProcess, tmp_path: Path) -> 
         mortal.kill()
         mortal.start()
         write()
-        # A sink of its own reads the topic from its beginning: files know no transactions, the topic does.
+        # A second sink reads the topic from the start, because only the topic is transactional, not the files.
         worker.put("again", sink(read, "moved"))
         wait_until(lambda: len(lines_of(read)) >= len(expected), f"only {len(lines_of(read))} lines arrive")
         worker.stop()

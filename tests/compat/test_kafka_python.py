@@ -62,8 +62,8 @@ def poll(running: KafkaConsumer, count: int, *, timeout_s: float = TIMEOUT_S) ->
     found: list[Any] = []
     deadline_s = time.monotonic() + timeout_s
     while len(found) < count and (left_s := deadline_s - time.monotonic()) > 0:
-        # All that is left at once: this client (3.0.12) forgets the answer to a second join that a short poll did not
-        # live to see, and sends no more heartbeats. It joins twice where the first answer comes before its metadata.
+        # Poll for all the remaining time: this client (3.0.12) drops the response to a second join that outlasts a
+        # short poll, and stops sending heartbeats. It joins twice if the first response arrives before its metadata.
         for records in running.poll(left_s * 1000).values():
             found += records
     assert len(found) >= count, f"{len(found)} of {count} within {timeout_s} s"
@@ -141,7 +141,7 @@ def test_commit_and_resume(bootstrap: str, unique: Callable[[str], str]) -> None
 
 
 class Member(threading.Thread):
-    """A consumer in a thread of its own, as this client waits for the group inside `poll`."""
+    """A consumer in a separate thread, because this client waits for the group inside `poll`."""
 
     def __init__(self, bootstrap: str, group: str, topic: str) -> None:
         super().__init__(daemon=True)

@@ -1,4 +1,4 @@
-"""An Apache Kafka beside Ottla: random sequences of requests are answered alike, one by one."""
+"""Apache Kafka and Ottla give the same responses to random request sequences."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.golden.lab import Lab
 CLIENT = ("Apache Kafka beside it", "4.3.1")
 STEPS = 80
 SEQUENCES = 2
-"""Of each kind in a run; `make soak` has more."""
+"""Sequences of each kind per run; `make soak` runs more."""
 SOAK_SECONDS = int(os.environ.get("SOAK_SECONDS", "300"))
 SETTLE_SECONDS = 0.1
 
@@ -42,7 +42,7 @@ def labs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Lab, Lab]]:
 
 
 def compare_one(labs: tuple[Lab, Lab], sequences: ModuleType) -> int:
-    """Put one random sequence on both brokers; returns how many answers were compared."""
+    """Run one random sequence on both brokers, and return the number of responses compared."""
     seed = random.randrange(1 << 32)
     run = uuid4().hex[:10]
     for lab in labs:

@@ -1,4 +1,4 @@
-"""Foreign clients at a broker that encrypts, asks who they are and holds them to ACLs."""
+"""Third-party clients against a broker with TLS, authentication and ACLs."""
 
 from __future__ import annotations
 

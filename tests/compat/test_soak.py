@@ -1,4 +1,4 @@
-"""Long runs of what foreign clients bring (`make soak`)."""
+"""Long runs of third-party clients' own test suites (`make soak`)."""
 
 from __future__ import annotations
 

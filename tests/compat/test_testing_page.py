@@ -1,4 +1,4 @@
-"""The examples of docs/testing.md for other people's clients."""
+"""The examples of docs/testing.md for third-party clients."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ CLASSES = {
 
 
 def run_alone(tool: str, *arguments: str, timeout_s: float = 90) -> str:
-    """Run a tool in a JVM of its own, for those that finish their work in a shutdown hook of the runtime."""
+    """Run a tool in a separate JVM, for tools that finish their work in a shutdown hook."""
     command = [*JAVA, CLASSES[tool], *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=True, timeout=timeout_s).stdout
 

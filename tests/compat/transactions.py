@@ -9,12 +9,12 @@ from collections.abc import Collection, Sequence
 def check_history(
     seen: Sequence[str], *, committed: Collection[int], aborted: Collection[int], unknown: Collection[int], size: int
 ) -> None:
-    """Check what a reader of committed records saw. Values are `transaction-record`, `size` records a transaction.
+    """Check what a read_committed consumer saw. Values are `transaction-record`, `size` records per transaction.
 
     Args:
         committed: Transactions whose commit was acknowledged.
-        aborted: Those whose abort was, or that were never to be committed.
-        unknown: Those whose end nobody heard of: all or nothing.
+        aborted: Those whose abort was acknowledged, or whose commit was never requested.
+        unknown: Those with an unknown outcome, which must be all or nothing.
     """
     times = Counter(seen)
     assert not [value for value, count in times.items() if count > 1], "seen twice"

@@ -45,7 +45,7 @@ def records_of(values: Sequence[Any], schema: api.Schema | None = None) -> list[
 
 
 def written(directory: Path, records: list[api.SinkRecord], **settings: Any) -> tuple[dict[str, bytes], list[int]]:
-    """The files, and the offsets of the refused records."""
+    """Return the files, and the offsets of the rejected records."""
     task = LocalTask(LocalConfig(directory=str(directory), **settings), context := Context("c", 0))
     task.start()
     task.open([PARTITION])
@@ -85,7 +85,7 @@ def test_values_stay_inside_the_directory(tmp_path: Path) -> None:
 
 
 class Interrupted:
-    """A store that calls `interrupt` behind one of its operations."""
+    """A store that calls `interrupt` after one of its operations."""
 
     def __init__(self, root: Path, step: int, interrupt: Callable[[], None]) -> None:
         self._store, self.left, self._interrupt = LocalStore(root), step, interrupt

@@ -1,4 +1,4 @@
-"""What lines of logs say, and where to go on after a rotation."""
+"""Parsing log lines, and where to resume after a rotation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pure part of the MySQL connector: snapshots beside a log that goes on, and Debezium's envelope."""
+"""The sans-I/O part of the MySQL connector: snapshots concurrent with the binlog, and Debezium's envelope."""
 
 from __future__ import annotations
 

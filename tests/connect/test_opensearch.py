@@ -1,4 +1,4 @@
-"""The pure part of the OpenSearch connector."""
+"""The sans-I/O part of the OpenSearch connector."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Values come back from Avro, JSON Schema and Protobuf as they were; a registry that is a table stands in for the real
-one.
-"""
+"""Values round-trip through Avro, JSON Schema and Protobuf, with an in-memory fake registry."""
 
 from __future__ import annotations
 
@@ -71,7 +69,7 @@ ANN: dict[str, Any] = {
 
 @pytest.fixture(autouse=True)
 def registry(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
-    """What was registered; an id is a place in the list."""
+    """The registered schemas. An id is a position in the list."""
     schemas: list[dict[str, Any]] = []
 
     def send(request: Request, context: None) -> tuple[int, bytes]:

@@ -1,4 +1,4 @@
-"""A dataclass is a configuration: what is read, what is refused, and that secrets stay hidden."""
+"""Dataclasses as configurations: parsing, validation, and hidden secrets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transforms and predicates do what Kafka's do: cases that Apache Kafka 4.3.1 was given, with what it made of them."""
+"""Transforms and predicates match the results recorded from Apache Kafka 4.3.1."""
 
 from __future__ import annotations
 

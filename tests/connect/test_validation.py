@@ -1,4 +1,4 @@
-"""Typos are named, secrets stay hidden, and settings that cannot be kept are refused."""
+"""Typos are reported, secrets stay hidden, and unsupported settings are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a worker makes of the records of its topics, and when it starts tasks again."""
+"""How a worker applies the records of its internal topics, and when it restarts tasks."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_tasks_count_from_their_commit_on() -> None:
     fewer = replayed(*made, *two, *task_records("a-1", [{"n": "2"}]))
     assert fewer.tasks == {"a-1": [{"n": "2"}]}
     compacted = replayed(*made, two[1], two[2])
-    assert compacted.tasks == {}  # the first one was compacted away: the connector makes them anew
+    assert compacted.tasks == {}  # the first one was compacted away: the connector regenerates them
 
 
 def test_records_are_written_as_kafka_connect_writes_them() -> None:

@@ -1,4 +1,4 @@
-"""The answers to "Why?", and pages of very large pictures."""
+"""The diagnoses of "Why?", and pages for very large clusters."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ START_MS = 1_000_000
 
 
 def watched(committed: Callable[[int], int], member_id: Callable[[int], str] = lambda _: "m") -> Finding:
-    """The worst finding after a minute. The partition has 1000 records, and gets 10 more a second."""
+    """Return the worst finding after a minute. The partition has 1000 records, and gets 10 more per second."""
     picture, group = Picture("host:1"), GroupState("g")
     topic = picture.topics["orders"] = TopicState(TopicView("orders", None, False, {}))
     for second in range(0, 61, 2):
@@ -118,7 +118,7 @@ def test_a_series_keeps_half_an_hour_in_bounded_memory() -> None:
 def test_a_million_partitions_make_a_page_of_a_hundred_links() -> None:
     partitions = dict.fromkeys(range(1_000_000), PartitionView(1, 0, (1,), (1,), ()))
     picture = Picture("host:1", topics={"huge": TopicState(TopicView("huge", None, False, partitions))})
-    offline: Any = SimpleNamespace(picture=picture)  # these pages must not ask a broker
+    offline: Any = SimpleNamespace(picture=picture)  # these pages must not query a broker
 
     async def get(path: str) -> str:
         transport = httpx.ASGITransport(application(Site(offline, offline, Options())))

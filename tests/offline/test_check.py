@@ -1,4 +1,4 @@
-"""`ottla check` names what is damaged, where, and what it means."""
+"""`ottla check` reports what is corrupt, where, and what it means."""
 
 from __future__ import annotations
 

@@ -54,7 +54,7 @@ def test_an_array_that_claims_more_than_the_frame_holds_takes_no_memory() -> Non
 
 
 def test_unknown_tagged_fields_take_no_more_time_than_items() -> None:
-    """Two bytes each: a request as large as may be would hold everybody up for most of a second."""
+    """At two bytes each, a maximum-size request would block all clients for most of a second."""
     count = REQUEST_ITEMS_MAX + 1
     body = b"\0\0\0" + bytes((count & 0x7F | 0x80, count >> 7 & 0x7F | 0x80, count >> 14)) + b"\x63\0" * count
     with pytest.raises(MalformedMessage, match="tagged field"):

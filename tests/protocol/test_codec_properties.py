@@ -38,7 +38,7 @@ def test_what_is_encoded_is_decoded_alike_here_and_by_kio(seed: int) -> None:
         body = ENCODE[side](api, version, message)
         assert DECODE[side](api, version, body) == message
         if not cls.__module__.startswith("kio."):
-            continue  # one of ours, held to Kafka's bytes in tests/protocol/test_later_schemas.py
+            continue  # our own schema, checked against Kafka's bytes in tests/protocol/test_later_schemas.py
         entity, size = entity_reader(cls)(body, 0)
         assert size == len(body)
         assert plain_kio(entity) == plain(message, message_shape(api, version, side))

@@ -1,4 +1,4 @@
-"""Record batches: our builder and decoder against each other, against kio's, and over damaged bytes."""
+"""Record batches: our builder and decoder against each other, against kio's, and on corrupt bytes."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_what_is_built_is_decoded(
     assert batch.max_timestamp == max(timestamp_ms for _, _, timestamp_ms, _ in records)
 
 
-# Next to the timestamp -1 ("none"), kio refuses some of the batches that clients may write: it is compared without it.
+# kio rejects some valid batches with timestamps near -1 ("none"), so the comparison avoids it.
 @given(
     records=RECORDS.filter(lambda records: all(timestamp_ms >= 0 for _, _, timestamp_ms, _ in records)),
     base_offset=st.integers(0, 2**40),

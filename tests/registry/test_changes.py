@@ -18,7 +18,7 @@ INT, LONG, TEXT = '"int"', '"long"', '"string"'
 
 
 class Topic:
-    """A registry and its topic, without either."""
+    """An in-memory model of a registry and its topic."""
 
     def __init__(self) -> None:
         self.state = Subjects()

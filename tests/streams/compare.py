@@ -1,4 +1,4 @@
-"""What differs between what came of a case here and what Kafka made of it."""
+"""Compares our result for a case with that of Kafka Streams."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def differences(kafka: Case, ours: Case) -> list[str]:
 
 
 def comparable(record: Case) -> Case:
-    """Without the words of errors that are ours, not those of a user's function."""
+    """Drop the text of Ottla's own errors, but keep that of errors from user functions."""
     of_function = dict(record.get("headers", [])).get("__streams.errors.exception") == "java.lang.IllegalStateException"
     left = OWN_WORDS[:1] if of_function else OWN_WORDS
     if "headers" not in record:

@@ -61,7 +61,7 @@ class Lab:
             "state.dir": str(self.directory / "state"),
             "processing.guarantee": "exactly_once_v2",
             "heartbeat.interval.ms": 100,
-            "session.timeout.ms": 45_000,  # a stall of the machine shall not move tasks
+            "session.timeout.ms": 45_000,  # a stall of the host must not move tasks
             "transaction.timeout.ms": 60_000,
         } | {name.replace("_", "."): value for name, value in settings.items()}
 
@@ -94,7 +94,7 @@ def word_count(source: str, target: str) -> Topology:
 
 
 def until(condition: Callable[[], object]) -> None:
-    """Wait for a condition. A store that is on its way counts as "not yet"."""
+    """Wait for a condition. A store that is not available yet counts as false."""
 
     def holds() -> object:
         with suppress(StreamsError):

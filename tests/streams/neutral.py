@@ -1,8 +1,7 @@
-"""Topologies in a neutral form, as the real Kafka Streams ran them: builds each with our DSL, runs it, and says what
-came out.
+"""Builds topologies from a language-neutral form with our DSL, runs them, and reports the output.
 
-The form is that of `golden.jsonl.gz`: a list of steps, each an operator with its parameters, and functions that have
-names.
+The form is that of `golden.jsonl.gz`, which the real Kafka Streams ran: a list of steps, each an operator with its
+parameters, and named functions.
 """
 
 from __future__ import annotations
@@ -107,12 +106,12 @@ KEYS: Serde[Any] = Serde(key_bytes, bytes.decode)
 
 
 def as_text(value: Any) -> str:
-    """As Jackson makes text of a field of a case."""
+    """Convert a field of a case to text, as Jackson does."""
     return value if isinstance(value, str) else json.dumps(value)
 
 
 def text(value: Any) -> str:
-    """As Java makes text of a value."""
+    """Convert a value to text, as Java does."""
     if value is None:
         return "null"
     if isinstance(value, Windowed):
@@ -456,7 +455,7 @@ def config_of(case: Case, *, kafka_exact: bool = True) -> StreamsConfig:
 
 
 def run(case: Case, *, kafka_exact: bool = True, internal: bool = False) -> Case:
-    """What comes of a case, with the fields that Kafka's has. `internal`: the bytes of internal topics instead."""
+    """Run a case and return its result with Kafka's fields. With `internal`, return the internal topics' bytes."""
     config = config_of(case, kafka_exact=kafka_exact)
     output: list[Case] = []
     result: Case = {"output": output, "internalTopics": [], "stores": [], "storeContents": {}, "describe": None}
@@ -472,7 +471,7 @@ def run(case: Case, *, kafka_exact: bool = True, internal: bool = False) -> Case
             drain(driver, after, output, internal)
     except Exception as error:
         if driver is not None:
-            with suppress(StreamsError):  # only wanted: what had been written before it failed
+            with suppress(StreamsError):  # only the output written before the failure matters
                 driver.advance_wall_clock_time(0)
             drain(driver, after, output, internal)
         result["error"] = {"after": after, "thrown": error, "cause": root(error)}

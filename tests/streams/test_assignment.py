@@ -1,4 +1,4 @@
-"""Who runs which task, and which topics an application needs."""
+"""Task assignment, and the topics that an application needs."""
 
 from __future__ import annotations
 

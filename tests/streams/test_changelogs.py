@@ -59,7 +59,7 @@ class MovingDriver(TopologyTestDriver):
 
 
 def moves_freely(case: Case) -> bool:
-    """Schedules and waits begin anew in a new task, and the driver keeps no source topics."""
+    """Schedules and waits restart in a new task, and the driver keeps no source topics."""
     config = case.get("config", {})
     return (
         "punctuate" not in str(case["topology"])

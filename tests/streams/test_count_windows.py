@@ -1,4 +1,4 @@
-"""Windows of so many records, which Kafka Streams does not have."""
+"""Count-based windows, which Kafka Streams does not have."""
 
 from __future__ import annotations
 

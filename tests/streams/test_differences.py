@@ -1,4 +1,4 @@
-"""Where Kafka Streams loses results or says what is not so, ours does better, unless `kafka_exact` is set."""
+"""Where Kafka Streams loses results or reports wrong ones, Ottla differs, unless `kafka_exact` is set."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from tests.streams.neutral import run
 from tests.streams.test_golden import cases
 
 DRIVER_ONLY = {"r1-156", "g102-2563", "g102-5962"}
-"""Kafka forgets sessions by segments, and loses some deletes of versions. Only the engines in memory copy that."""
+"""Kafka expires sessions by segment, and loses some deletes of versions. Only the in-memory engines copy that."""
 
 
 def test_topologies_have_the_results_of_kafka_streams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -45,7 +45,7 @@ def test_only_what_was_committed_is_kept(tmp_path: Path) -> None:
     database.commit({"s-changelog": 7})
     database.key_values("s").put(b"a", b"2")
     database.key_values("s").put(b"b", b"2")
-    database.close()  # as a process that is killed: nobody commits
+    database.close()  # like a killed process: no commit
     database = TaskDatabase(tmp_path)
     assert database.positions() == {"s-changelog": 7}
     assert list(database.key_values("s").range(None, None)) == [(b"a", b"1")]

@@ -1,4 +1,4 @@
-"""The examples in docs/streams.md run as they stand."""
+"""The examples in docs/streams.md run as written."""
 
 from __future__ import annotations
 

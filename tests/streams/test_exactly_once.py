@@ -66,7 +66,7 @@ class Instance:
 
 
 class Work:
-    """What was written, and what has to come of it."""
+    """The input that was written, and the expected results."""
 
     def __init__(self, servers: str) -> None:
         self.servers = servers

@@ -1,4 +1,4 @@
-"""Topologies made by hand: processors, stores, time, and what is refused."""
+"""Hand-built topologies: processors, stores, time, and validation."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_a_fixed_key_processor_cannot_change_the_key() -> None:
 
 
 class Keep(Processor[str, str, str, str]):
-    """Keeps a store up."""
+    """Maintains a store."""
 
     def process(self, record: Record[str, str]) -> None:
         self.context.get_state_store("names").put(record.key, record.value)
@@ -150,7 +150,7 @@ def test_what_does_not_fit_is_refused_by_name() -> None:
 
 
 class Numbering(ValueTransformer):
-    """Says how many changes there were before."""
+    """Emits the number of earlier changes."""
 
     def transform(self, key: str, value: str | None) -> str | None:
         store = self.context.get_state_store("seen")

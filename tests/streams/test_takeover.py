@@ -1,4 +1,4 @@
-"""A standby goes on where another instance has ended. `python -m bench.streams.recovery` says how soon."""
+"""A standby resumes where another instance stopped. `python -m bench.streams.recovery` measures how soon."""
 
 from __future__ import annotations
 

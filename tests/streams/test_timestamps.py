@@ -1,4 +1,4 @@
-"""The time of records: whose timestamps are taken, and what becomes of records without one."""
+"""Record time: timestamp extraction, and records without a timestamp."""
 
 from __future__ import annotations
 

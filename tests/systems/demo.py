@@ -1,6 +1,6 @@
-"""`make connect-demo`: a shop's data flows through Ottla as examples/shop.yaml says, between seven real servers.
+"""`make connect-demo`: a shop's data flows through Ottla between seven real servers, per examples/shop.yaml.
 
-Half way the worker is killed. At the end each target is read with its own API and compared with its source.
+The worker is killed halfway. At the end each target is read with its own API and compared with its source.
 """
 
 from __future__ import annotations

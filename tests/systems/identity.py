@@ -1,4 +1,4 @@
-"""Servers that vouch for users: MIT's Kerberos KDC, and NAV's OpenID Connect server for tests."""
+"""Identity providers for tests: MIT's Kerberos KDC, and NAV's OpenID Connect server."""
 
 from __future__ import annotations
 

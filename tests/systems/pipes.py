@@ -101,7 +101,7 @@ class Pipe:
             self.kill_worker()
 
     def put(self, name: str, settings: dict[str, Any]) -> None:
-        """Create or change a connector. A worker whose heartbeat is late answers 409 for a while."""
+        """Create or change a connector. A worker whose heartbeat is late responds with 409 for a while."""
 
         def is_taken() -> bool:
             status, _, answer = self.worker.rest.ask("PUT", f"/connectors/{name}/config", texts(settings))
@@ -143,7 +143,7 @@ class Pipe:
         wait_until(read, lambda: f"{len(self.records)} records; {log.read_text()[-3000:]}", PATIENCE_S)
 
     def through_kills(self, write: Callable[[], Any], has_arrived: Callable[[], Any], *servers: Server) -> None:
-        """Kill the worker, the broker and the servers in turn, each right behind a `write`."""
+        """Kill the worker, the broker and the servers in turn, each right after a `write`."""
         self.until(lambda: self.records)
         write()
         self.kill_worker()
@@ -174,7 +174,7 @@ def folded(records: Iterable[tuple[Any, Any]], key: str = "id") -> dict[Any, Any
 
 
 class Source:
-    """A source's task in this process. Each `with` is one life of it, from the offsets that the last one left."""
+    """A source task in this process. Each `with` is one run, which resumes from the previous run's offsets."""
 
     def __init__(self, settings: dict[str, Any], **more: Any) -> None:
         self.settings = settings | more

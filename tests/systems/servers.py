@@ -1,4 +1,4 @@
-"""Real servers for tests, each in a directory of its own, on loopback. `install.sh` brings them."""
+"""Real servers for tests, each in a separate directory, on loopback. `install.sh` installs them."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ PUSH = {"connector_class": "HttpPushSource", "topic": "pushed"}
 
 
 def post(port: int, body: bytes, content_type: str = "application/json") -> int | None:
-    """Returns the status, if there is an answer."""
+    """Return the status, if there is a response."""
     try:
         with closing(HTTPConnection("127.0.0.1", port, timeout=120)) as connection:
             connection.request("POST", "/", body, {"Content-Type": content_type})
@@ -72,7 +72,7 @@ def test_through_kills(tmp_path: Path, transactions: str) -> None:
 def test_a_skipped_record_is_not_acknowledged(tmp_path: Path) -> None:
     more = {"port": (port := free_port()), "errors_tolerance": "all", "max_request_bytes": 3_000_000}
     pipe = Pipe(tmp_path, "pushed", source=PUSH | more)
-    pipe.settings["exactly.once.source.support"] = "disabled"  # a record that the broker refuses aborts a transaction
+    pipe.settings["exactly.once.source.support"] = "disabled"  # a record that the broker rejects aborts a transaction
     with pipe:
         pipe.until(lambda: post(port, b"[]") == 204)
         assert post(port, b"\xff", "text/plain") == 400

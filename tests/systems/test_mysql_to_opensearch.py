@@ -1,4 +1,4 @@
-"""Rows of a real MariaDB become documents of a real OpenSearch, through deaths of everything in between."""
+"""Rows of a real MariaDB become documents of a real OpenSearch, while every process in between is killed."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ def settings(server: Oracle) -> dict[str, Any]:
 
 
 def one_by_one(source: Source, count: int) -> list[tuple[str, int, int]]:
-    """The next changes, with a restart behind each."""
+    """Read the next changes, with a restart after each."""
     values = []
     while len(values) < count:
         with source:

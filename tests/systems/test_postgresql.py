@@ -122,7 +122,7 @@ def add_types(server: PostgreSql) -> dict[str, Any]:
 def test_types_are_the_same_in_snapshot_and_stream(server: PostgreSql) -> None:
     row = add_types(server)
     with Source(settings(server)) as source:
-        server.execute("INSERT INTO t VALUES (2)")  # behind the slot, and before the snapshot's first query
+        server.execute("INSERT INTO t VALUES (2)")  # after the slot's creation, and before the snapshot's first query
         assert [(value["op"], value["after"]) for value in source.values(2)] == [("r", row), ("c", row | {"id": 2})]
 
 

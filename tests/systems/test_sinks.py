@@ -57,7 +57,7 @@ class Feed:
         assert sorted(read()) == list(range(self.count))
 
     def through_kills(self, server: Server, *readers: Callable[[], Iterable[float]]) -> None:
-        """Each kill comes right behind a write. Then each reader must find each number once."""
+        """Kill right after each write. Then each reader must find each number once."""
         pipe = self.pipe
         self.write()
         for kill, start in (

@@ -16,9 +16,9 @@ from tests.wheel.environment import ROOT, Environment
 @dataclass(frozen=True)
 class Extra:
     modules: str
-    """What it serves: names of modules and packages, without `ottla.`."""
+    """The modules and packages that need the extra, without `ottla.`."""
     command: str
-    """Needs it. `{servers}` is a broker's address."""
+    """A command that needs the extra. `{servers}` is a broker's address."""
     page: str | None = None
     """If the command is an HTTP server: a path that it serves."""
 

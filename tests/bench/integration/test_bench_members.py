@@ -1,4 +1,4 @@
-"""The bench's members of groups against a broker: what it measures is a rebalance that all of them see the end of."""
+"""The benchmark's group members against a broker: a measured rebalance completes for all of them."""
 
 from __future__ import annotations
 

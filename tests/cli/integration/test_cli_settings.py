@@ -1,4 +1,4 @@
-"""Where commands take the brokers and credentials from, and what they say about a bad setting."""
+"""Where commands get brokers and credentials from, and how they report a bad setting."""
 
 from __future__ import annotations
 

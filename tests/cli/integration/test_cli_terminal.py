@@ -1,4 +1,4 @@
-"""Commands as people meet them: at a terminal, behind a pipe, interrupted by Ctrl-C."""
+"""Commands in interactive use: at a terminal, in a pipeline, interrupted by Ctrl-C."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_lines_leave_as_they_come_and_ctrl_c_loses_none(run: Callable[..., subpr
     producer.stdin.write(b"first\n")
     producer.stdin.flush()
     while run("topics", "describe", "tail", stderr=subprocess.DEVNULL, stdout=subprocess.DEVNULL).wait():
-        """It is made by the first line."""
+        """The first line creates the topic."""
     consumer = run("consume", "tail", "--from-beginning", stdout=subprocess.PIPE)
     assert consumer.stdout is not None
     assert consumer.stdout.readline() == b"first\n"

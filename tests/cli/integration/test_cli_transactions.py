@@ -19,7 +19,7 @@ from tests.kit.wire import Wire
 __all__ = ["ottla"]  # a fixture
 
 SOON_S = 10.0
-"""Less than a client's requests may take (30 s): nothing was waited for that does not come."""
+"""Below the client's request timeout (30 s), which shows that no request timed out."""
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""`ottla demo`: what it proves, and that what it says to try next works when it is typed as it stands."""
+"""`ottla demo`: its checks pass, and the commands that it suggests work as printed."""
 
 from __future__ import annotations
 

@@ -29,9 +29,9 @@ from ottla.testing.broker import EmbeddedBroker
 pytestmark = pytest.mark.anyio
 
 SETTINGS = {"group.consumer.min.heartbeat.interval.ms": "100", "group.consumer.heartbeat.interval.ms": "100"}
-"""Members of groups hear of each other soon."""
+"""Short heartbeat intervals, for fast rebalances."""
 CONFIGS = {"max.message.bytes": "100000", "retention.ms": "-1"}
-"""Some records here are of 2023."""
+"""Some records here have timestamps in 2023."""
 
 
 @pytest.fixture(scope="module", params=["asyncio", "trio"])
@@ -50,7 +50,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture
 async def topic(servers: str) -> str:
-    """A topic of its own with three partitions."""
+    """A dedicated topic with three partitions."""
     name = f"t-{uuid.uuid4()}"
     async with Admin(servers) as admin:
         await admin.topics.create([NewTopic(name=name, partitions=3, configs=CONFIGS)])

@@ -1,4 +1,4 @@
-"""The admin client's calls that no command of `ottla` makes."""
+"""The admin client calls that no `ottla` command uses."""
 
 from __future__ import annotations
 

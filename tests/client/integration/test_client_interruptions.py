@@ -48,7 +48,7 @@ def test_the_error_of_a_cancelled_wait_is_raised_once(broker: EmbeddedBroker, to
             task.cancel()
             await asyncio.wait([task])
             await producer._sender.flush()
-            await asyncio.sleep(0.002)  # `send` looks for such errors once in a millisecond
+            await asyncio.sleep(0.002)  # `send` checks for such errors once per millisecond
             with pytest.raises(KafkaError, match=r"max\.message\.bytes"):
                 await {"flush": producer.flush, "send": lambda: producer.send(topic, b"x"), "wait": sent.wait}[then]()
 

@@ -1,4 +1,4 @@
-"""Leaders and reassignments, as an administrator's client asks for them. Also on OTTLA_TEST_SERVERS=host:port."""
+"""Leader elections and reassignments through the admin client. Also runs on OTTLA_TEST_SERVERS=host:port."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Consumer.run`: handlers beside one another, in order where it matters. Also on OTTLA_TEST_SERVERS=host:port."""
+"""`Consumer.run`: concurrent handlers, ordered where it matters. Also runs on OTTLA_TEST_SERVERS=host:port."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ async def queue(servers: str) -> str:
         await admin.configs.alter(ResourceType.GROUP, name, {"share.auto.offset.reset": "earliest"})
     async with Producer(servers) as producer:
         for number in range(10):
-            await producer.send_and_wait(name, b"%d" % number)  # a batch each
+            await producer.send_and_wait(name, b"%d" % number)  # one batch each
     return name
 
 
@@ -104,7 +104,8 @@ async def test_released_rejected_and_accepted(servers: str, queue: str) -> None:
             while len(found) < 3:
                 again = await consumer.poll()
                 found |= {int(record.value or b"") for record in again}
-                consumer.reject(*(record for record in again if record.value == b"junk"))  # none, so not all
+                # an empty selection must not reject all records
+                consumer.reject(*(record for record in again if record.value == b"junk"))
                 consumer.release(*again)
                 await consumer.commit()
         assert found == {1, 4, 7}

@@ -44,7 +44,7 @@ SHORT_SESSIONS = {"group.consumer.session.timeout.ms": "6000", "group.consumer.m
 
 
 class Aborted(Exception):
-    """The application changes its mind."""
+    """The application decides to abort."""
 
 
 class Pipeline:
@@ -86,7 +86,7 @@ class Pipeline:
     async def _feed(self) -> None:
         async with Producer(self._servers, request_timeout_ms=10_000, linger_ms=5 * (self._seed % 2)) as producer:
             while not self._is_calm:
-                with suppress(KafkaError):  # no metadata in time; a record that was taken and lost shows in the end
+                with suppress(KafkaError):  # no metadata in time; the final check detects an accepted but lost record
                     await producer.send("in", b"%d" % self.sent, key=b"%d" % (self.sent % KEYS))
                     self.sent += 1
                 await anyio.sleep(0.02)

@@ -1,4 +1,4 @@
-"""What a program sees of its clients: statistics, and traces where it has OpenTelemetry."""
+"""Client observability: statistics, and traces if the program uses OpenTelemetry."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ottla.client.sync import Consumer, Producer
 
 
 class Done(Exception):
-    """All was handled."""
+    """All records were handled."""
 
 
 def handle(record: ConsumerRecord) -> None:

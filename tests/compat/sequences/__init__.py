@@ -1,8 +1,8 @@
-"""Random sequences of requests that two brokers are given alike, to compare their answers one by one.
+"""Random request sequences, sent to two brokers to compare their responses one by one.
 
-A `World` is one side's topics, groups and ids; a step is the name of one of its methods with arguments that mean the
-same on both sides (the second producer id that was given out, the member's last epoch). What is drawn next depends on
-what the first side answered, as a client's next request would, and now and then on nothing at all.
+A `World` is one side's topics, groups and ids. A step names one of its methods, with arguments that mean the same on
+both sides (the second producer id that was issued, the member's last epoch). The next step usually depends on the first
+side's response, as a client's next request would, and is sometimes entirely random.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from tests.golden.lab import Answer, Lab, differences
 
 Step = tuple[str, dict[str, Any]]
 SHOWN_STEPS = 15
-"""Of a sequence in which the sides differ."""
+"""How many steps to show of a sequence in which the sides differ."""
 
 
 class World(Protocol):
     """One side."""
 
     def __init__(self, lab: Lab) -> None:
-        """Make what the sequence works with, under the lab's name of this run."""
+        """Create the sequence's resources under the lab's run name."""
 
     def settle(self) -> bool:
-        """Wait until nothing is under way; False: that does not end."""
+        """Wait until nothing is in flight. Return False on timeout."""
 
 
 class Draws(Protocol):
@@ -33,21 +33,21 @@ class Draws(Protocol):
     def __init__(self, random: Random) -> None: ...
 
     def step(self) -> Step:
-        """What is asked next."""
+        """Choose the next step."""
 
     def learn(self, step: Step, answer: Answer) -> None:
-        """See the first side's answer."""
+        """Observe the first side's response."""
 
 
 def compare(sides: tuple[World, World], draws: Draws, *, steps: int) -> tuple[int, list[str]]:
-    """Put steps on both sides until answers differ; returns how many were alike, and what to show of a difference."""
+    """Run steps on both sides until responses differ. Return the number that matched, and the difference."""
     one, other = sides
     told: list[str] = []
     for _ in range(steps):
         name, arguments = step = draws.step()
         expected = getattr(one, name)(**arguments)
         if not one.settle():
-            break  # the first side is stuck in what it does about this, which is no answer to compare with
+            break  # the first side is stuck, so there is no response to compare with
         found = getattr(other, name)(**arguments)
         if not other.settle():
             return len(told), [*told[-SHOWN_STEPS:], f"{name} {arguments}: this does not end"]

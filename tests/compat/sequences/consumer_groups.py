@@ -1,6 +1,6 @@
-"""Four members of a consumer group (KIP-848) and two topics: who comes, goes, pauses, subscribes anew, and lags behind.
+"""Four members of a consumer group (KIP-848) on two topics that join, leave, pause, resubscribe and lag.
 
-With the assignor `range`, whose targets follow from the members' names; those of `uniform` are a matter of hashing.
+Uses the `range` assignor, whose result follows from the member names. That of `uniform` depends on hashing.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ GROUP_CONFIG = 32
 PARTITIONS = (4, 3)
 SUBSCRIPTIONS = ((0,), (0, 1), (1,))
 Owned = list[list[Any]]
-"""Of topics by number, and partitions."""
+"""Topic numbers with their partitions."""
 
 
 class World:
@@ -114,7 +114,7 @@ WEIGHTS = {"join": 10, "beat": 50, "leave": 5, "pause": 3, "describe": 12, "comm
 
 
 class Draws:
-    """Mostly heartbeats that say what the member was assigned; now and then with another epoch, or of less."""
+    """Mostly heartbeats that report the member's assignment; sometimes with another epoch or fewer partitions."""
 
     def __init__(self, random: Random) -> None:
         self._random = random

@@ -33,7 +33,7 @@ from tests.golden.lab import versions as versions_of
 from tests.golden.probes.transactions import Client
 
 UNKNOWN_ID = 10_000_000
-"""No broker gives out as many producer ids here."""
+"""Higher than any producer id that a broker issues here."""
 SEQUENCE_MAX = 2**31 - 2
 
 
@@ -166,7 +166,7 @@ class World:
         (found,) = self.lab.call(ApiKey.FETCH, request, version=12).responses[0].partitions
         batches = summary_of_batches(found.records or b"")
         end = batches[-1]["offsets"][1] + 1 if batches else 0
-        # Kafka may tell of more than overlaps what it sends, and nobody looks at that.
+        # Kafka may list aborted transactions beyond the returned records, which clients ignore.
         aborted = [txn for txn in found.aborted_transactions or () if txn.first_offset < end]
         told = sorted((txn.first_offset, self._number(txn.producer_id)) for txn in aborted)
         return [found.error_code.name, batches, found.high_watermark, found.last_stable_offset, told]
@@ -226,7 +226,7 @@ WEIGHTS = {
 
 
 class Draws:
-    """Mostly what a client would do next; one time in five somebody else's id, a wrong epoch or a wrong sequence."""
+    """Mostly a client's natural next step; one time in five another producer's id, a wrong epoch or sequence."""
 
     def __init__(self, random: Random) -> None:
         self._random = random

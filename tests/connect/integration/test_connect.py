@@ -78,7 +78,7 @@ def make_source(worker: ConnectWorker, file: Path, topic: str, **more: str) -> N
 
 
 def test_connectors_outlive_a_killed_worker(servers: str, tmp_path: Path) -> None:
-    """What the topics hold is taken up by the next worker, and nothing committed is read again."""
+    """The next worker resumes from the internal topics, and nothing committed is read again."""
     source = tmp_path / "in.txt"
     source.write_text("one\ntwo\n")
     with distributed(servers, tmp_path / "first", group_id="killed", config_storage_topic="killed-configs") as worker:
@@ -98,7 +98,7 @@ def test_connectors_outlive_a_killed_worker(servers: str, tmp_path: Path) -> Non
 
 @pytest.mark.slow
 def test_dead_letters_are_kept_and_sent_again(servers: str, tmp_path: Path) -> None:
-    """A sink goes on behind what it cannot read; when it can, `replay` brings the rest."""
+    """A sink continues after records that it cannot read. Once it can, `replay` delivers them."""
     target, config = tmp_path / "out.txt", tmp_path / "sink.json"
     with Producer(servers) as producer:
         for value in (b'{"a":1}', b"no json", b'{"a":2}'):
@@ -169,7 +169,7 @@ def test_exactly_once_source_through_kills(servers: str, tmp_path: Path) -> None
 
 @pytest.mark.slow
 def test_workers_share_the_work_and_take_over(servers: str, tmp_path: Path) -> None:
-    """Either one takes requests; when one is killed the other has all tasks."""
+    """Either worker accepts requests. When one is killed, the other runs all tasks."""
     settings = {"group_id": "shared", "config_storage_topic": "shared-configs", "session_timeout_ms": "6000"}
 
     def workers_of(worker: ConnectWorker) -> list[str]:

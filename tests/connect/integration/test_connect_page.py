@@ -1,4 +1,4 @@
-"""What docs/connect.md shows works as it stands."""
+"""The examples in docs/connect.md work as written."""
 
 from __future__ import annotations
 

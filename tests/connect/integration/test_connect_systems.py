@@ -1,4 +1,4 @@
-"""The light systems, each with the real thing at the other end: files that rotate, sockets, HTTP, a mail server."""
+"""Lightweight connectors against real endpoints: rotating files, sockets, HTTP, a mail server."""
 
 from __future__ import annotations
 

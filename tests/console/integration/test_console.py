@@ -60,7 +60,7 @@ def console(servers: str) -> Iterator[httpx.Client]:
 
 
 def get(console: httpx.Client, path: str, **query: str) -> httpx.Response:
-    """Like a page, this asks again when the console's time limits strike on a busy machine."""
+    """Get a page. Like the browser, retry when the console times out on a busy host."""
     return wait_until(lambda: (got := console.get(path, params=query or None)).status_code not in (503, 504) and got)
 
 

@@ -126,7 +126,7 @@ class Oracle:
         self._store.executescript(script.replace("#", "_"))
 
     def log(self, xid: str, operation: int, sql: str, id_: int = 0, *, is_undo: bool = False) -> None:
-        """Oracle continues SQL_REDO in another row behind 4000 bytes; this does so behind 40."""
+        """Oracle continues SQL_REDO in another row after 4000 bytes; this does so after 40."""
         self.scn += 1
         with self._store as store:
             for at in range(0, len(sql), 40):

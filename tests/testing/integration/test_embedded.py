@@ -126,7 +126,7 @@ def test_a_forked_child_keeps_neither_port_nor_directory(tmp_path: Path) -> None
                 os.waitpid(child, 0)
 
 
-# Ends
+# Shutdown
 
 
 def test_a_killed_broker_comes_back_with_what_was_written() -> None:

@@ -78,7 +78,7 @@ def test(ottla_broker):
 
 @pytest.mark.slow
 def test_a_hundred_tests_take_seconds(tmp_path: Path) -> None:
-    """5 s on two idle cores are the goal. Others may compute beside this test: it looks at the process's own time."""
+    """The goal is 5 s on two idle cores. The host may be busy, so this measures the process's CPU time."""
     code = """
 import time
 
