@@ -43,7 +43,7 @@ CHECK_DEPS := .venv/.group-check
 COMPAT_DEPS := .venv/.group-compat
 RUST_SOURCES := Cargo.toml Cargo.lock $(shell find rust/ottla-*/src -name '*.rs') $(wildcard rust/ottla-*/Cargo.toml rust/ottla-*/build.rs)
 
-# Tests start some two hundred interpreters, which compile everything again where they may not keep it.
+# Tests start some two hundred interpreters, which recompile every module unless they may cache bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 # maturin would install into these instead of .venv.
 unexport VIRTUAL_ENV CONDA_PREFIX
@@ -83,7 +83,7 @@ simulation: $(NATIVE) $(TEST_DEPS)
 	@$(MAKE) --no-print-directory test-simulation SEEDS=200
 	nice -n 19 $(BIN)/python -m pytest -m seeds tests/simulation
 
-# PYTEST_ARGS may select tests of one kind only: then pytest says 5 of the other.
+# PYTEST_ARGS may select tests of one kind only: pytest then exits with 5 (no tests) for the other.
 MAY_BE_NONE := $(if $(PYTEST_ARGS),|| [ $$? -eq 5 ])
 ORDINARY := not soak and not seeds and not check$(if $(SLOW),, and not slow)
 OURS := --ignore tests/compat --ignore tests/systems --ignore tests/wheel
@@ -150,7 +150,7 @@ check: $(NATIVE) $(TEST_DEPS) $(CHECK_DEPS) $(DENY_ROOT)/bin/cargo-deny
 	PATH="$(DENY_ROOT)/bin:$$PATH" cargo deny check bans licenses sources
 	cargo clippy --quiet --profile quick --workspace --all-targets --features bench -- -D warnings
 
-# What the foreign clients need, installed: downloads and compilers, no tests.
+# Download and build what the third-party clients need. Runs no tests.
 compat-tools: $(TEST_DEPS) $(COMPAT_DEPS)
 	tests/compat/install.sh
 
@@ -166,7 +166,7 @@ connect-tools:
 connect-light: $(NATIVE) $(TEST_DEPS) connect-tools
 	$(BIN)/python -m pytest -m light --numprocesses 2 --dist loadfile $(SLOWEST) $(PYTEST_ARGS) tests/systems
 
-# Connectors against the real servers. Each file of tests installs and starts its own system, and ends it.
+# Connectors against the real servers. Each test file installs, starts and stops its own system.
 connect: $(NATIVE) $(TEST_DEPS)
 	$(BIN)/python -m pytest -m systems $(SLOWEST) $(PYTEST_ARGS) tests/systems
 
@@ -177,7 +177,7 @@ bench: compat-tools .venv/.group-bench
 	$(MAKE) --no-print-directory PROFILE=release .venv/.native-release
 	$(BIN)/python -m bench --jars .tools/java/lib $(BENCH_ARGS)
 
-# Needs Linux's `perf` on the machine; takes the drawing from the crate inferno.
+# Needs Linux's `perf` on the host. The inferno crate draws the graphs.
 profile: compat-tools .venv/.group-bench
 	$(MAKE) --no-print-directory PROFILE=release .venv/.native-release
 	test -x .tools/cargo/bin/inferno-flamegraph || cargo install --quiet --locked --root .tools/cargo inferno

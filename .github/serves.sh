@@ -1,5 +1,5 @@
 #!/bin/sh
-# Install a wheel or a source distribution into an environment of its own, and read a record from the broker in it.
+# Install a wheel or a source distribution into a fresh environment, and read a record from the broker in it.
 set -eu
 distribution=$(realpath "$1")
 cd "$(mktemp -d)"

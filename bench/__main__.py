@@ -49,7 +49,7 @@ PERFORMANCE_FOOT = """\
 Where the time goes under each load: flame graphs in [profiles](profiles), written by `make profile`.
 """
 PUBLISHED = Path("docs/performance.json")
-"""The figures behind docs/performance.md."""
+"""The figures shown in docs/performance.md."""
 SETTINGS = (
     "Apache Kafka is 4.3.1 with 1 GiB of heap. Both have group.initial.rebalance.delay.ms and "
     "group.consumer.assignment.interval.ms at 0. Load and broker share the cores; CPU is the broker process's user and "

@@ -74,7 +74,7 @@ def _wait(condition: Callable[[], bool]) -> None:
 
 
 def _create(cluster: Cluster, topics: Sequence[str], partitions: int) -> None:
-    """Create the topic, and wait until all three replicas of the last partitions have a record."""
+    """Create the topics, and wait until all three replicas of the last partitions have a record."""
     admin = _admin(cluster[0])
     for topic in topics:
         admin.create_topics([NewTopic(topic, partitions, 3)], request_timeout=PATIENCE_S)[topic].result()

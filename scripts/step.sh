@@ -1,5 +1,5 @@
 #!/bin/sh
-# Run a command behind one line of progress. Its output is shown only if it fails.
+# Run a command and show one progress line. Its output is shown only if it fails.
 # Usage: scripts/step.sh TEXT COMMAND...
 printf '%s ... ' "$1"
 shift

@@ -1,5 +1,5 @@
-# Wheels for Linux, one a platform for every Python from 3.11 on, and the source distribution. Each is installed into an
-# environment of its own and has to serve. Publishing is left to whoever has an index to publish to.
+# Wheels for Linux, one per platform for every Python from 3.11 on, and the source distribution. Each is installed into a
+# fresh environment and must run a broker. This workflow does not publish them.
 name: Wheels
 
 on:
@@ -19,7 +19,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        libc: ["2_28", musllinux_1_2] # of manylinux, and of musllinux
+        libc: ["2_28", musllinux_1_2] # manylinux and musllinux
         machine:
           - {target: x86_64, runner: ubuntu-24.04}
           - {target: aarch64, runner: ubuntu-24.04-arm}

@@ -1,4 +1,4 @@
-"""Requests that arrive together are answered together, after their shared work."""
+"""Requests that arrive together get their responses together, after their shared work."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Install what the tests of foreign clients need: system packages where absent (as root, on Debian), everything else
+# Install what the tests of third-party clients need: system packages where absent (as root, on Debian), everything else
 # into .tools through the ordinary package clients. Does nothing that is already done.
 set -euo pipefail
 cd "$(dirname "$0")/../.."

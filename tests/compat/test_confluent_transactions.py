@@ -76,7 +76,7 @@ def test_commit_and_abort(bootstrap: str, unique: Callable[[str], str]) -> None:
 
 
 def test_open_transactions_are_waited_for(bootstrap: str, unique: Callable[[str], str]) -> None:
-    """What was written behind an open transaction is seen when it ends."""
+    """What was written after an open transaction is seen when it ends."""
     topic = create(bootstrap, unique("open"))
     one, other = transactional(bootstrap, unique("one")), transactional(bootstrap, unique("other"))
     one.begin_transaction()

@@ -103,7 +103,7 @@ def test_indexes(tools: JavaTools, data_dir: Path) -> None:
 
 
 def test_damage_is_complained_of(tools: JavaTools, data_dir: Path, tmp_path: Path) -> None:
-    """Finds what was damaged on purpose, so that its silence means something."""
+    """Detects deliberate corruption, which validates the other checks."""
     segment, *_ = logs(data_dir, "codecs-0")
     for suffix, position, bit in (("log", 200, 0x01), ("index", 15, 0x01), ("timeindex", 6, 0x80)):
         spoilt = tmp_path / suffix / "codecs-0"
@@ -142,7 +142,7 @@ def test_offsets_topic(tools: JavaTools, data_dir: Path) -> None:
 
 
 def test_metadata_log(tools: JavaTools, data_dir: Path) -> None:
-    """The metadata log holds Kafka's records, behind the note of the leader that wrote them."""
+    """The metadata log holds Kafka's records, after the leader change record."""
     files = logs(data_dir, "__cluster_metadata-0")
     printed = dump(tools, files, "--cluster-metadata-decoder")
     assert '"type":"TOPIC_RECORD","version":0,"data":{"name":"codecs"' in printed
@@ -153,7 +153,7 @@ def test_metadata_log(tools: JavaTools, data_dir: Path) -> None:
 
 
 def test_metadata_snapshots(tools: JavaTools, data_dir: Path) -> None:
-    """Snapshots of the metadata are checkpoint files of Kafka's, whole from header to footer."""
+    """Snapshots of the metadata are Kafka checkpoint files, complete from header to footer."""
     files = logs(data_dir, "__cluster_metadata-0", "checkpoint")
     assert files
     for file in files:

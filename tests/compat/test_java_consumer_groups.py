@@ -33,5 +33,5 @@ def test_battery(outcomes: dict[str, str], check: str) -> None:
 
 
 def test_broker_is_killed(mortal: BrokerProcess) -> None:
-    """Nothing acknowledged is lost, doubled or reordered when the broker is killed and comes back."""
+    """Nothing acknowledged is lost, duplicated or reordered when the broker is killed and comes back."""
     assert survive(mortal, *COMMAND) == "ok"

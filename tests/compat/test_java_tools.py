@@ -177,7 +177,7 @@ def member(bootstrap: str, topic: str, group: str, protocol: str, records: int) 
 def test_consumer_groups_of_both_protocols(
     tools: JavaTools, bootstrap: str, unique: Callable[[str], str], protocol: str
 ) -> None:
-    """kafka-consumer-groups describes members and epochs, refuses changes to groups in use, resets in every way."""
+    """kafka-consumer-groups describes members and epochs, rejects changes to groups in use, resets in every way."""
     topic, group, where = unique("tool-use"), unique(f"tool-{protocol}"), ("--bootstrap-server", bootstrap)
     tools.run("topics", *where, "--create", "--topic", topic, "--partitions", "1")
     tools.run("console-producer", *where, "--topic", topic, text="a\nb\nc\nd\n")

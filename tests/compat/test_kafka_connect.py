@@ -162,7 +162,7 @@ def test_standalone(bootstrap: str, unique: Callable[[str], str], tmp_path: Path
 
 
 def test_distributed_and_exactly_once(mortal: BrokerProcess, tmp_path: Path) -> None:
-    """A distributed worker with exactly-once sources loses and doubles nothing while it and the broker are killed."""
+    """A distributed worker with exactly-once sources has no loss or duplicates while it and the broker are killed."""
     port = free_port()
     written, read = tmp_path / "in.txt", tmp_path / "out.txt"
     written.touch()

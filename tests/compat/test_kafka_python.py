@@ -207,7 +207,7 @@ def test_administration(bootstrap: str, unique: Callable[[str], str]) -> None:
 
 
 def test_broker_is_killed(mortal: BrokerProcess, unique: Callable[[str], str]) -> None:
-    """Nothing acknowledged is lost, doubled or reordered when the broker is killed and comes back."""
+    """Nothing acknowledged is lost, duplicated or reordered when the broker is killed and comes back."""
     topic, group = create(mortal.bootstrap_servers, unique("killed")), unique("g")
     with (
         closing(KafkaProducer(bootstrap_servers=mortal.bootstrap_servers, enable_idempotence=True)) as producer,

@@ -73,7 +73,7 @@ def test_headers_and_format(bootstrap: str, unique: Callable[[str], str]) -> Non
 
 
 def test_offsets_and_seeking(bootstrap: str, unique: Callable[[str], str]) -> None:
-    """Starts at an offset, at a time and near the end, and asks for offsets by time."""
+    """Starts at an offset, at a time and near the end, and queries offsets by time."""
     topic = unique("seek")
     kcat(bootstrap, "-P", "-t", topic, "-p", "0", text="a\nb\nc\n")
     time.sleep(0.05)

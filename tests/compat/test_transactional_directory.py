@@ -63,7 +63,7 @@ def test_transaction_index(tools: JavaTools, data_dir: Path) -> None:
 
 
 def test_open_transactions(tools: JavaTools, data_dir: Path) -> None:
-    """Snapshots of producers tell where the open transaction starts."""
+    """Producer snapshots record where the open transaction starts."""
     printed = dump(tools, logs(data_dir, "t-0", "snapshot"))
     assert f"producerId: {PRODUCER} producerEpoch: 0 coordinatorEpoch: 1 currentTxnFirstOffset: " in printed
     assert re.search(r"currentTxnFirstOffset: (?:OptionalLong\[)?6\b", printed), printed

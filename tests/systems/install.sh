@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Install the real systems that tests/systems starts: Debian's packages (as root), and conda-forge's packages and jars
-# into .tools/systems. install.sh NAME... skips work that is done. Each server of the tests calls it for itself.
+# into .tools/systems. install.sh NAME... skips work that is done. Each test server calls it on demand.
 # A folder NAME with a pom.xml needs no recipe here.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -31,7 +31,7 @@ conda() { # NAME PACKAGE...
   touch "$prefix/.done"
 }
 
-jars() { # NAME: the dependencies of NAME/pom.xml, and the classes beside it
+jars() { # NAME: the dependencies of NAME/pom.xml, and the classes in its folder
   package javac default-jdk-headless
   package mvn maven
   local sources sum stamp=$tools/$1/.done

@@ -68,7 +68,7 @@ def test_replay_reaches_a_sink_that_holds_records_back(servers: str, tmp_path: P
     sink |= {"errors.deadletterqueue.topic.name": "dead", "errors.deadletterqueue.context.headers.enable": True}
     with Producer(servers) as producer, distributed(servers, tmp_path) as worker:
         producer.send_many([b"1", b"2"], topic="t").wait()
-        put(worker, "files", format="csv", flush_size=2, **sink)  # CSV refuses values without fields
+        put(worker, "files", format="csv", flush_size=2, **sink)  # CSV rejects values without fields
         worker.rest.until("/connectors/files/offsets", lambda found: found["offsets"] != [])
         put(worker, "files", format="txt", **sink)
         command = [*OTTLA, "connect", "replay", "files", "--url", worker.rest.address, "-b", servers]

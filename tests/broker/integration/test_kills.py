@@ -59,7 +59,7 @@ def wait_for_promises(everybody: list[Client]) -> None:
 
 
 def battle(data_dir: Path, *, seed: int, kills: int, seconds: float) -> int:
-    """Kill the broker until both bounds are reached. Return the number of kills."""
+    """Kill the broker until either bound is reached. Return the number of kills."""
     chance = random.Random(seed)
     with BrokerProcess(data_dir, settings=SETTINGS) as broker:
         everybody = clients(broker)

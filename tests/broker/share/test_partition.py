@@ -159,7 +159,7 @@ def test_a_record_whose_lock_is_renewed_may_be_named_again() -> None:
 
 
 def test_nothing_can_be_said_where_nothing_was_acquired() -> None:
-    """As in Kafka 4.3.1: the error is for records that are not acquired, not for those beyond the end."""
+    """As in Kafka 4.3.1: this fails as an unacquired record, not as an offset beyond the end."""
     with pytest.raises(KafkaError) as refused:
         SharePartition(SETTINGS, 3).acknowledge("m", (Acknowledgement(3, 3, (AcknowledgeType.ACCEPT,)),), 0)
     assert refused.value.code is ErrorCode.INVALID_RECORD_STATE

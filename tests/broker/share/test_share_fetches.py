@@ -118,7 +118,7 @@ def test_a_log_that_loses_its_beginning_while_it_is_read_loses_no_more() -> None
 
 
 def test_records_that_are_deleted_hold_up_no_fetch_any_more() -> None:
-    """The records were acquired, which blocked all further fetches."""
+    """Another member had acquired them, and its locks blocked all further fetches."""
 
     async def test(world: World) -> None:
         world.start_offset, world.native.high_watermark = 0, 4

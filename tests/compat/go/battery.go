@@ -1,5 +1,5 @@
 // Checks of franz-go against one broker. Usage: battery BOOTSTRAP [survive]. Prints a line for each check: its name,
-// a tab, and "ok" or what went wrong. The client's own test suite covers far more; this is what it leaves to others.
+// a tab, and "ok" or what went wrong. The client's own test suite covers far more; these checks fill its gaps.
 package main
 
 import (
@@ -181,7 +181,7 @@ func resume(ctx context.Context) error {
 	return errors.Join(err, expect(numbered(4, 10), values(records)))
 }
 
-// survive produces and consumes while somebody kills the broker and starts it again, on the word "now".
+// survive produces and consumes while the test kills and restarts the broker when "now" is printed.
 func survive(ctx context.Context) error {
 	const count = 20000
 	to, err := topic(ctx, "killed", 1)

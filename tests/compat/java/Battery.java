@@ -229,7 +229,7 @@ public final class Battery {
         }
     }
 
-    /** Polls in turns until every member holds as many partitions as wanted; returns what came meanwhile. */
+    /** Polls the members in turn until each holds the wanted number of partitions; returns the records received. */
     static List<String> settle(List<Consumer<String, String>> members, int each) {
         List<String> found = new ArrayList<>();
         long deadline = System.nanoTime() + PATIENCE.toNanos();

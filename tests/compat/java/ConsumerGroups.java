@@ -112,7 +112,7 @@ public final class ConsumerGroups {
                 for (int i = 0; i < 100; i++) consumer.poll(Duration.ofMillis(100));
             });
         }
-        // An expression of Java is matched by the client, which subscribes to the names.
+        // A java.util.regex pattern is matched by the client, which subscribes to the names.
         try (Consumer<String, String> consumer = consumer(group)) {
             consumer.subscribe(Pattern.compile("848-matched-(?=o).*" + Battery.RUN));
             Battery.settle(List.of(consumer), 1);

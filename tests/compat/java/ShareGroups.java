@@ -117,7 +117,7 @@ public final class ShareGroups {
                 consumer.acknowledge(record, AcknowledgeType.RELEASE);
                 commit(consumer);
             }
-            nothing(consumer); // it was delivered as often as a record may be
+            nothing(consumer); // it has reached the delivery limit
         }
     }
 

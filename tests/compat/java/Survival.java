@@ -4,11 +4,11 @@ import java.util.concurrent.ConcurrentLinkedQueue;
 import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.clients.producer.*;
 
-/** A producer and a group at work while somebody kills the broker and starts it again, on the word "now". */
+/** A producer and a group that run while the test kills and restarts the broker when "now" is printed. */
 final class Survival {
     private static final int COUNT = 20_000;
 
-    /** Runs with a consumer that has these settings beside the usual ones. */
+    /** Runs with a consumer that has these settings in addition to the usual ones. */
     static void run(Object... consumerSettings) throws Exception {
         String topic = Battery.topic("killed", 1), group = Battery.name("surviving");
         Queue<Object> outcomes = new ConcurrentLinkedQueue<>();

@@ -6,18 +6,18 @@ import org.apache.kafka.common.utils.Exit;
 
 /**
  * Runs Apache Kafka's command-line tools one after the other in one JVM. Reads commands from standard input, each a
- * line of base64 fields: class, standard input, arguments. Answers with a line of base64 fields: exit status, standard
+ * line of base64 fields: class, standard input, arguments. Responds with a line of base64 fields: exit status, standard
  * output, standard error.
  */
 public final class Tools {
-    /** Ends a tool where it asked for the end of the process. */
+    /** Thrown to stop a tool that tries to exit the process. */
     static final class Exited extends Error {
         Exited() {
             super(null, null, false, false);
         }
     }
 
-    /** The status of the first exit: tools that catch everything exit once more, unhappily. */
+    /** The status of the first exit: tools that catch everything exit again with an error. */
     private static Integer status;
 
     private static void exit(int wanted, String message) {

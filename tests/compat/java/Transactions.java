@@ -46,7 +46,7 @@ public final class Transactions {
         else producer.abortTransaction();
     }
 
-    /** All that a reader finds up to the end that it is shown, in the order of the partitions. */
+    /** All records up to the end offsets visible to the consumer, in partition order. */
     private static List<String> readAll(String topic, int partitions, String isolation) {
         List<TopicPartition> all = IntStream.range(0, partitions).mapToObj(p -> new TopicPartition(topic, p)).toList();
         Map<Integer, List<String>> found = new TreeMap<>();
@@ -116,7 +116,7 @@ public final class Transactions {
             before.send(new ProducerRecord<>(topic, "of the first")).get();
             try (Producer<String, String> after = transactional(id)) {
                 write(after, topic, 0, List.of("of the second"), true);
-                // What it had open was aborted, and where it has written its epoch is known to be of the past.
+                // Its open transaction was aborted, and the partitions that it wrote to know that its epoch is stale.
                 Battery.expectError(InvalidProducerEpochException.class, () -> before.send(new ProducerRecord<>(topic, "late")).get());
                 Battery.expectError(InvalidProducerEpochException.class, before::commitTransaction);
             }
@@ -186,7 +186,7 @@ public final class Transactions {
         }
     }
 
-    /** A consumer that asks for its committed offsets waits until the transaction that may change them has ended. */
+    /** A consumer that fetches its committed offsets waits until the transaction that may change them has ended. */
     private static void unstable() throws Exception {
         String topic = Battery.topic("unstable", 1), group = Battery.name("unstable");
         TopicPartition partition = new TopicPartition(topic, 0);
@@ -198,7 +198,7 @@ public final class Transactions {
                 consumer.committed(Set.of(partition), Duration.ofSeconds(1));
                 throw new AssertionError("an offset that is not decided was told");
             } catch (TimeoutException expected) {
-                // as it should be
+                // expected
             }
             producer.commitTransaction();
             Battery.expect(3L, consumer.committed(Set.of(partition), Battery.PATIENCE).get(partition).offset());

@@ -182,8 +182,8 @@ async function administration() {
   assert.ok(!(await admin.listTopics()).includes(to))
 }
 
-// A producer and a group at work while somebody kills the broker and starts it again, on the word "now". Without
-// transactions this client may send twice what was not acknowledged, so doubles are left out before comparing.
+// A producer and a group that run while the test kills and restarts the broker when "now" is printed. Without
+// transactions this client may send twice what was not acknowledged, so duplicates are removed before comparing.
 async function survive() {
   const to = await topic('killed')
   const member = await new Member(name('g killed')).start(to)

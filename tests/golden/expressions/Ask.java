@@ -6,7 +6,7 @@ import java.io.PrintStream;
 import java.nio.charset.StandardCharsets;
 import java.util.Base64;
 
-/** Reads texts, then expressions, each line as Base64; says by 1 and 0 which texts an expression matches, or "refused". */
+/** Reads texts, then expressions, as Base64 lines. Prints 1 or 0 for each text and expression, or "refused". */
 public class Ask {
   public static void main(String[] arguments) throws Exception {
     var in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.US_ASCII));

@@ -23,7 +23,7 @@ from tests.golden.lab import Answer, Lab, probe, versions
 
 
 class Client:
-    """A transactional id. Producer ids show in answers by the order of their appearance: `id 0`, `id 1`."""
+    """A transactional id. Producer ids are numbered in responses by order of appearance: `id 0`, `id 1`."""
 
     def __init__(self, lab: Lab, stem: str) -> None:
         for api in (ApiKey.ADD_PARTITIONS_TO_TXN, ApiKey.END_TXN, ApiKey.DESCRIBE_TRANSACTIONS):

@@ -1,4 +1,4 @@
-// Prints records of __share_group_state as Kafka's own code makes them, one JSON object a line:
+// Prints records of __share_group_state as Kafka's own code builds them, one JSON object per line:
 //   java -cp 'LIB/*' tests/golden/share_group_state/Record.java > tests/golden/share_group_state/kafka-4.3.1.jsonl
 import java.util.HexFormat;
 import java.util.List;

@@ -1,5 +1,5 @@
 /* The system as a simulated cluster sees it, preloaded in front of the C library: for Python and Rust alike, time is
- * virtual, chance is seeded (Rust's hashers take their keys from here), and Unix sockets pass for TCP. */
+ * virtual, randomness is seeded (Rust's hashers take their keys from here), and Unix sockets pass for TCP. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <netinet/in.h>
@@ -22,7 +22,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
   return 0;
 }
 
-/* An event loop that would sleep finds that the time has passed. Each look takes a microsecond. */
+/* An event loop that would sleep finds that the time has passed. Each poll takes a microsecond. */
 int epoll_wait(int descriptor, struct epoll_event *events, int events_max, int timeout_ms) {
   int count = epoll_pwait(descriptor, events, events_max, 0, NULL);
   now_ns += count == 0 && timeout_ms > 0 ? timeout_ms * 1000000LL : 1000;
@@ -37,7 +37,7 @@ ssize_t getrandom(void *buffer, size_t size, unsigned flags) {
   return size;
 }
 
-/* A Python that was built for an old C library, as conda's is, asks the kernel for chance itself. */
+/* A Python that was built for an old C library, as conda's is, gets random bytes by a raw system call. */
 long syscall(long number, ...) {
   static long (*real)(long, ...);
   long a[6];

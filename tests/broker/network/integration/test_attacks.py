@@ -138,7 +138,7 @@ TOO_LONG = {
     + struct.pack(">i", COUNT)
     + struct.pack(">hi", 0, 0) * COUNT,
 }
-"""Well-formed requests with huge arrays of nonexistent entities."""
+"""Well-formed requests whose arrays are longer than any real client needs."""
 
 
 @pytest.mark.parametrize("name", TOO_LONG)
