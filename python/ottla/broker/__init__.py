@@ -1,1 +1,1 @@
-"""The broker's shell: Trio tasks that move bytes between sockets, the native data plane and the pure machines."""
+"""The broker: Trio tasks that connect sockets, the native data plane and the sans-I/O state machines."""

@@ -1,4 +1,4 @@
-"""What is done together, so that what it leads to is done once."""
+"""Batching of requests that arrive together, so that their follow-up work runs once."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from types import TracebackType
 
 
 class RequestBatch:
-    """A context in which requests come together: what follows from all of them is done at its end. It may be nested.
+    """A reentrant context around a batch of requests. Deferred work runs when the outermost context exits.
 
-    So what many requests have a coordinator decide is one batch in its log.
+    This lets a coordinator write the records of many requests as one batch in its log.
     """
 
     __slots__ = ("_before_end", "_depth")
@@ -19,7 +19,7 @@ class RequestBatch:
         self._before_end: list[Callable[[], None]] = []
 
     def before_end(self, act: Callable[[], None]) -> None:
-        """Call something when all have come: now, if nobody else is to come. It must not raise anything."""
+        """Call `act` at the end of the batch, or immediately if no batch is open. It must not raise."""
         if self._depth:
             self._before_end.append(act)
         else:
@@ -33,7 +33,7 @@ class RequestBatch:
     ) -> None:
         try:
             if self._depth == 1:
-                for act in self._before_end:  # there may be more of them by that
+                for act in self._before_end:  # a callback may append more callbacks
                     act()
                 self._before_end.clear()
         finally:

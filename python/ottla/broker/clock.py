@@ -1,6 +1,7 @@
-"""The two clocks. Deadlines use `now_ms`; what is stored or compared with stored times uses `wall_ms`.
+"""The monotonic clock and the wall clock.
 
-A test may move both forwards, for one broker of the process: `MovableClock`.
+Deadlines use `now_ms`. Timestamps that are stored, or compared with stored ones, use `wall_ms`. A test can advance both
+clocks for a single broker with `MovableClock`.
 """
 
 from __future__ import annotations
@@ -15,35 +16,36 @@ import trio
 from ottla.broker.instant import Instant
 
 CHECKS_TIMEOUT_S: Final = 10.0
-"""How long `MovableClock.advance` waits for the checks that it has begun."""
+"""How long `MovableClock.advance` waits for the periodic checks that it triggered."""
 
 SETTLING_TURNS: Final = 5
-"""Of the event loop, a millisecond apart: tasks whose time has come have decided by then, and writers have written."""
+"""Event loop iterations, 1 ms apart, that let tasks with expired deadlines run and their writes complete."""
 
 
 class MovableClock(trio.abc.Clock):
-    """The clock of one broker and its event loop: real time, plus what a test has added.
+    """The clock of one broker and its event loop: real time plus an offset that a test controls.
 
-    Made current with `use` in the thread that runs the event loop, before it runs; tasks and their threads inherit it.
+    Call `use` in the event loop's thread before the loop starts. Tasks and their worker threads inherit the clock.
     """
 
     def __init__(self) -> None:
         self.ahead_ms = 0
         self.advances: list[tuple[int, int]] = []
-        """Oldest first: the Unix millisecond on the machine's clock from which it applies, and `ahead_ms` then."""
+        """Pairs of the host's Unix time (ms) from which an offset applies and that offset (`ahead_ms`), oldest first.
+        """
         self._moved = trio.Event()
         self._resting: set[trio.lowlevel.Task] = set()
         self._at_work: set[trio.lowlevel.Task] = set()
-        """Those that `advance` has woken, until they rest again."""
+        """Tasks that `advance` has woken and that have not yet called `rest` again."""
         self._all_rest = trio.Event()
         self.on_moved: Callable[[list[tuple[int, int]]], None] = lambda _advances: None
-        """Receives `advances`."""
+        """Called with `advances` when the clock moves."""
 
     def use(self) -> None:
         _movable.set(self)
 
     def start_clock(self) -> None:
-        """Trio says that its loop begins."""
+        """Do nothing. Trio calls this when its loop starts."""
 
     def current_time(self) -> float:
         return monotonic() + self.ahead_ms / 1000
@@ -52,7 +54,7 @@ class MovableClock(trio.abc.Clock):
         return deadline - self.current_time()
 
     async def rest(self, seconds: float) -> None:
-        """As the function `rest`."""
+        """Sleep for `seconds`, or until the clock is advanced."""
         task = trio.lowlevel.current_task()
         self._at_work.discard(task)
         if not self._at_work:
@@ -65,17 +67,17 @@ class MovableClock(trio.abc.Clock):
             self._resting.discard(task)
 
     def move(self, ms: int) -> None:
-        """Add time without waking any task: for a broker that is stopped or frozen."""
+        """Add time without waking any task, for a broker that is stopped or frozen."""
         if ms:
             self.ahead_ms += ms
-            self.advances.append((time_ns() // 1_000_000 + 1, self.ahead_ms))  # this millisecond is still before
+            self.advances.append((time_ns() // 1_000_000 + 1, self.ahead_ms))  # applies from the next ms
 
     def notify(self) -> None:
         """Report the current shift to `on_moved`."""
         self.on_moved(self.advances)
 
     async def advance(self, ms: int) -> None:
-        """Let time pass at once; return when what is due then has been done, periodic checks included."""
+        """Advance the clock, and wait until the work that became due is done, including periodic checks."""
         self.move(ms)
         self.notify()
         self._at_work = set(self._resting)
@@ -98,7 +100,7 @@ def _ahead_ms() -> int:
 
 
 def tell(on_moved: Callable[[list[tuple[int, int]]], None]) -> None:
-    """Have somebody with clocks of his own know how far this broker's are ahead of the machine's."""
+    """Register a callback that receives this broker's clock offsets, for a component with separate clocks."""
     clock = _movable.get()
     if clock is not None:
         clock.on_moved = on_moved
@@ -106,28 +108,28 @@ def tell(on_moved: Callable[[list[tuple[int, int]]], None]) -> None:
 
 
 def now_ms() -> int:
-    """Monotonic milliseconds."""
+    """Return the monotonic time in milliseconds."""
     return monotonic_ns() // 1_000_000 + _ahead_ms()
 
 
 def wall_ms() -> int:
-    """Unix milliseconds. May jump either way."""
+    """Return the Unix time in milliseconds. It may jump forwards or backwards."""
     return time_ns() // 1_000_000 + _ahead_ms()
 
 
 def instant() -> Instant:
-    """Both of them."""
+    """Read both clocks."""
     ahead_ms = _ahead_ms()
     return Instant(monotonic_ns() // 1_000_000 + ahead_ms, time_ns() // 1_000_000 + ahead_ms)
 
 
 def trio_time(deadline_ms: int) -> float:
-    """The moment `deadline_ms` on Trio's clock."""
+    """Convert a monotonic deadline in milliseconds to a time on Trio's clock."""
     return trio.current_time() + (deadline_ms - _ahead_ms()) / 1000 - monotonic()
 
 
 async def rest(seconds: float) -> None:
-    """Sleep between two rounds of a periodic check; a test that moves the clock begins the next one at once."""
+    """Sleep between two runs of a periodic check. Advancing a `MovableClock` ends the sleep immediately."""
     clock = _movable.get()
     if clock is None:
         await trio.sleep(seconds)

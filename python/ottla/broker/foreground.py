@@ -1,4 +1,4 @@
-"""A broker in the foreground of a process: signals stop it cleanly, what cannot start says why in one line."""
+"""Runs a broker in the foreground, with a clean shutdown on signals and one-line startup errors."""
 
 from __future__ import annotations
 
@@ -42,26 +42,26 @@ _EXPLAINED: Final = (
     MalformedRecord,
     QuorumCorruptError,
 )
-"""Errors whose text tells the operator what is wrong; any other is a bug and keeps its traceback."""
+"""Errors whose message is enough for the operator. Any other error is a bug and keeps its traceback."""
 
 
 COLLECTED_AFTER: Final = (2_000, 20, 20)
-"""New containers before the youngest are looked through for cycles, and such rounds before the next older ones are:
-the first takes tenths of a millisecond, and there are hardly any cycles."""
+"""Thresholds for `gc.set_threshold`. A young collection takes tenths of a millisecond, and cycles are rare."""
 STARTING_S: Final = 1.0
-"""How long a stop waits for a start that is under way to come to its end: most do, and are stopped like any broker."""
+"""How long a shutdown waits for a startup in progress. Most finish in time, and then shut down normally."""
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 IMPATIENCE_S: Final = 1.0
-"""Ctrl-C sooner than this after the first signal is the same wish, which others passed on, too."""
+"""A SIGINT this soon after the first signal is treated as a forwarded duplicate, not as a second Ctrl-C."""
 
 
 async def serve(settings: Mapping[str, str], on_started: Callable[[Ready], None] = lambda _ready: None) -> int:
-    """Serve until SIGTERM, SIGINT or SIGHUP, which stop cleanly. Returns the exit status.
+    """Serve until SIGTERM, SIGINT or SIGHUP triggers a clean shutdown, and return the exit status.
 
-    As with Kafka, a signal that is ignored when the process starts stays ignored (`nohup`), and repeating one changes
-    nothing; but Ctrl-C again ends the process at once.
+    As in Kafka, a signal that is ignored when the process starts stays ignored (`nohup`), and repeated signals have no
+    effect. The exception is a second Ctrl-C, which ends the process immediately.
 
     Args:
+        settings: The configuration, by Kafka's keys.
         on_started: Called when the broker has started.
     """
     try:
@@ -112,8 +112,8 @@ async def serve(settings: Mapping[str, str], on_started: Callable[[Ready], None]
 
 
 def explain(raised: BaseException) -> str | None:
-    """Say in one line what ended a server's tasks; None if a bug is among the errors."""
-    # A quorum whose disk has failed refuses the tasks that still ask it. They add nothing to the reason.
+    """Return a one-line reason for a server's failure, or None if any of the errors is a bug."""
+    # After a disk failure the quorum rejects all further calls. Those errors are only consequences.
     errors = [error for error in _leaves(raised) if not isinstance(error, QuorumNotLeaderError)]
     if not errors or not all(isinstance(error, _EXPLAINED) for error in errors):
         return None
@@ -127,14 +127,14 @@ def _leaves(error: BaseException) -> list[BaseException]:
 
 
 def _die_of(number: signal.Signals) -> None:
-    """End as a process ends that does nothing about a signal."""
+    """Terminate the process with the signal's default action."""
     finish_output()
     signal.signal(number, signal.SIG_DFL)
     signal.raise_signal(number)
 
 
 def _say_where_threads_are(_number: int, _frame: FrameType | None) -> None:
-    """What a JVM does on SIGQUIT: operators ask a broker that seems to hang where it is, and do not mean to end it."""
+    """Print a thread dump and keep running, as a JVM does on SIGQUIT."""
     names = {thread.ident: thread.name for thread in threading.enumerate()}
     for thread_id, frame in sys._current_frames().items():
         where = "".join(traceback.format_stack(frame))
@@ -142,20 +142,22 @@ def _say_where_threads_are(_number: int, _frame: FrameType | None) -> None:
 
 
 def spare_what_is_there() -> None:
-    """Have the garbage collector leave alone what is there by now: nearly all of it stays until the end, and looking
-    through it takes 20 ms in which nobody is served. For a process that is a broker and nothing else."""
+    """Exclude all existing objects from garbage collection. Only for a process that runs nothing but a broker.
+
+    Nearly all of them live until exit, and scanning them would pause request handling for 20 ms.
+    """
     gc.freeze()
     gc.set_threshold(*COLLECTED_AFTER)
 
 
 def _allow_open_files() -> None:
-    """Take as many descriptors as the system grants: the soft limit is often meant for programs that use select(2)."""
+    """Raise the open file limit to the hard limit. The soft limit is often low for the sake of select(2)."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
 def run(settings: Mapping[str, str]) -> int:
-    """Run a broker with these settings, by Kafka's keys, to its end; returns the exit status."""
+    """Run a broker until it stops, and return the exit status. `settings` uses Kafka's keys."""
     speak_without_waiting()
     try:
         return _run(settings)
@@ -193,7 +195,7 @@ def _run(settings: Mapping[str, str]) -> int:
 
 
 def _show_client_file(path: Path, ready: Ready, advertised: str) -> None:
-    """Write the advertised address, or the one that was bound, into the file of `--secure`, and print the file."""
+    """Write the advertised (or else the bound) address to the client file of `--secure`, and print the file."""
     from ottla.broker.security.secured import LISTENER, write_address
 
     bound = ready.listeners[LISTENER]
@@ -202,7 +204,7 @@ def _show_client_file(path: Path, ready: Ready, advertised: str) -> None:
 
 
 def _end_at_once(status: int) -> NoReturn:
-    """End the process without the interpreter's own end, which may wait for a disk that does not answer."""
+    """Exit without interpreter finalization, which may wait for a thread that is blocked on a hung disk."""
     logging.shutdown()
     finish_output()
     os._exit(status)

@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 
 class Instant(NamedTuple):
-    """Both clocks at one moment: deadlines use the first, records the second."""
+    """A reading of both clocks. Deadlines use `now_ms`, and records use `wall_ms`."""
 
     now_ms: int
     """Monotonic milliseconds."""
     wall_ms: int
-    """Unix milliseconds. May jump either way."""
+    """Unix milliseconds. May jump forwards or backwards."""

@@ -76,31 +76,31 @@ if TYPE_CHECKING:
 log = EventLog("server")
 
 CLUSTER_DEFAULTS: Final = {"broker.heartbeat.interval.ms": "500", "broker.session.timeout.ms": "2500"}
-"""Who is silent holds up the clients of what it leads. Kafka's defaults are 2 and 9 seconds."""
+"""An unresponsive broker blocks its clients until it is fenced. Kafka's defaults are 2 and 9 seconds."""
 LOADING_PATIENCE_S: Final = 1
-"""How long opening the listeners may wait for groups and transactions to be loaded."""
+"""How long startup waits for the coordinators to load before it accepts clients."""
 LEAVING_S: Final = 10.0
-"""How long a stop waits for other brokers to take over."""
+"""Timeout of the controlled shutdown, in which other brokers take over leadership."""
 SWITCH_INTERVAL_S: Final = 0.0005
 """How long the event loop may have to wait for the GIL when a worker thread runs Python."""
 
 
 def the_error(error: BaseException) -> BaseException:
-    """The one error that ended a tree of tasks, out of the groups that nurseries wrap it in."""
+    """Unwrap nested exception groups that contain only one distinct error."""
     while isinstance(error, BaseExceptionGroup) and len({repr(the_error(e)) for e in error.exceptions}) == 1:
         error = error.exceptions[0]
     return error
 
 
 class Ready(Struct, frozen=True, kw_only=True):
-    """A broker that serves."""
+    """The identity and addresses of a node that has started."""
 
     node_id: int
     cluster_id: str
     listeners: Mapping[str, Endpoint]
-    """By name, with the ports that were bound."""
+    """The listeners by name, with their bound ports."""
     http: Endpoint | None
-    """Where the first of the pages' listeners is."""
+    """The address of the first HTTP listener (metrics and health checks), if any."""
 
     @property
     def port(self) -> int:
@@ -113,7 +113,7 @@ def _bound(endpoint: Endpoint, sock: socket.socket) -> Endpoint:
 
 
 def _registered(endpoint: Endpoint, protocol: str, host: str) -> RegisteredEndpoint:
-    """A listener as the metadata keeps it. Where it is every address, others are told this host."""
+    """Convert a listener for the broker's registration, replacing a wildcard address with `host`."""
     is_every = endpoint.host in ("", "0.0.0.0", "::")
     return RegisteredEndpoint(
         name=endpoint.name,
@@ -225,7 +225,7 @@ class BrokerServer:
         publisher.follow(self._on_published)
 
     def _on_published(self, published: Published) -> None:
-        """Peers and ACLs are current before a coordinator acts. Groups load before transactions write markers."""
+        """Notify the features in order: peers and ACLs before coordinators, and groups before transaction markers."""
         self._metadata.on_published(published)
         configure_replication(self._plane, self._dirs.node_id, published)
         self._security.on_published(published)
@@ -259,7 +259,7 @@ class BrokerServer:
         for feature in (self._groups, self._transactions, self._share):
             await feature.start(services)
 
-        # Stray partitions are recognised by the whole metadata log, and set aside before any partition is opened.
+        # Detect strays against the whole metadata log, and rename them before any partition is opened.
         await services.start(self._controller.follow, publisher)
         await in_thread(partial(set_strays_aside, plane, publisher.topic, self._held, publisher.node_id))
         services.start_soon(self._replication.manager.run)
@@ -308,7 +308,7 @@ class BrokerServer:
         self._network.close()
 
     async def metrics_page(self) -> tuple[int, str]:
-        """The response to `/metrics`. It takes a few microseconds per partition."""
+        """Return the status and body for `/metrics`. It takes a few microseconds per partition."""
         families = [
             *await self._lag.families(),
             *network_families(self._metrics, self._plane.metrics(), connections=len(self._connections)),
@@ -326,34 +326,44 @@ class Server:
     """One node: a broker, a controller, or both."""
 
     def __init__(self, settings: Mapping[str, str]) -> None:
-        """Args: settings: Configuration by Kafka's keys, as text. Raises: InvalidConfig."""
+        """Validate the configuration.
+
+        Args:
+            settings: The configuration as strings, by Kafka's keys.
+
+        Raises:
+            InvalidConfig: A setting is invalid.
+        """
         in_cluster = CLUSTER_DEFAULTS if settings.get("controller.quorum.voters") else {}
         self.config = BrokerConfig.load({**in_cluster, **settings})
         check_broker_config(self.config)
         check_protection(self.config.static)
         self.add_partitions: AddPartitions | None = None
-        """Asked about transactional writes instead of this broker's coordinator: a test's own."""
+        """A test hook that verifies transactional writes in place of the transaction coordinator."""
         self.connections: dict[int, Connection] = {}
         self.handlers = Handlers()
         self.plane: DataPlane | None = None
-        """While it runs."""
+        """The data plane, while the broker runs."""
         self._metrics = Metrics()
         self._stop = trio.Event()
         self._stopped = trio.Event()
         self._is_ready = False
 
     def stop(self) -> None:
-        """Ask for a clean stop; `run` returns when it is done. From the event loop's thread."""
+        """Request a clean shutdown, after which `run` returns. Call this from the event loop's thread."""
         self._stop.set()
 
     async def wait_stopped(self) -> None:
         await self._stopped.wait()
 
     async def run(self, *, task_status: trio.TaskStatus[Ready] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until `stop`.
+        """Serve until `stop` is called.
 
-        Raises: OSError (an address, a directory), InvalidConfig, InvalidEndpoint, InvalidDataDirectory, KafkaError (a
-        directory that is damaged or in use), QuorumCorruptError.
+        Raises:
+            OSError: An address or a directory cannot be used.
+            InvalidConfig, InvalidEndpoint: A setting is invalid.
+            InvalidDataDirectory, KafkaError: A data directory is corrupt, in use, or belongs to another node.
+            QuorumDamagedError: The metadata log is corrupt.
         """
         with contextlib.ExitStack() as resources:
             async with trio.open_nursery() as quorum:
@@ -473,7 +483,7 @@ class Server:
         )
         dirs = await in_thread(open_dirs)
         if member.is_broker and metadata_dir in log_dirs:
-            lock.close()  # the data plane takes it next
+            lock.close()  # the data plane acquires it next
         return node, dirs
 
     @contextlib.asynccontextmanager
@@ -493,7 +503,7 @@ class Server:
                 controller.last_registration.end()
             log_warnings(plane)
             self.plane = None  # the directories stay locked while a reference to it exists
-            self.handlers = Handlers()  # they hold one
+            self.handlers = Handlers()  # the handlers hold such a reference
 
     async def _wait_for_stop(
         self, dirs: DataDirs, listeners: Mapping[str, Endpoint], http: Endpoint | None, status: trio.TaskStatus[Ready]

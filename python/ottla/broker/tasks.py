@@ -14,9 +14,9 @@ Arguments = TypeVarTuple("Arguments")
 def start_unless_stopped(
     nursery: trio.Nursery, task: Callable[[*Arguments], Awaitable[object]], *arguments: *Arguments
 ) -> None:
-    """As `nursery.start_soon`, but do nothing if the nursery has closed.
+    """Call `nursery.start_soon`, but do nothing if the nursery has closed.
 
-    A stop cancels all services at once. One that was just woken takes its step even after another has ended.
+    Shutdown cancels all services at once. A task that was just woken may still run after another service has exited.
     """
     with contextlib.suppress(RuntimeError):
         nursery.start_soon(task, *arguments)

@@ -1,4 +1,4 @@
-"""Work in threads that a stop waits for, but not for ever: the disk that it waits for may not answer any more."""
+"""Worker threads that shutdown waits for only up to a timeout, because they may be blocked on a hung disk."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ottla.broker.observability.event_log import EventLog
 log = EventLog("worker")
 
 PATIENCE_S: Final = 3.0
-"""How long who is cancelled waits for a thread."""
+"""How long a cancelled task waits for its thread."""
 
 Result = TypeVar("Result")
 
@@ -23,12 +23,12 @@ _left_behind: Final[list[_Call[Any]]] = []
 
 
 def has_left_threads() -> bool:
-    """Whether a thread that was left to itself is still at work. The interpreter may not end before it does."""
+    """Return whether an abandoned thread is still running, which may block the interpreter's exit."""
     return any(not call.is_done for call in _left_behind)
 
 
 def not_closed() -> list[str]:
-    """What `close_in_thread` was to close and is still not closed."""
+    """Return the names of the resources that `close_in_thread` abandoned and that are still open."""
     return [call.closes for call in _left_behind if call.closes and not call.is_done]
 
 
@@ -40,10 +40,10 @@ def _leave_behind(call: _Call[Any], what: str, waited_s: float) -> None:
 async def in_thread(
     work: Callable[[], Result], *, limiter: trio.CapacityLimiter | None = None, patience_s: float = PATIENCE_S
 ) -> Result:
-    """Do work in a thread, as `trio.to_thread.run_sync`.
+    """Run `work` in a thread, like `trio.to_thread.run_sync`.
 
-    Whoever is cancelled meanwhile still gets the result, so that nothing is done by halves; only after `patience_s` the
-    thread is left to itself. Raises: what `work` raises.
+    A caller that is cancelled after the work has started still gets its result or exception, so that no operation is
+    left half done. The thread is abandoned only after `patience_s`.
     """
     call = _Call(work)
     try:
@@ -60,7 +60,7 @@ async def in_thread(
 
 
 async def close_in_thread(what: str, close: Callable[[], None], *, patience_s: float = PATIENCE_S) -> None:
-    """Close something on a disk, for which a stop waits no longer than `patience_s`. Raises: what `close` does."""
+    """Run `close` in a thread, and abandon the thread after `patience_s`. Errors from `close` propagate."""
     call = _Call(close, closes=what)
     with trio.move_on_after(patience_s):
         await trio.to_thread.run_sync(call.run, abandon_on_cancel=True)
@@ -77,10 +77,10 @@ def _name(work: Callable[..., object]) -> str:
 
 
 class _Call(Generic[Result]):
-    """One piece of work, seen from the thread that does it and from the task that asked for it."""
+    """The state of one call, shared between its worker thread and the calling task."""
 
     def __init__(self, work: Callable[[], Result], *, closes: str = "") -> None:
-        """Args: closes: What the work is to close."""
+        """Prepare a call. `closes` names the resource that the work closes, if any."""
         self.closes = closes
         self._work = work
         self._token = trio.lowlevel.current_trio_token()
@@ -93,7 +93,7 @@ class _Call(Generic[Result]):
         self.is_done = False
 
     def run(self) -> None:
-        """In the thread."""
+        """Run the work, in the worker thread."""
         with self._lock:
             if self._is_withdrawn:
                 return
@@ -110,7 +110,7 @@ class _Call(Generic[Result]):
                 self._token.run_sync_soon(waiter.set)
 
     def withdraw(self) -> bool:
-        """Have it not done at all. False: too late."""
+        """Cancel the call. Return False if it has already started."""
         with self._lock:
             self._is_withdrawn = not self._is_begun
             return self._is_withdrawn

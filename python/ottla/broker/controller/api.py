@@ -1,7 +1,7 @@
-"""CreateTopics, DeleteTopics, CreatePartitions: the controller decides, here is only what the wire adds.
+"""CreateTopics, DeleteTopics and CreatePartitions: quotas, timeouts and API versions around the controller's logic.
 
-A request is answered once its change is committed and this broker serves it, or when the client's time is up: then
-the change may still happen, and says REQUEST_TIMED_OUT as Kafka does.
+The response is sent after the change is committed and applied on this broker. If the client's timeout expires first,
+the response is REQUEST_TIMED_OUT, as in Kafka, and the change may still complete.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ TIMED_OUT: Final = KafkaError(ErrorCode.REQUEST_TIMED_OUT, "It is not done yet, 
 
 
 _QUOTA_KNOWN_FROM: Final = {ApiKey.CREATE_TOPICS: 6, ApiKey.DELETE_TOPICS: 5, ApiKey.CREATE_PARTITIONS: 3}
-"""Versions whose clients know THROTTLING_QUOTA_EXCEEDED; older ones are served, and wait afterwards (KIP-599)."""
+"""First versions that support THROTTLING_QUOTA_EXCEEDED. Older requests are served, then throttled (KIP-599)."""
 
 
 @dataclass(slots=True)
@@ -50,9 +50,10 @@ class TopicApi:
     quotas: ClientQuotas
 
     def _count(self, context: RequestContext, partitions: int) -> None:
-        """Count partitions that are to be made or deleted for the client's quota.
+        """Charge the partitions to be created or deleted to the client's quota.
 
-        Raises: KafkaError (THROTTLING_QUOTA_EXCEEDED): it has used that up.
+        Raises:
+            KafkaError: THROTTLING_QUOTA_EXCEEDED if the quota is exhausted.
         """
 
         def used(count: int) -> int:
@@ -103,7 +104,7 @@ class TopicApi:
             responses=tuple(
                 DeletableTopicResult(name=name, topic_id=topic_id, error_code=code, error_message=message)
                 for name, topic_id, (code, message) in (
-                    # Entries without sense are refused at once, however long the others take.
+                    # An invalid entry gets INVALID_REQUEST even if the others time out.
                     (
                         name,
                         topic_id,
@@ -142,7 +143,7 @@ class TopicApi:
 
 
 def _for_version(response: DeleteTopicsResponse, version: int) -> DeleteTopicsResponse:
-    """Clients before KIP-322 do not know that deletion can be disabled."""
+    """Replace TOPIC_DELETION_DISABLED with INVALID_REQUEST for clients that predate KIP-322."""
     if version >= _DELETION_DISABLED_FROM_VERSION:
         return response
     return replace(

@@ -1,7 +1,7 @@
-"""A node of a cluster of several: its voter and controllers' listener if it is one, and its way to the others.
+"""A node of a multi-node cluster: its connections to the controllers and, on a controller, its voter and listener.
 
-It starts before the log directories are opened, because a fresh node does not know yet to which cluster they belong:
-the first controller that is elected decides on an id and commits it, and nobody writes `meta.properties` before.
+It starts before the log directories are opened, because a new node does not know its cluster id yet. The first elected
+controller generates the id and commits it, and no node writes `meta.properties` before that.
 """
 
 from __future__ import annotations
@@ -57,25 +57,25 @@ if TYPE_CHECKING:
 log = EventLog("cluster")
 
 TICK_MS: Final = 250
-"""Ticks and heartbeats are most of an idle node's work. A killed leader is noticed without them."""
+"""Ticks and heartbeats dominate an idle node's CPU use. A killed leader is detected without them."""
 HEARTBEAT_TICKS: Final = 1
 ELECTION_TICKS: Final = 4
 CAMPAIGN_PAUSE_S: Final = 0.1
-"""Between the campaigns of voters that have lost their leader: two at once would take each other's votes."""
+"""Staggers the campaigns of voters that have lost their leader, because simultaneous ones split the vote."""
 ELECTION_PAUSE_S: Final = 0.3
-"""How long an election may take, which waits for disks, before there is another one."""
+"""Time allowed for an election, including its disk writes, before the next one starts."""
 CAMPAIGNS_MAX: Final = 10
-"""After these raft's own time-outs see to it."""
+"""After this many campaigns, Raft's own election timeout takes over."""
 LEADERLESS_S: Final = 1.5
-"""How long a broker that stops waits for a controller."""
+"""How long a broker that is shutting down waits for an active controller."""
 DUPLICATE_SESSIONS: Final = 4
-"""A starting node waits this many broker sessions for another process to give up its id."""
+"""A starting node waits this many broker session timeouts for another process to release its node id."""
 STARTING_PAUSE_S: Final = 0.3
-"""How long a voter that starts listens for a leader before it asks for votes."""
+"""How long a starting voter waits to hear from a leader before it requests votes."""
 
 
 class MetadataRelay:
-    """Keeps committed metadata until there is a publisher that takes it."""
+    """Buffers committed metadata until a publisher is attached."""
 
     def __init__(self, *, is_broker: bool) -> None:
         self._is_broker = is_broker
@@ -101,12 +101,12 @@ class MetadataRelay:
         self._moved = trio.Event()
 
     async def wait_received(self, offset: int) -> None:
-        """Return when everything up to and including `offset` has come."""
+        """Wait until all records up to and including `offset` have been received."""
         while self._last_offset < offset:
             await self._moved.wait()
 
     def attach(self, publisher: MetadataFollower) -> None:
-        """Tell the publisher all that is known, and from now on what comes."""
+        """Pass the buffered records to the publisher, and forward later ones as they arrive."""
         kept, self._kept = self._kept, []
         self._publisher = publisher
         for records, last_offset, epoch in kept:
@@ -118,7 +118,7 @@ class MetadataRelay:
 
 
 class ClusterNode:
-    """See the module. `run` it around everything else of the process."""
+    """This node's membership in the cluster. `run` must start first and end last in the process."""
 
     def __init__(
         self,
@@ -130,12 +130,13 @@ class ClusterNode:
         directory_id: uuid.UUID,
         security: ClusterSecurity,
     ) -> None:
-        """
+        """Create the node.
+
         Args:
             metadata_log: The directory `__cluster_metadata-0`.
-            cluster_id: What the log directories say; None where they are fresh.
-            directory_id: Of the directory that holds the metadata log.
-            security: The controller's listeners, if the node is one, and its credentials.
+            cluster_id: The id stored in the log directories, or None if they are unformatted.
+            directory_id: The id of the directory that holds the metadata log.
+            security: The node's credentials and, on a controller, its listeners.
         """
         self._membership = membership
         self._security = security
@@ -147,17 +148,17 @@ class ClusterNode:
         self._nursery: trio.Nursery | None = None
         self._is_seeking = False
         self._refusals: dict[int, str] = {}
-        """Why other voters do not speak with this node."""
+        """The reason for each controller's rejection of this node, by node id."""
         self._directory_id = directory_id
         self._listener_name = next(iter(config.names("controller.listener.names")), "CONTROLLER").upper()
         self._duplicate_until_s = (
             trio.current_time() + DUPLICATE_SESSIONS * config.integer("broker.session.timeout.ms") / 1000
         )
-        """Infinite once a controller has welcomed this node."""
+        """Deadline for retrying while this node id is in use. Infinite after a controller has accepted this node."""
         self._peers: dict[int, Peer] = {}
         self._peer_scopes: dict[int, trio.CancelScope] = {}
         self._reported_voters: Sequence[Voter] = ()
-        """The voters as another controller last named them."""
+        """The voters as last reported by another controller."""
         self._runtime: ControllerRuntime | None = None
         self._service: ControllerService | None = None
         if security.listeners is not None:
@@ -203,13 +204,16 @@ class ClusterNode:
 
     @property
     def cluster_id(self) -> str | None:
-        """The cluster's id as far as it is known here."""
+        """The cluster id, or None if it is not known yet."""
         return self._relay.cluster_id or self._known_cluster_id
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Take part until cancelled.
+        """Participate in the cluster until cancelled.
 
-        Raises: as `ControllerRuntime.run`; InvalidDataDirectory (the log directories are another cluster's).
+        Errors of `ControllerRuntime.run` propagate.
+
+        Raises:
+            InvalidDataDirectory: The log directories belong to another cluster.
         """
         async with trio.open_nursery() as self._nursery:
             if self._runtime is None or self._service is None:
@@ -224,7 +228,7 @@ class ClusterNode:
             task_status.started()
 
     async def _load_acls(self, runtime: ControllerRuntime) -> None:
-        """Let the controller's listeners use ACLs once this node has all that were committed before its start."""
+        """Enable ACLs on the controller's listeners once this node has all ACLs committed before its startup."""
         listeners = self._security.listeners
         while listeners is not None and not listeners.is_caught_up:
             try:
@@ -242,7 +246,7 @@ class ClusterNode:
             )
 
     async def wait_cluster_id(self) -> str:
-        """Return the cluster's id once the log directories say it, or the controllers have agreed on one."""
+        """Return the cluster id from the log directories, or wait until the controllers have agreed on one."""
         if self.cluster_id is None:
             log.info("waiting_for_controllers", voters=", ".join(map(str, self._membership.voters)))
             await self._relay.has_cluster_id.wait()
@@ -250,18 +254,18 @@ class ClusterNode:
         return self.cluster_id
 
     def families(self, config: BrokerConfig) -> Iterator[Family]:
-        """The metrics of a node that is only a controller."""
+        """Yield the metrics of a controller-only node."""
         assert self._runtime is not None
         image, node_id = self._runtime.committed_image(), self._membership.node_id
         yield from replication_families(image, config, node_id, Counter())
         yield from controller_families(image, node_id, self.leader_id)
 
-    # For the broker
+    # Used by the broker
 
     async def follow(
         self, publisher: MetadataFollower, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Tell a publisher of the metadata. Started means: all that was committed before this call is known to it."""
+        """Attach a publisher. The task counts as started once it has all metadata committed before this call."""
         while True:
             try:
                 offset = await self._link.committed_offset()
@@ -276,11 +280,11 @@ class ClusterNode:
 
     @property
     def broker_credentials(self) -> NodeCredentials | None:
-        """With which this node connects to other brokers; None if their listener is plaintext."""
+        """The credentials for connections to other brokers, or None if their listener is plaintext."""
         return self._security.to_brokers
 
     async def leave(self, lifecycle: BrokerLifecycle) -> None:
-        """Let others take over what this broker leads, unless all stop together and nobody decides any more."""
+        """Request a controlled shutdown, which moves leadership away. Skip it if no controller is active."""
         async with trio.open_nursery() as nursery:
 
             async def give_up_without_leader() -> None:
@@ -300,17 +304,21 @@ class ClusterNode:
 
     @property
     def host(self) -> str:
-        """Where others reach this machine, if no listener says it."""
+        """The host name to advertise for listeners that do not specify one."""
         return next((endpoint.host for endpoint in self._membership.endpoints), None) or socket.getfqdn()
 
     def is_alone(self, image: MetadataImage) -> bool:
-        """Whether the node decides alone and there is no other broker: then one replica is all there can be."""
+        """Return whether this node is the only controller and the only broker, which limits replication to 1."""
         return not self._peers and set(image.brokers) <= {self._membership.node_id}
 
     async def handle(self, request: Any) -> Any:
-        """As `ControllerRuntime.handle`, wherever the active controller is. Raises: KafkaError."""
+        """Send a request to the active controller, local or remote. See `ControllerRuntime.handle`.
+
+        Raises:
+            KafkaError: The request failed.
+        """
         if isinstance(request, BrokerHeartbeatRequest) and self._runtime and self._runtime.quorum.is_stalled:
-            # This broker would not learn of partitions that it is given: the controller is to fence it.
+            # This broker would not learn of partitions assigned to it, so let the controller fence it.
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The metadata log of this node cannot be written.")
         response, offset = await self._link.ask(request)
         if offset >= 0:
@@ -324,7 +332,7 @@ class ClusterNode:
             self._peers[voter].send_nowait(messages.RAFT, message)
 
     def _addresses(self) -> dict[int, list[Address]]:
-        """Where the other controllers may be, by the configuration, by their own word and by the log."""
+        """Return the other controllers' addresses from the configuration, their own reports and the metadata log."""
         known = list(self._reported_voters)
         if self._runtime is not None:
             known[:0] = *self._runtime.voters.controllers().values(), *self._runtime.quorum.voters()
@@ -337,7 +345,7 @@ class ClusterNode:
         return found
 
     def _next_address(self, node_id: int, attempts: Iterator[int]) -> Address | None:
-        """Each attempt takes the next address: a controller may have moved since the configuration was written."""
+        """Rotate through a controller's addresses, because the configured one may be out of date."""
         addresses = list(dict.fromkeys(self._addresses().get(node_id, ())))
         return addresses[next(attempts) % len(addresses)] if addresses else None
 
@@ -399,9 +407,12 @@ class ClusterNode:
             self._learn_voters(welcome.voters)
 
     def _check_own_disk(self, welcome: Welcome, *, has_log: bool) -> None:
-        """A voter that forgot its votes and its log could help to elect a leader that lacks committed metadata.
+        """Check that this voter still has its metadata log.
 
-        Raises: InvalidDataDirectory.
+        A voter that lost its votes and its log could help elect a leader that lacks committed metadata.
+
+        Raises:
+            InvalidDataDirectory: The directory that the quorum recorded for this voter is missing.
         """
         own_id = self._membership.node_id
         recorded = next((voter.directory_id for voter in welcome.voters if voter.node_id == own_id), None)
@@ -422,7 +433,7 @@ class ClusterNode:
             start_unless_stopped(self._nursery, self._seek_leader, voter, 0.0)
 
     async def _seek_leader(self, lost: int, pause_s: float) -> None:
-        """Ask for votes, in turn with the others, until somebody leads. Voters that hear a leader refuse."""
+        """Campaign, staggered by node id, until a leader is known. Voters that have a leader deny their vote."""
         if self._is_seeking or self._runtime is None:
             return
         self._is_seeking = True
@@ -437,7 +448,7 @@ class ClusterNode:
                 if self._leader.node_id >= 0:
                     return
                 before, epoch = epoch, self._runtime.quorum_status().epoch
-                if epoch == before:  # else an election is under way: another candidate would only take its votes
+                if epoch == before:  # else an election is in progress, and another candidate would split the vote
                     self._runtime.quorum.campaign()
                 pause_s = ELECTION_PAUSE_S + turn_s
         except QuorumNotLeaderError:
@@ -445,7 +456,7 @@ class ClusterNode:
         finally:
             self._is_seeking = False
 
-    # What the controller's runtime tells (`Observer`)
+    # The `Observer` callbacks of the controller runtime
 
     def on_committed(self, batches: Sequence[CommittedBatch]) -> None:
         self._tail.on_committed(batches)

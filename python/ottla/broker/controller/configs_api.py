@@ -1,4 +1,4 @@
-"""Configurations: read from the published metadata, changed through the controller; log levels stay in this broker."""
+"""The configuration APIs. Reads use the published metadata, changes go to the controller, log levels stay local."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class ConfigApi:
         return (resource.resource_type, resource.resource_name) == (ResourceType.BROKER, str(self.metadata.node_id))
 
     async def _preflight(self, resources: Sequence[Any]) -> tuple[AlterConfigsResourceResponse, ...]:
-        """Try changes of this broker's TLS and SASL settings here; returns the refusals. Serves both APIs."""
+        """Validate changes to this broker's TLS and SASL settings locally, and return the error responses."""
         own = [resource for resource in resources if self._is_this_broker(resource)]
         if len(own) != 1 or not any(c.name.startswith(("listener.name.", "ssl.", "sasl.")) for c in own[0].configs):
             return ()

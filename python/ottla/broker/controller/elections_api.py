@@ -1,4 +1,4 @@
-"""Leader elections and reassignments: the controller decides."""
+"""The leader election and partition reassignment APIs, which are forwarded to the controller."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class ElectionApi:
 
     async def handle_elect_leaders(self, context: RequestContext, request: ElectLeadersRequest) -> ElectLeadersResponse:
         if request.topic_partitions == ():
-            return ElectLeadersResponse()  # nothing to do, whatever else is wrong
+            return ElectLeadersResponse()  # nothing to do, so no error applies
         failed: KafkaError = KafkaError(ErrorCode.REQUEST_TIMED_OUT)
         with trio.move_on_after(max(request.timeout_ms, 0) / 1000):
             try:

@@ -1,4 +1,4 @@
-"""Which node is the active controller, as far as is known here."""
+"""This node's view of which node is the active controller."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import trio
 
 
 class KnownLeader:
-    """`node_id` is -1 while nobody is known; `changed` is set, and replaced, when it changes."""
+    """The active controller's `node_id` (-1 if unknown). The `changed` event is set and replaced on each change."""
 
     def __init__(self) -> None:
         self.node_id = -1

@@ -1,4 +1,4 @@
-"""The way from a broker to the active controller, wherever that is."""
+"""Routes a broker's requests to the active controller, local or remote."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from ottla.errors import ErrorCode, KafkaError
 T = TypeVar("T")
 
 PATIENCE_S: Final = 30.0
-"""How long a request is offered to one controller after the other. Most who ask have less time, and give up."""
+"""How long a request is retried across controllers. Most callers have a shorter timeout and cancel first."""
 RETRY_S: Final = 0.02
 _TRIED_AGAIN: Final = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.NETWORK_EXCEPTION, ErrorCode.REQUEST_TIMED_OUT})
 
 
 class ControllerLink:
-    """Asks the active controller, again if there is another one before the answer came."""
+    """Sends requests to the active controller, and retries if leadership changes before the response arrives."""
 
     def __init__(
         self, peers: Mapping[int, Peer], leader: KnownLeader, *, node_id: int, runtime: ControllerRuntime | None
     ) -> None:
-        """Args: runtime: The controller in this process, if there is one."""
+        """Create the link. `runtime` is the controller in this process, if there is one."""
         self._peers = peers
         self._leader = leader
         self._node_id = node_id
@@ -40,10 +40,12 @@ class ControllerLink:
         self._next = 0
 
     async def ask(self, request: Any) -> tuple[Any, int]:
-        """Return the response, and the offset of the last record of the change that it tells of (-1: none).
+        """Return the response and the last offset of the resulting change (-1 if nothing changed).
 
-        As in Kafka a request may be carried out twice, if a controller is lost with its answer.
-        Raises: KafkaError.
+        As in Kafka, a request may be executed twice if a controller fails before it responds.
+
+        Raises:
+            KafkaError: The request failed, or no controller became active in time.
         """
         runtime = self._runtime
         name = type(request).__name__
@@ -64,7 +66,11 @@ class ControllerLink:
         return await self._wherever(here, there)
 
     async def committed_offset(self) -> int:
-        """How far the metadata is committed. Raises: KafkaError."""
+        """Return the last committed offset of the metadata log.
+
+        Raises:
+            KafkaError: No active controller responded in time.
+        """
         runtime = self._runtime
 
         async def here() -> int:
@@ -89,7 +95,7 @@ class ControllerLink:
                 await changed.wait()
 
     async def _attempt(self, here: Callable[[], Awaitable[T]], there: Callable[[Peer], Awaitable[T]]) -> T | KafkaError:
-        """Ask one controller, until it answers or another one is known to lead."""
+        """Try one controller until it responds or another one is known to be active."""
         found: T | KafkaError = KafkaError(ErrorCode.NOT_CONTROLLER, "There is no active controller.")
         async with trio.open_nursery() as nursery:
             try:
@@ -109,7 +115,7 @@ class ControllerLink:
         return found
 
     def _peer(self) -> Peer | None:
-        """The leader, or, where a broker knows of none, one controller after the other: they know more."""
+        """Return the leader. A broker-only node that knows none rotates through the controllers to discover it."""
         known = self._peers.get(self._leader.node_id)
         if known is not None or self._runtime is not None:
             return known
@@ -117,7 +123,7 @@ class ControllerLink:
         return list(self._peers.values())[self._next % len(self._peers)]
 
     async def _cancel_when_replaced(self, asked_id: int, scope: trio.CancelScope) -> None:
-        """News that names the asked controller, or none, cancels nothing: the request would be carried out twice."""
+        """Cancel only when a different controller is active, because a retry may execute the request twice."""
         while self._leader.node_id in (-1, asked_id):
             await self._leader.changed.wait()
         scope.cancel()

@@ -1,6 +1,6 @@
-"""Kafka's admin APIs on a controller's listener: what `--bootstrap-controller` speaks (KIP-919).
+"""Kafka's admin APIs on a controller listener, as used by `--bootstrap-controller` (KIP-919).
 
-They work while no broker runs. Every controller answers, and forwards changes to the active one.
+They work even if no broker is running. Every controller serves them, and forwards changes to the active one.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ _ADVERTISED: Final = tuple(
 
 
 class AdminApi:
-    """Answers the requests of Kafka's protocol that reach one controller."""
+    """Serves the Kafka protocol requests that reach one controller."""
 
     def __init__(
         self,
@@ -79,7 +79,11 @@ class AdminApi:
         self._config = config
 
     async def answer(self, caller: Caller, frame: RequestFrame) -> bytes:
-        """Return the response's frame. Raises: MalformedMessage, which ends the connection."""
+        """Return the response frame.
+
+        Raises:
+            MalformedMessage: The request cannot be served, and the connection must close.
+        """
         if frame.key not in APIS:
             raise MalformedMessage(f"a controller does not serve API key {frame.key}: clients connect to a broker")
         api, version = ApiKey(frame.key), frame.version
@@ -93,8 +97,8 @@ class AdminApi:
         try:
             requester = Requester(principal=caller.principal, host=caller.address[0], api=api, version=version)
             if self._listeners.acls.authorizer is not None:
-                SERVED.set(Served(requester, type(request)))  # each request has a task of its own
-            # Every client may describe the brokers. For the controllers Kafka asks for ALTER on the cluster.
+                SERVED.set(Served(requester, type(request)))  # each request has a separate task
+            # Any client may describe the brokers. To describe the controllers, Kafka requires ALTER on the cluster.
             if api is ApiKey.DESCRIBE_CLUSTER and not self._listeners.acls.allows(
                 requester.principal, requester.host, Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME
             ):

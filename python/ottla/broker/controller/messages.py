@@ -1,7 +1,7 @@
-"""What the nodes of a cluster say on the controllers' listener, beside what Kafka's clients do.
+"""The internal messages that nodes exchange on the controller listener, in addition to Kafka's APIs.
 
-Each request has a key of its own and a body of its own: raft's messages in the core's codec, requests to the controller
-as `ottla.broker.rpc.values`, committed metadata as the records are in the log.
+Each request has its own API key and body format. Raft messages use the Rust core's codec, controller requests use
+`ottla.broker.rpc.values`, and committed metadata uses the record format of the log.
 """
 
 from __future__ import annotations
@@ -20,52 +20,52 @@ from ottla.broker.metadata.core.records import FeatureRange
 from ottla.errors import ErrorCode, KafkaError
 
 HELLO: Final = 20_000
-"""Who speaks, and to whom. Comes first on a connection."""
+"""The handshake, which identifies both nodes. It is the first request on a connection."""
 RAFT: Final = 20_001
-"""A message of another voter's raft. There is no answer."""
+"""A Raft message from another voter. It has no response."""
 CONTROLLER: Final = 20_002
-"""A request for the active controller: lines with its class, its value and, if it is a client's, the `Requester`."""
+"""A request for the active controller. Lines: its class name, its value and, if forwarded, the `Requester`."""
 METADATA: Final = 20_003
-"""Committed metadata behind an offset."""
+"""Fetches the committed metadata after an offset."""
 COMMITTED: Final = 20_004
-"""How far the metadata is committed, all that was decided before the question included."""
+"""Queries the committed offset. The result covers every change decided before the query."""
 VOTERS: Final = 20_006
-"""The voters as a controller knows them, in a `Welcome`."""
+"""Queries the voters that a controller knows. The response is a `Welcome`."""
 
 
 class Hello(Struct, frozen=True, kw_only=True):
-    """A node introduces itself."""
+    """The handshake request, in which a node identifies itself."""
 
     node_id: int
     asks_for: int
-    """The node that it means to speak with."""
+    """The id of the node that the sender expects to reach."""
     cluster_id: str | None = None
-    """None: it is new, and does not know yet."""
+    """None if the node is new and does not know its cluster id yet."""
     incarnation_id: str = ""
-    """Of the process."""
+    """Identifies this run of the sender's process."""
     directory_id: uuid.UUID | None = None
-    """Of its metadata directory."""
+    """The id of the sender's metadata directory."""
     endpoints: tuple[Endpoint, ...] = ()
-    """Where it listens as a controller; a node that is only a broker has none."""
+    """The sender's controller listeners. Empty for a broker-only node."""
     features: tuple[FeatureRange, ...] = ()
-    """The feature levels that its release supports."""
+    """The feature levels that the sender's release supports."""
 
 
 class Welcome(Struct, frozen=True, kw_only=True):
-    """The answer: who it is, and which cluster."""
+    """The handshake response, in which a controller identifies itself and its cluster."""
 
     node_id: int
     cluster_id: str | None = None
     leader_id: int = -1
     refusal: str | None = None
-    """Why it does not speak with this node."""
+    """The reason for rejecting the node, or None if it is accepted."""
     may_pass: bool = False
-    """Asking again can help."""
+    """Whether the rejection is temporary, so that a retry may succeed."""
     voters: tuple[Voter, ...] = ()
 
 
 class MetadataRequest(Struct, frozen=True, kw_only=True):
-    """Committed records are wanted behind `offset`; an answer may wait for them."""
+    """A long poll for the committed records after `offset`."""
 
     offset: int
     wait_max_ms: int
@@ -77,17 +77,17 @@ _LENGTH: Final = struct.Struct(">I")
 
 
 def encode_outcome(offset: int, body: bytes) -> bytes:
-    """What became of a request: the offset behind which its change is, -1 for none, and the response."""
+    """Encode a successful result: the last offset of the change (-1 for none) and the response."""
     return _HEAD.pack(0, offset) + body
 
 
 def encode_failure(error: KafkaError, *, leader_id: int) -> bytes:
-    """Why there is none, and who leads."""
+    """Encode a failed result: the error and the current leader."""
     return _HEAD.pack(error.code, leader_id) + (error.message or "").encode()
 
 
 class Refusal(KafkaError):
-    """The other node did not do it. `leader_id` is the controller that it knows of, or -1."""
+    """An error response from a controller. `leader_id` is the active controller that it knows, or -1."""
 
     def __init__(self, code: ErrorCode, message: str | None, leader_id: int) -> None:
         super().__init__(code, message)
@@ -95,7 +95,12 @@ class Refusal(KafkaError):
 
 
 def decode_outcome(data: bytes) -> tuple[int, bytes]:
-    """Return offset and response. Raises: Refusal, MalformedMessage."""
+    """Return the offset and the response.
+
+    Raises:
+        Refusal: The controller returned an error.
+        MalformedMessage: The data is truncated.
+    """
     if len(data) < _HEAD.size:
         raise MalformedMessage("an outcome is cut short")
     code, number = _HEAD.unpack_from(data)
@@ -110,10 +115,10 @@ class MetadataPart(Struct, frozen=True, kw_only=True):
 
     leader_id: int
     last_offset: int
-    """Of the last record; where nothing came, as it was asked."""
+    """The offset of the last record, or the requested offset if there is nothing new."""
     epoch: int
     is_snapshot: bool
-    """They stand for everything up to `last_offset`, instead of continuing from where it was asked."""
+    """Whether the records are a snapshot up to `last_offset`, rather than those after the requested offset."""
     records: Sequence[bytes]
 
 
@@ -123,7 +128,7 @@ def encode_part(part: MetadataPart) -> bytes:
 
 
 def decode_part(data: bytes) -> MetadataPart:
-    """Raises: MalformedMessage."""
+    """Decode a `MetadataPart`, or raise `MalformedMessage`."""
     try:
         leader_id, last_offset, epoch, is_snapshot, count = _METADATA_HEAD.unpack_from(data)
         position, records = _METADATA_HEAD.size, list[bytes]()

@@ -1,4 +1,4 @@
-"""The committed metadata for a broker that is no controller: pulled from one, and from another if that is lost."""
+"""Fetches committed metadata for a broker-only node, and fails over between controllers."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ RETRY_S: Final = 0.05
 
 
 class MetadataPuller:
-    """Follows the log of the controllers and tells a follower of it."""
+    """Tails the controllers' metadata log and passes the records to a `MetadataFollower`."""
 
     def __init__(
         self,
@@ -47,7 +47,12 @@ class MetadataPuller:
         self._image = MetadataImage()
 
     async def run(self) -> None:
-        """Pull until cancelled. Raises: InconsistentMetadata, MalformedRecord."""
+        """Fetch until cancelled.
+
+        Raises:
+            InconsistentMetadata: The records contradict each other.
+            MalformedRecord: A record cannot be decoded.
+        """
         turns = itertools.count()
         is_lost, timeout_s = False, ANSWER_TIMEOUT_S
         while True:
@@ -55,13 +60,13 @@ class MetadataPuller:
             request = MetadataRequest(offset=self._image.offset, wait_max_ms=WAIT_MS)
             try:
                 part = decode_part(await peer.call(messages.METADATA, encode_value(request), timeout_s=timeout_s))
-                # Offsets without a record are the quorum's control records, which may name other voters.
+                # Offsets without a record are the quorum's control records, which may change the voters.
                 if part.is_snapshot or part.last_offset - request.offset > len(part.records):
                     answer = await peer.call(messages.VOTERS, b"", timeout_s=timeout_s)
                     self._on_voters(decode_value(Welcome, answer).voters)
             except (KafkaError, MalformedMessage) as error:
                 if isinstance(error, KafkaError) and error.code is ErrorCode.REQUEST_TIMED_OUT:
-                    timeout_s = min(2 * timeout_s, 30.0)  # a large snapshot takes its time
+                    timeout_s = min(2 * timeout_s, 30.0)  # a large snapshot takes longer
                 if not is_lost:
                     log.warning("metadata_not_pulled", controller=peer.node_id, reason=str(error))
                 is_lost = True

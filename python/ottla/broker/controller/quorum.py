@@ -1,11 +1,11 @@
-"""The metadata quorum as tasks: ticks, a thread that writes, messages in and out.
+"""The Trio runtime of the metadata quorum: ticks, a writer thread, and incoming and outgoing messages.
 
-The quorum itself decides (`ottla._native.Quorum`); this shell feeds it and carries out what it says. One task hands
-jobs to a thread, one at a time, so that all proposals that come while a write is being synced share the next sync. A
-lone voter needs no ticks and costs nothing while idle.
+The Raft state machine is `ottla._native.Quorum`. This module feeds it events and executes its output. One task passes
+write jobs to a thread, one at a time, so all proposals that arrive during an fsync share the next one. A sole voter
+needs no ticks and uses no CPU while idle.
 
-What is learnt goes to one `MetadataLog` listener by plain calls, in order, on the event loop. A proposal's waiter wakes
-after the listener has seen the proposal's batch, so what it then reads includes its own write.
+Results are delivered to one `MetadataLog` listener by synchronous calls, in order, on the event loop. A proposer wakes
+after the listener has seen its batch, so it reads its own write.
 """
 
 from __future__ import annotations
@@ -46,13 +46,13 @@ NO_SPACE_RETRY_S: Final = 1.0
 BATCH_BYTES_MAX: Final = 8 << 20
 """Kafka: KafkaRaftClient.MAX_BATCH_SIZE_BYTES."""
 SNAPSHOT_RECORDS_PER_SLICE: Final = 256
-"""Records that are encoded for a snapshot before other tasks get their turn."""
+"""Records to encode for a snapshot before yielding to other tasks."""
 REPLAYED_BYTES_MIN: Final = 1 << 20
-"""So much behind a snapshot is never too much for a start, which replays it within a second."""
+"""This much log after a snapshot is always acceptable: startup replays it within a second."""
 
 
 class Voter(Struct, frozen=True, kw_only=True):
-    """A controller as a VotersRecord names it. One that only the configuration names has an id and nothing else."""
+    """A controller as listed in a VotersRecord. A voter known only from the configuration has just a node id."""
 
     node_id: int
     directory_id: uuid.UUID | None = None
@@ -60,31 +60,33 @@ class Voter(Struct, frozen=True, kw_only=True):
 
 
 class QuorumSettings(Struct, frozen=True, kw_only=True):
-    """How a voter runs."""
+    """The settings of one voter."""
 
     directory: str
     """The directory `__cluster_metadata-0`."""
     node_id: int
     voters: Sequence[int]
-    """Node ids of the voters until the log names some."""
+    """Node ids of the initial voters, used until the log records a voter set."""
     directory_id: uuid.UUID | None = None
-    """Of the metadata directory. None: the voters are fixed."""
+    """The id of the metadata directory. None makes the voter set static."""
     endpoints: tuple[Endpoint, ...] = ()
     """Where other nodes reach this controller."""
     tick_ms: int = 100
     election_ticks: int = 10
-    """A follower that hears nothing for one to two times this many ticks campaigns."""
+    """A follower campaigns after one to two times this many ticks without contact from the leader."""
     heartbeat_ticks: int = 2
     seed: int = 0
-    """Decides the order in which voters campaign; the same on every voter."""
+    """Determines the order in which voters campaign. It must be the same on every voter."""
     segment_bytes: int = 1 << 30
     """Kafka: metadata.log.segment.bytes."""
     snapshot_bytes: int = 20 << 20
-    """Most record bytes between snapshots; less where a start would replay much more than there is in the end, as each
-    raises the epoch of all partitions. Kafka: metadata.log.max.record.bytes.between.snapshots."""
+    """Maximum record bytes between snapshots. Kafka: metadata.log.max.record.bytes.between.snapshots.
+
+    Snapshots are taken sooner if startup would replay much more than a snapshot holds. Each restart adds to the log,
+    because it bumps the epoch of every partition.
+    """
     snapshot_interval_ms: int = 3_600_000
-    """Time after which a change leads to a snapshot; 0: only bytes count. Kafka:
-    metadata.log.max.snapshot.interval.ms."""
+    """Maximum time from a change to a snapshot (0: no limit). Kafka: metadata.log.max.snapshot.interval.ms."""
     snapshots_kept: int = 2
 
 
@@ -99,7 +101,7 @@ class CommittedBatch(Struct, frozen=True, kw_only=True):
 
 
 class Snapshot(Struct, frozen=True, kw_only=True):
-    """Records that stand for everything below `end_offset`."""
+    """Records that represent the state of the log below `end_offset`."""
 
     end_offset: int
     epoch: int
@@ -108,10 +110,10 @@ class Snapshot(Struct, frozen=True, kw_only=True):
 
 
 class QuorumStatus(Struct, frozen=True, kw_only=True):
-    """The quorum as this node knows it."""
+    """This node's view of the quorum."""
 
     leader_id: int
-    """-1: nobody is known to lead."""
+    """-1 if no leader is known."""
     epoch: int
     is_active: bool
     """Whether this node may propose."""
@@ -120,35 +122,38 @@ class QuorumStatus(Struct, frozen=True, kw_only=True):
     log_end_offset: int
     snapshot_end_offset: int
     voter_end_offsets: dict[int, int]
-    """How far each voter or observer has acknowledged the log; -1 where unknown, as on any but the leader."""
+    """The log end offset that each voter or observer has acknowledged. -1 if unknown: only the leader tracks it."""
 
 
 def fits_batch(records: Sequence[bytes]) -> bool:
-    """Whether records can be proposed together. Counts the most that the framing of a record can take."""
+    """Return whether the records fit into one batch, assuming the largest possible overhead per record."""
     return 61 + sum(24 + len(record) for record in records) <= BATCH_BYTES_MAX
 
 
 class MetadataLog(Protocol):
-    """Who learns what the quorum decides. Plain calls on the event loop, in the order of the log. An error in one ends
-    `QuorumRuntime.run`, whoever's call led to it: what was not taken in would be missing for good."""
+    """The listener for quorum events. It is called synchronously on the event loop, in log order.
+
+    An exception in a callback ends `QuorumRuntime.run`, regardless of which task triggered the callback, because the
+    listener would otherwise miss those records permanently.
+    """
 
     def on_snapshot(self, snapshot: Snapshot) -> None:
-        """Start over from a snapshot."""
+        """Replace the state with a snapshot."""
 
     def on_committed(self, batches: Sequence[CommittedBatch]) -> None:
-        """Batches are committed: replay them. At a start many come at once."""
+        """Replay committed batches. At startup many arrive at once."""
 
     def on_leader(self, leader_id: int, epoch: int) -> None:
-        """Somebody else leads, or nobody (-1)."""
+        """Handle a change of leader. `leader_id` is -1 if there is none."""
 
     def on_claimed(self, epoch: int) -> None:
-        """This node leads and may propose. Everything committed in earlier epochs has been delivered."""
+        """Start leading: this node may propose. Everything committed in earlier epochs has been delivered."""
 
     def on_resigned(self, epoch: int) -> None:
-        """This node leads no more. What it proposed and did not see committed may still be, by the next leader."""
+        """Stop leading. The next leader may still commit this node's uncommitted proposals."""
 
     def snapshot_records(self) -> Iterable[bytes]:
-        """The records that stand for everything delivered so far, taken from state that later calls do not change."""
+        """Return a snapshot of everything delivered so far. Later callbacks must not affect the result."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -171,7 +176,11 @@ class QuorumRuntime:
         on_voters: Callable[[], None] = lambda: None,
         wall_clock: Callable[[], int] = wall_ms,
     ) -> None:
-        """Args: send: Takes (voter, message) without waiting, and may lose it. None for a lone voter."""
+        """Create the voter.
+
+        Args:
+            send: Sends (voter, message) without blocking, and may drop it. None for a sole voter.
+        """
         self.settings = settings
         self._listener = listener
         self._send = send
@@ -182,7 +191,7 @@ class QuorumRuntime:
         self._job_ready = trio.Event()
         self._writing_since_s = math.inf
         self._writer_thread = trio.CapacityLimiter(1)
-        """Its own, which no disk of partitions that stalls can take."""
+        """A dedicated limiter, so that a stalled data disk cannot starve the metadata log of threads."""
         self._waiters: deque[_Waiter] = deque()
         self._pumping = False
         self._pump_again = False
@@ -194,11 +203,13 @@ class QuorumRuntime:
         self._faulted = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Open the log, report started once everything known to be committed is delivered (a lone voter leads by then),
-        and run until cancelled.
+        """Open the log and run until cancelled.
 
-        Raises: QuorumCorruptError (the node must not serve); OSError, QuorumFailedError (this process must not go on
-        with the log).
+        The task counts as started once everything known to be committed is delivered. A sole voter leads by then.
+
+        Raises:
+            QuorumDamagedError: The log is corrupt, and the node must not serve.
+            OSError, QuorumFailedError: This process must not use the log any further.
         """
         quorum, writer = await self._open()
         self._quorum = quorum
@@ -219,7 +230,7 @@ class QuorumRuntime:
         finally:
             self._fail_waiters("the quorum was stopped")
             self._quorum = None
-            # a log that failed cannot be closed in order; its error is already on the way out
+            # A failed log cannot be closed cleanly, and its error is already propagating.
             with trio.CancelScope(shield=True), contextlib.suppress(QuorumFailedError):
                 await close_in_thread("the metadata log", writer.close)
 
@@ -254,11 +265,11 @@ class QuorumRuntime:
 
     @property
     def is_stalled(self) -> bool:
-        """Whether the log's disk is full or hangs. The voter is silent meanwhile, so that the others replace it."""
+        """Whether the log's disk is full or hung. The voter then sends nothing, so the others elect a new leader."""
         return trio.current_time() - self._writing_since_s > STALLED_S
 
     def status(self) -> QuorumStatus:
-        """Raises: QuorumNotLeaderError if the quorum is not running."""
+        """Return this node's view of the quorum, or raise `QuorumNotLeaderError` if it is not running."""
         leader_id, epoch, is_active, high_watermark, log_end, snapshot_end, voters = self._running().status()
         return QuorumStatus(
             leader_id=leader_id,
@@ -271,7 +282,7 @@ class QuorumRuntime:
         )
 
     def voters(self) -> tuple[Voter, ...]:
-        """The latest voters in the log, committed or not; none if the quorum is not running."""
+        """Return the latest voter set in the log, committed or not. It is empty if the quorum is not running."""
         return tuple(
             Voter(
                 node_id=node_id,
@@ -290,39 +301,43 @@ class QuorumRuntime:
         )
 
     def is_caught_up(self, node_id: int, end_offset: int | None = None) -> bool:
-        """Whether a node has all that is committed. Args: end_offset: Of a broker, which raft does not track."""
+        """Return whether a node has all committed records. Pass `end_offset` for brokers: Raft does not track them."""
         if self._quorum is None:
             return False
         status = self._quorum.status()
         return (dict(status[6]).get(node_id, -1) if end_offset is None else end_offset) >= status[3]
 
     def set_peer(self, node_id: int, directory_id: uuid.UUID | None) -> None:
-        """Another controller connected with this directory, or (None) disconnected."""
+        """Record that another controller connected with this directory id, or disconnected (None)."""
         if self._quorum is not None:
             self._quorum.set_peer(node_id, None if directory_id is None else directory_id.bytes)
             self._pump()
 
     def propose_voters(self, voters: Sequence[Voter]) -> tuple[int, int]:
-        """Propose the next voters; return what `wait_committed` takes. Raises: as `Quorum.propose_voters`."""
+        """Propose a voter set, and return the arguments for `wait_committed`. Raises as `Quorum.propose_voters`."""
         rows = [(v.node_id, _bytes_of(v.directory_id), [(e.name, e.host, e.port) for e in v.endpoints]) for v in voters]
         proposed = self._running().propose_voters(rows, self._wall_ms())
         self._pump()
         return proposed
 
     def propose_nowait(self, records: Sequence[bytes]) -> tuple[int, int]:
-        """Propose one batch, committed whole or not at all; return (base_offset, epoch) that it has if it is.
+        """Propose one atomic batch, and return the (base_offset, epoch) that it will have if it commits.
 
-        Raises: QuorumNotLeaderError, ValueError (no records, or more than 8 MiB of them).
+        Raises:
+            QuorumNotLeaderError: This node is not the leader.
+            ValueError: There are no records, or more than 8 MiB of them.
         """
         base_offset, _last_offset, epoch = self._running().propose(records, self._wall_ms())
         self._pump()
         return base_offset, epoch
 
     async def propose(self, records: Sequence[bytes]) -> int:
-        """Propose one batch and wait until it is committed and delivered; return its base offset.
+        """Propose one batch, wait until it is committed and delivered, and return its base offset.
 
-        Raises: QuorumNotLeaderError: refused, or leadership was lost while waiting; then the batch may or may not be
-        committed later. ValueError as `propose_nowait`.
+        Raises:
+            QuorumNotLeaderError: This node is not the leader, or lost leadership while waiting. In the latter case the
+                batch may still be committed later.
+            ValueError: As in `propose_nowait`.
         """
         base_offset, epoch = self.propose_nowait(records)
         await self.wait_committed(base_offset + len(records) - 1, epoch)
@@ -331,7 +346,8 @@ class QuorumRuntime:
     async def wait_committed(self, last_offset: int, epoch: int) -> None:
         """Wait until the batch that ends at `last_offset`, proposed in `epoch`, is committed and delivered.
 
-        Raises: QuorumNotLeaderError as `propose`.
+        Raises:
+            QuorumNotLeaderError: As in `propose`.
         """
         status = self._running().status()
         if status[3] > last_offset:
@@ -346,13 +362,17 @@ class QuorumRuntime:
             raise waiter.error
 
     def receive(self, message: bytes) -> None:
-        """Take in a message of another voter. Raises: ValueError if it is malformed: close the connection."""
+        """Process a message from another voter.
+
+        Raises:
+            ValueError: The message is malformed. The caller should close the connection.
+        """
         if self._quorum is not None:
             self._quorum.step(message, self._wall_ms())
             self._pump()
 
     def on_connection_lost(self, voter: int) -> bool:
-        """The connection to a voter ended. Returns whether it led: then somebody should `campaign`."""
+        """Mark a voter unreachable. Return whether it was the leader, in which case a voter should `campaign`."""
         if self._quorum is None:
             return False
         self._quorum.on_unreachable(voter, True)
@@ -361,13 +381,13 @@ class QuorumRuntime:
         return led
 
     def campaign(self) -> None:
-        """Ask for votes, unless a leader is known."""
+        """Request votes, unless a leader is known."""
         if self._quorum is not None:
             self._quorum.campaign()
             self._pump()
 
     def fail(self, fault: Exception) -> None:
-        """End `run` with this error: what follows the log here has gone wrong and must not go on."""
+        """End `run` with this error, because the local consumer of the log has failed and must not continue."""
         if self._fault is None:
             self._fault = fault
             self._faulted.set()
@@ -384,7 +404,7 @@ class QuorumRuntime:
         raise self._fault
 
     def _pump(self) -> None:
-        """Carry out what the quorum says until it says nothing more. A listener may propose meanwhile."""
+        """Execute the state machine's output until there is none left. The listener may propose during the call."""
         self._pump_again = True
         if self._pumping:
             return
@@ -461,7 +481,7 @@ class QuorumRuntime:
             self._listener.on_resigned(event[1])
 
     def _weigh(self, snapshot: Sequence[bytes]) -> None:
-        """The next snapshot is due when twice as much as is in this one would be replayed behind it."""
+        """Schedule the next snapshot for when the log after this one has grown to twice its size."""
         replayed_bytes = max(REPLAYED_BYTES_MIN, 2 * sum(map(len, snapshot)))
         self._bytes_between_snapshots = min(self.settings.snapshot_bytes, replayed_bytes)
 
@@ -494,7 +514,7 @@ class QuorumRuntime:
                 done = await in_thread(partial(writer.run, job), limiter=self._writer_thread)
                 break
             except QuorumNoSpaceError as error:
-                # nothing is lost: the same job can be run again, and what waits for it waits on
+                # Nothing is lost: the job can be retried, and its waiters keep waiting.
                 if not is_full:
                     log.error("metadata_log_no_space", reason=str(error), retry_s=NO_SPACE_RETRY_S)
                 is_full = True
@@ -523,9 +543,9 @@ class QuorumRuntime:
                 await self.make_snapshot()
 
     async def make_snapshot(self) -> None:
-        """Write a snapshot of everything delivered so far; the log behind the oldest snapshot kept goes.
+        """Write a snapshot of everything delivered so far, and delete the log before the oldest retained snapshot.
 
-        Does nothing if nothing came since the last one, or if one is being written.
+        Does nothing if there are no new records since the last snapshot, or if one is being written.
         """
         end_offset, timestamp_ms = self._running().status()[3], self._last_timestamp_ms
         if end_offset <= self._running().status()[5]:
@@ -538,7 +558,7 @@ class QuorumRuntime:
                 await trio.lowlevel.checkpoint()
         self._weigh(records)
         quorum = self._running()
-        if end_offset > quorum.status()[5]:  # no newer one came from another voter meanwhile
+        if end_offset > quorum.status()[5]:  # no newer snapshot arrived from another voter meanwhile
             started = quorum.create_snapshot(end_offset, timestamp_ms, records)
             log.info("metadata_snapshot", end_offset=end_offset, records=len(records), started=started)
             self._pump()

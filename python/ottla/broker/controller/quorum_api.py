@@ -1,4 +1,4 @@
-"""The metadata quorum (KIP-595, KIP-836, KIP-853), feature levels and registrations, from the active controller."""
+"""The APIs for the metadata quorum (KIP-595, KIP-836, KIP-853), feature levels and unregistration."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class QuorumApi:
     async def handle_unregister_controller(
         self, context: RequestContext, request: UnregisterControllerRequest
     ) -> UnregisterControllerResponse:
-        """Controllers are known by their connections and do not register, so there is none to unregister."""
+        """Always return an error: controllers are tracked by their connections and never register."""
         if request.controller_id == self.controller.leader_id:
             error, why = ErrorCode.INVALID_REQUEST, "is the active one and cannot be unregistered"
         else:
@@ -48,7 +48,7 @@ class QuorumApi:
 
 
 async def describe_quorum(controller: ControllerChannel, request: DescribeQuorumRequest) -> DescribeQuorumResponse:
-    """Describe `__cluster_metadata-0`. As in Kafka a request for anything beside it finds nothing at all."""
+    """Describe `__cluster_metadata-0`. As in Kafka, a request that names any other partition fails entirely."""
     wanted = [
         (topic.topic_name, partition.partition_index) for topic in request.topics for partition in topic.partitions
     ]

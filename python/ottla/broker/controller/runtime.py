@@ -1,12 +1,12 @@
-"""The controller over the quorum: requests in, answers out once what they rest on is committed and applied here.
+"""Runs the controller on top of the quorum, and responds once the relevant records are committed and applied.
 
-The runtime keeps the metadata as committed. When this node claims leadership, a `Controller` is made from it and
-decides from then on, ahead of the log; when leadership is lost it is dropped with everything uncommitted that it knew,
-and the next one starts from what was committed. Committed records also go to the publisher, in the order of the log.
+The runtime keeps the committed metadata. When this node claims leadership, it creates a `Controller` from that state,
+which then runs ahead of the log. When leadership is lost, the `Controller` is dropped with its uncommitted state, and
+the next one starts from the committed state. Committed records also go to the publisher, in log order.
 
-A request is served without waiting: the controller decides, its records are proposed as one batch and replayed into
-the controller. Only the answer waits: until the batch, or, where there are no records, everything decided before, is
-committed; and for a change, until it is applied on this node.
+Requests are processed without waiting: the controller generates records, which are replayed into it and proposed as one
+batch. Only the response waits. It is sent after the batch is committed (or, without records, after all earlier batches
+are), and for a change, after it is applied on this node.
 """
 
 from __future__ import annotations
@@ -53,42 +53,42 @@ log = EventLog("controller")
 
 
 HELD_UP_MS: Final = 1_000
-"""An expired session that is noticed later than this says more of this node than of the broker."""
+"""If a session expiry is noticed later than this, the controller itself probably stalled, not the broker."""
 RESIGNING_S: Final = 0.25
-"""Between two tries of a controller that was deposed. A stalled disk may keep that news from it for long."""
+"""Retry delay for a deposed controller. A stalled disk can delay its resignation for a long time."""
 
 
 class MetadataFollower(Protocol):
-    """Where committed metadata goes: the publisher."""
+    """The consumer of committed metadata, normally the `MetadataPublisher`."""
 
     def on_committed(self, records: Iterable[MetadataRecord], *, last_offset: int, epoch: int) -> None:
-        """Take in committed records that end at `last_offset`."""
+        """Process committed records that end at `last_offset`."""
 
     async def wait_published(self, offset: int) -> None:
-        """Return when everything up to and including `offset` is applied."""
+        """Wait until everything up to and including `offset` is applied."""
 
 
 class Observer(Protocol):
-    """Who else wants to know, in a cluster of several nodes."""
+    """An additional listener for quorum events, in a multi-node cluster."""
 
     def on_committed(self, batches: Sequence[CommittedBatch]) -> None:
-        """Batches are committed; those that a snapshot stands for are not among them."""
+        """Handle committed batches. Batches covered by a snapshot are not included."""
 
     def on_snapshot(self, last_offset: int, epoch: int) -> None:
-        """The metadata is that of a snapshot."""
+        """Handle the replacement of the metadata by a snapshot."""
 
     def on_leader(self, leader_id: int) -> None:
-        """Somebody else leads the quorum, or nobody (-1)."""
+        """Handle a change of the quorum leader. `leader_id` is -1 if there is none."""
 
     def on_voters(self) -> None:
-        """The voters have changed."""
+        """Handle a change of the voter set."""
 
     def on_active(self) -> None:
-        """This node is the active controller from now on."""
+        """Handle this node becoming the active controller."""
 
 
 class ControllerRuntime:
-    """One controller node: its voter, and while that leads, the active controller."""
+    """One controller node: its voter and, while it leads the quorum, the active controller."""
 
     def __init__(
         self,
@@ -104,13 +104,16 @@ class ControllerRuntime:
         monotonic_ms: Callable[[], int] = now_ms,
         wall_clock: Callable[[], int] = wall_ms,
     ) -> None:
-        """Args:
-        config: The static configuration of this node.
-        cluster_id: None, in a cluster of several nodes: the metadata says it, or the first controller decides on it.
-        random: Where topic ids and the placement of replicas take chance from.
-        registration: Recorded when this node claims leadership, unless the metadata says the same already.
-        observer: None where this node is all there is: then nobody asks the metadata which cluster it is of, either.
-        send: Takes (voter, message), as in `QuorumRuntime`.
+        """Create the runtime.
+
+        Args:
+            config: The static configuration of this node.
+            cluster_id: May be None in a multi-node cluster. The id then comes from the metadata, or the first active
+                controller generates it.
+            random: The source of randomness for topic ids and replica placement.
+            registration: Written when this node claims leadership, unless the metadata already has it.
+            observer: None in a single-node cluster, which also does not write its cluster id to the metadata log.
+            send: Sends (voter, message), as in `QuorumRuntime`.
         """
         on_voters = (lambda: None) if observer is None else observer.on_voters
         self.quorum: Final = QuorumRuntime(settings, self, send=send, on_voters=on_voters, wall_clock=wall_clock)
@@ -125,23 +128,25 @@ class ControllerRuntime:
         self._image: MetadataImage | None = None
         self._committed = MetadataDelta()
         self._bootstrap: Sequence[MetadataRecord] = ()
-        """What the tool that formatted the directory wants to be in a new cluster; the log repeats it."""
+        """Bootstrap records from the tool that formatted the directory. A new cluster copies them into its log."""
         self._offset = -1
         self._epoch = -1
         self._controller: Controller | None = None
         self._proposed: deque[tuple[int, int, Sequence[MetadataRecord]]] = deque()
-        """(base_offset, epoch, records) of own batches that are not committed yet: they need not be decoded again."""
+        """(base_offset, epoch, records) of this node's uncommitted batches, kept to avoid decoding them on commit."""
         self._claimed = trio.Event()
         self._followed_id = -1
         self._predecessor: tuple[int, int] | None = None
-        """The leader that this node last heard, and when."""
+        """The leader that this node last heard from, and when (monotonic ms)."""
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Open the metadata log and run until cancelled. Started means: a lone voter leads, and the first records of a
-        new cluster are committed.
+        """Open the metadata log and run until cancelled.
 
-        Raises: as `QuorumRuntime.run`; InconsistentMetadata, MalformedRecord (the log contradicts itself, or was
-        written by a later version).
+        For a sole voter, the task counts as started once it leads and a new cluster's bootstrap records are committed.
+        Errors of `QuorumRuntime.run` propagate.
+
+        Raises:
+            InconsistentMetadata, MalformedRecord: The log contradicts itself, or a newer release wrote it.
         """
         async with trio.open_nursery() as nursery:
             await nursery.start(self.quorum.run)
@@ -154,7 +159,7 @@ class ControllerRuntime:
 
     @property
     def is_active(self) -> bool:
-        """Whether this node decides."""
+        """Whether this node is the active controller."""
         return self._controller is not None
 
     @property
@@ -163,14 +168,13 @@ class ControllerRuntime:
         return self.quorum.status().leader_id
 
     def quorum_status(self) -> QuorumStatus:
-        """The quorum as this node knows it (DescribeQuorum). Raises: QuorumNotLeaderError if it is not running."""
+        """Return this node's view of the quorum, or raise `QuorumNotLeaderError` if it is not running."""
         return self.quorum.status()
 
     async def handle(self, request: Any) -> Any:
-        """Return the response to a request, once everything that it rests on is committed and a change it made is
-        applied here. What changes nothing (a heartbeat) does not wait for a slow disk to follow the metadata.
+        """Call `decide`, and return the response after any resulting change is applied on this node.
 
-        Raises: as `decide`.
+        A request that changes nothing, such as a heartbeat, does not wait for a slow disk to apply the metadata.
         """
         response, last_offset = await self.decide(request)
         if last_offset >= 0:
@@ -178,12 +182,15 @@ class ControllerRuntime:
         return response
 
     async def decide(self, request: Any) -> tuple[Any, int]:
-        """Return the response to a request, once everything that it rests on is committed, and the offset of the last
-        record of the change that it made; -1: none.
+        """Process a request, and wait until the records that the response depends on are committed.
 
-        Raises: KafkaError with NOT_CONTROLLER if this node does not lead, or stopped leading before the answer was
-            certain (what was asked for may or may not happen); with MESSAGE_TOO_LARGE if it takes more records than a
-            batch holds. TypeError for anything that is no request of the controller.
+        Returns:
+            The response, and the last offset of the resulting change (-1 if nothing changed).
+
+        Raises:
+            KafkaError: NOT_CONTROLLER if this node does not lead, or lost leadership before the commit (the change may
+                still take effect). MESSAGE_TOO_LARGE if the records do not fit into one batch.
+            TypeError: `request` is not a controller request.
         """
         controller = self._controller
         if controller is None:
@@ -207,7 +214,7 @@ class ControllerRuntime:
         return KafkaError(ErrorCode.NOT_CONTROLLER, "This node is not the active controller.")
 
     def _decide(self, controller: Controller, records: Sequence[MetadataRecord]) -> None:
-        """Replay records into the controller that decided on them and propose them as one batch."""
+        """Replay records into the controller that generated them, and propose them as one batch."""
         if not records:
             return
         level = controller.metadata.metadata_version
@@ -218,16 +225,17 @@ class ControllerRuntime:
         try:
             controller.replay(records)
         except Exception as fault:
-            # before it is proposed: a log with such a record could never be read again
+            # Fail before proposing: a log that contains such a record could never be replayed.
             self.quorum.fail(fault)
             raise
         base_offset, epoch = self.quorum.propose_nowait(encoded)
         self._proposed.append((base_offset, epoch, records))
 
     async def committed_offset(self) -> int:
-        """The offset of the last record that was decided before this call, once it is committed.
+        """Wait until all records proposed before this call are committed, and return the last offset.
 
-        Raises: KafkaError with NOT_CONTROLLER.
+        Raises:
+            KafkaError: NOT_CONTROLLER if this node does not lead.
         """
         if self._controller is None:
             raise self._not_controller()
@@ -237,14 +245,14 @@ class ControllerRuntime:
             raise self._not_controller() from error
 
     async def _wait_decided(self) -> int:
-        """Wait until everything decided so far is committed; return the offset of the last record of it."""
+        """Wait until all records proposed so far are committed, and return the last offset."""
         status = self.quorum.status()
         last_offset = status.log_end_offset - 1
         await self.quorum.wait_committed(last_offset, status.epoch)
         return last_offset
 
     async def _watch_sessions(self) -> None:
-        """Fence brokers that are not heard from, unless it was this node that could not listen or answer."""
+        """Fence brokers whose sessions expire, unless this node was itself unable to serve their heartbeats."""
         session_ms = self._config.integer("broker.session.timeout.ms")
         patient_until_ms = 0
         while True:
@@ -264,7 +272,8 @@ class ControllerRuntime:
             try:
                 await self._wait_decided()
                 if self._monotonic_ms() - max(deadline_ms, patient_until_ms) > HELD_UP_MS:
-                    # the process was stopped, or its disk stalled and answers waited for that: silence proves nothing
+                    # The process was suspended, or a stalled disk delayed responses, so missed heartbeats prove
+                    # nothing.
                     patient_until_ms = self._monotonic_ms() + session_ms
                     log.info("fencing_postponed", late_ms=self._monotonic_ms() - deadline_ms)
                 elif self._controller is controller:
@@ -274,7 +283,7 @@ class ControllerRuntime:
                 await trio.sleep(RESIGNING_S)
 
     async def _balance_leaders(self) -> None:
-        """Give leadership back to preferred replicas, every now and then."""
+        """Periodically move leadership back to the preferred replicas."""
         interval_s = self._config.integer("leader.imbalance.check.interval.seconds")
         while True:
             await trio.sleep(interval_s)
@@ -287,24 +296,24 @@ class ControllerRuntime:
                 log.info("balancing_left_to_the_next_leader")
 
     def live_brokers(self) -> list[BrokerRegistration]:
-        """The brokers that this node, as the active controller, takes for alive; none if it is not active."""
+        """Return the unfenced brokers, or an empty list if this node is not the active controller."""
         controller = self._controller
         return [] if controller is None else [b for b in controller.metadata.brokers.values() if not b.fenced]
 
     def on_heard(self, node_id: int) -> None:
-        """Another controller sent a raft message."""
+        """Record that another controller sent a Raft message."""
         if self._controller is not None:
             self.voters.on_heard(node_id)
         elif node_id == self._followed_id:
             self._predecessor = node_id, self._monotonic_ms()
 
     def on_connection_lost(self, broker_id: int) -> None:
-        """A broker's connection ended: it may have been started anew, and come back as another incarnation."""
+        """Release a disconnected broker's id, because the broker may restart and register as a new incarnation."""
         if self._controller is not None:
             self._controller.release_broker_id(broker_id)
 
     def on_broker_lost(self, broker_id: int) -> None:
-        """A broker's process is gone: others lead from now on what it led, without waiting for its session to end."""
+        """Fence a broker whose process has exited and move its leadership, without waiting for its session timeout."""
         controller = self._controller
         if controller is None:
             return
@@ -319,7 +328,7 @@ class ControllerRuntime:
     def on_snapshot(self, snapshot: Snapshot) -> None:
         records = [decode_record(value) for value in snapshot.records]
         if self._offset >= 0:
-            # the other voters deleted the log before this node had read it
+            # The other voters deleted this part of the log before this node had fetched it.
             after = MetadataDelta().replay_all(records).image(offset=snapshot.end_offset - 1, epoch=snapshot.epoch)
             records = list(records_between(self.committed_image(), after))
         if not snapshot.end_offset:
@@ -367,7 +376,8 @@ class ControllerRuntime:
         )
         controller.features.connected = lambda: {i: h.features for i, h in self.voters.connected.items() if h.endpoints}
         if self._predecessor is not None:
-            # The election took a part of its session: its partitions' clients would otherwise wait for both.
+            # Count the election towards the old leader's broker session, or its clients would wait for both in
+            # sequence.
             (node_id, heard_ms), self._predecessor = self._predecessor, None
             left_ms_min = 2 * self._config.integer("broker.heartbeat.interval.ms")
             controller.cluster.sessions.backdate(node_id, heard_ms=heard_ms, left_ms_min=left_ms_min)
@@ -396,7 +406,7 @@ class ControllerRuntime:
         return (encode_record(record, image.metadata_version) for record in image.records())
 
     def committed_image(self) -> MetadataImage:
-        """The committed metadata. The image is built only when the log has moved."""
+        """Return the committed metadata. The image is rebuilt only if the log has advanced."""
         if self._image is None or self._image.offset != self._offset:
             self._image = self._committed.image(offset=self._offset, epoch=self._epoch)
             self._committed = MetadataDelta(self._image)
@@ -404,7 +414,7 @@ class ControllerRuntime:
 
 
 def _check_feature_levels(metadata: MetadataDelta) -> None:
-    """A controller must not decide by rules that it does not know. Raises: InconsistentMetadata."""
+    """Raise `InconsistentMetadata` if a finalized feature level is newer than this release supports."""
     supported = readable_levels()
     for name, level in metadata.features.items():
         if level > (highest := supported.get(name, (0, 0))[1]):
@@ -415,6 +425,6 @@ def _check_feature_levels(metadata: MetadataDelta) -> None:
 
 
 def _say_what_is_kept(metadata: MetadataDelta) -> None:
-    """Name features whose level promises what is not served here, so that nobody relies on it."""
+    """Log the finalized features that Ottla does not fully implement, so that operators do not rely on them."""
     for name, level in unimplemented_features(metadata.features).items():
         log.info("feature_kept", feature=name, level=level, reason="not all that it promises is served here")

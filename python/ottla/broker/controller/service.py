@@ -1,7 +1,7 @@
-"""The controllers' listener: raft's messages, requests to the controller, committed metadata for brokers.
+"""The controller listener: Raft messages, controller requests, and committed metadata for brokers.
 
-It also notices when a node is gone. A connection that ends says so within a millisecond of a crash, where a session
-would take seconds to expire; whether the process has died or only the connection, its own port tells.
+It also detects failed nodes. A crash closes the connection within a millisecond, whereas a session takes seconds to
+expire. A probe of the node's port then distinguishes a dead process from a lost connection.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ log = EventLog("controller_service")
 
 _REQUESTS: Final = {**REQUESTS, **{cls.__name__: cls for cls in VOTER_REQUESTS}}
 PROBES_S: Final = (0.0, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64)
-"""Pauses before a broker's port is tried: a process that dies closes its listener last, after all its logs."""
+"""Delays between probes of a broker's port. A dying process closes its listener last, after all its log files."""
 
 WAIT_MAX_MS: Final = 5_000
-"""How long a broker may have its question for metadata wait."""
+"""Upper bound for a broker's long poll for metadata."""
 
 
 class ControllerService:
-    """One controller, as the other nodes see it."""
+    """Serves the requests that other nodes send to this controller."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class ControllerService:
         on_nodes_changed: Callable[[], None],
         serve_admin: Callable[[Caller, RequestFrame], Awaitable[bytes]],
     ) -> None:
-        """Args: broker_listener_name: The brokers' listener whose address is meant for other nodes."""
+        """Create the service. `broker_listener_name` is the name of the inter-broker listener."""
         self._broker_listener_name = broker_listener_name
         self._listeners = listeners
         self._runtime = runtime
@@ -73,7 +73,7 @@ class ControllerService:
         self._serve_admin = serve_admin
         self._on_nodes_changed = on_nodes_changed
         self._callers: dict[int, tuple[str, set[Caller]]] = {}
-        """By node id: the incarnation that speaks, and its connections."""
+        """The connected incarnation and its connections, by node id."""
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -99,7 +99,7 @@ class ControllerService:
     async def _answer_in_order(
         self, caller: Caller, request: RequestFrame, before: trio.Event | None, answered: trio.Event
     ) -> bytes | None:
-        """Kafka's clients expect responses in the order of their requests."""
+        """Respond after the previous request, because Kafka clients expect responses in request order."""
         if before is not None:
             await before.wait()
         response = await self._answer(caller, request)
@@ -138,7 +138,7 @@ class ControllerService:
         raise MalformedMessage(f"request {request.key} is unknown")
 
     async def _decide(self, caller: Caller, body: bytes) -> bytes:
-        """Raises: KafkaError, MalformedMessage."""
+        """Decode, authorize and execute a controller request. May raise `KafkaError` or `MalformedMessage`."""
         name, _, value = body.partition(b"\n")
         value, _, client = value.partition(b"\n")
         cls = _REQUESTS.get(name.decode(errors="replace"))
@@ -163,7 +163,7 @@ class ControllerService:
             raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR) from error
         return encode_outcome(offset, encode_value(response))
 
-    # Who is there
+    # Handshakes and failure detection
 
     def _welcome(self, caller: Caller, hello: Hello) -> Welcome:
         own_id, refusal, may_pass = self._cluster_id(), None, False
@@ -210,16 +210,16 @@ class ControllerService:
                 start_unless_stopped(self._nursery, self._probe, broker)
 
     def on_active(self) -> None:
-        """This node decides from now on: ask all brokers whether they are there."""
+        """Probe all unfenced brokers, because this node has just become the active controller."""
         if self._nursery is not None:
             for broker in self._runtime.live_brokers():
                 if broker.broker_id != self._node_id:
                     start_unless_stopped(self._nursery, self._probe, broker)
 
     async def _probe(self, broker: BrokerRegistration) -> None:
-        """Have a broker fenced if it has no connection to this controller and its port refuses one.
+        """Fence a broker if it is not connected to this controller and its port refuses connections.
 
-        The port alone proves nothing: an address that is advertised to clients may refuse a controller at all times.
+        A refused connection alone proves nothing: an address advertised to clients may always refuse a controller.
         """
         for pause_s in PROBES_S:
             await trio.sleep(pause_s)

@@ -19,7 +19,7 @@ from ottla.broker.metadata.lifecycle import BrokerLifecycle
 
 
 def quorum_settings(config: BrokerConfig, metadata_log: str, node_id: int) -> QuorumSettings:
-    """The configured settings of the metadata log, for a quorum in which this node is the only voter."""
+    """Return the configured settings of the metadata log, for a quorum in which this node is the only voter."""
     return QuorumSettings(
         directory=metadata_log,
         node_id=node_id,
@@ -46,7 +46,7 @@ class SingleNode:
     async def follow(
         self, publisher: MetadataFollower, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Run the controller until cancelled. Started means: the publisher has the whole metadata log."""
+        """Run the controller until cancelled. The task counts as started once the publisher has the whole log."""
         self._runtime = ControllerRuntime(
             self._settings, publisher, config=self._config, cluster_id=self._cluster_id, random=random.SystemRandom()
         )

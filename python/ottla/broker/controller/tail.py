@@ -1,4 +1,4 @@
-"""The newest of the committed metadata, kept for brokers that are no controllers and follow it from here."""
+"""A cache of the latest committed metadata, from which broker-only nodes fetch."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from ottla.broker.controller.messages import MetadataPart
 from ottla.broker.controller.quorum import CommittedBatch
 
 KEPT_BYTES_MAX: Final = 8 << 20
-"""A broker that missed more gets a snapshot."""
+"""A broker that lags by more than this receives a snapshot."""
 
 
 class MetadataTail:
     """Committed batches in order; `read` returns what follows an offset."""
 
     def __init__(self, snapshot: Callable[[], Iterable[bytes]], leader_id: Callable[[], int]) -> None:
-        """Args: snapshot: The records that stand for everything up to the last batch."""
+        """Create an empty cache. `snapshot` returns the records of a snapshot as of the last batch."""
         self.last_offset = -1
         self.epoch = -1
         self._snapshot = snapshot
@@ -28,11 +28,11 @@ class MetadataTail:
         self._batches: deque[CommittedBatch] = deque()
         self._kept_bytes = 0
         self._base_offset = 0
-        """The first offset that is kept."""
+        """The first cached offset."""
         self._moved = trio.Event()
 
     def on_committed(self, batches: Sequence[CommittedBatch]) -> None:
-        """Take in what follows."""
+        """Append committed batches, and evict the oldest beyond `KEPT_BYTES_MAX`."""
         for batch in batches:
             self._batches.append(batch)
             self._kept_bytes += sum(map(len, batch.records))
@@ -43,7 +43,7 @@ class MetadataTail:
         self._move(batches[-1].last_offset, batches[-1].epoch)
 
     def on_snapshot(self, last_offset: int, epoch: int) -> None:
-        """Everything up to an offset was replaced."""
+        """Clear the cache, because a snapshot has replaced the log up to `last_offset`."""
         self._batches.clear()
         self._kept_bytes = 0
         self._base_offset = last_offset + 1
@@ -55,12 +55,12 @@ class MetadataTail:
         self._moved = trio.Event()
 
     async def wait_for(self, offset: int) -> None:
-        """Return when everything up to and including `offset` is committed here."""
+        """Wait until everything up to and including `offset` is committed on this node."""
         while self.last_offset < offset:
             await self._moved.wait()
 
     async def read(self, offset: int, *, wait_max_ms: int) -> MetadataPart:
-        """Return what follows `offset`, once there is something or the time is over."""
+        """Return the records after `offset`, waiting up to `wait_max_ms` if there are none yet."""
         with trio.move_on_after(wait_max_ms / 1000):
             await self.wait_for(offset + 1)
         if self.last_offset <= offset:

@@ -1,7 +1,8 @@
 """The voters of the metadata quorum: DescribeQuorum, AddRaftVoter and RemoveRaftVoter (KIP-853).
 
-A voter is a node id together with the id of its metadata directory. A controller that is no voter is an observer: it
-copies the log, and can be added once it has caught up. The core keeps changes safe (`quorum/membership.rs`).
+A voter is identified by its node id and the id of its metadata directory. A controller that is not a voter is an
+observer: it replicates the log, and can be added once it has caught up. The Rust core enforces the safety of membership
+changes (`quorum/membership.rs`).
 """
 
 from __future__ import annotations
@@ -40,12 +41,12 @@ log = EventLog("voters")
 VOTER_REQUESTS: Final = (DescribeQuorumRequest, AddRaftVoterRequest, RemoveRaftVoterRequest)
 CATCH_UP_CHECK_S: Final = 0.05
 SILENT_MS: Final = 5_000
-"""A voter that the leader has not heard for this long counts as down."""
+"""A voter counts as down if the leader has not heard from it for this long."""
 _Key = tuple[int, uuid.UUID | None]
 
 
 class VoterControl:
-    """One controller's view of the other nodes. It answers requests only while the controller is active."""
+    """One controller's view of the other nodes. It serves requests only while the controller is active."""
 
     def __init__(self, quorum: QuorumRuntime, wall_ms: Callable[[], int]) -> None:
         self.connected: dict[int, Hello] = {}
@@ -63,7 +64,7 @@ class VoterControl:
         """The voters that the last change removed, and when."""
 
     def on_voters(self) -> None:
-        """The voters may have changed."""
+        """Track removed voters after a possible change of the voter set."""
         before, self._voter_keys = self._voter_keys, {(v.node_id, v.directory_id) for v in self._quorum.voters()}
         if before != self._voter_keys:
             self._removed = {key: self._wall_ms() for key in before - self._voter_keys if key[1] is not None}
@@ -79,7 +80,7 @@ class VoterControl:
         self._quorum.set_peer(node_id, None)
 
     def on_heard(self, node_id: int, broker_end_offset: int | None = None) -> None:
-        """A controller sent a raft message to this leader, or a broker fetched from this offset."""
+        """Record a controller's Raft message to this leader, or a broker's fetch from `broker_end_offset`."""
         self._heard_ms[node_id] = self._wall_ms()
         if broker_end_offset is not None:
             self._broker_end_offsets[node_id] = broker_end_offset
@@ -87,7 +88,7 @@ class VoterControl:
             self._caught_up_ms[node_id] = self._heard_ms[node_id]
 
     def controllers(self) -> dict[int, Voter]:
-        """This controller and the connected ones, as they describe themselves."""
+        """Return this controller and the connected ones, as they describe themselves."""
         return {self._own.node_id: self._own} | {
             node_id: Voter(node_id=node_id, directory_id=hello.directory_id, endpoints=hello.endpoints)
             for node_id, hello in self.connected.items()
@@ -95,10 +96,10 @@ class VoterControl:
         }
 
     async def record_directory_ids(self) -> None:
-        """Write the directory ids of configured voters into the log, each once that voter has acknowledged a batch.
+        """Write each configured voter's directory id to the log, once that voter has acknowledged a batch.
 
-        From then on the cluster notices a voter that comes back without its log. Returns when no connected voter is
-        left to record, or when this controller does not lead.
+        The cluster can then detect a voter that restarts without its log. Returns when no connected voter is left to
+        record, or when this controller does not lead.
         """
         with contextlib.suppress(QuorumNotLeaderError):
             while self._quorum.status().is_active and len(self._quorum.voters()) > 1:
@@ -118,7 +119,7 @@ class VoterControl:
         )
 
     async def _change(self, voters: Sequence[Voter], *, waits: bool = True) -> None:
-        # The core takes one change at a time, and the request for the last one may not have waited for it.
+        # The Rust core allows one change at a time, and the previous request may not have waited for its commit.
         status = self._quorum.status()
         await self._quorum.wait_committed(status.log_end_offset - 1, status.epoch)
         proposed = self._quorum.propose_voters(voters)
@@ -127,7 +128,7 @@ class VoterControl:
             await self._quorum.wait_committed(*proposed)
 
     async def handle(self, request: Any, *, cluster_id: str | None) -> Any:
-        """Answer one of `VOTER_REQUESTS`. Raises: QuorumNotLeaderError."""
+        """Serve one of `VOTER_REQUESTS`, or raise `QuorumNotLeaderError` if this node does not lead."""
         if isinstance(request, DescribeQuorumRequest):
             return self._describe()
         is_adding = isinstance(request, AddRaftVoterRequest)
@@ -164,7 +165,12 @@ class VoterControl:
         raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text)
 
     def _can_join(self, node_id: int, directory_id: uuid.UUID) -> bool:
-        """Raises: KafkaError if waiting cannot help; QuorumNotLeaderError."""
+        """Return whether the node is running and has caught up.
+
+        Raises:
+            KafkaError: The request is invalid, so waiting cannot help.
+            QuorumNotLeaderError: This node lost leadership.
+        """
         if not self._quorum.status().is_active:
             raise QuorumNotLeaderError("leadership was lost")
         if any(voter.node_id == node_id for voter in self._quorum.voters()):
@@ -185,7 +191,7 @@ class VoterControl:
             rest = [voter for voter in voters if (voter.node_id, voter.directory_id) != key]
             if len(rest) == len(voters):
                 if key in self._removed and self._wall_ms() < self._removed[key] + SILENT_MS:
-                    return  # a leader that removes itself resigns, so the request may be repeated to its successor
+                    return  # a leader that removes itself resigns, so the request may be retried on its successor
                 known = ", ".join(f"{voter.node_id} ({_text(voter.directory_id)})" for voter in voters)
                 text = f"Node {key[0]} with directory {_text(key[1])} is no voter. The voters are {known}."
                 raise KafkaError(ErrorCode.VOTER_NOT_FOUND, text)

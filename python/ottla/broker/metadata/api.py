@@ -1,4 +1,4 @@
-"""Metadata and DescribeCluster: who is there and who leads what."""
+"""Metadata and DescribeCluster: the brokers, topics and partition leaders of the cluster."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ from ottla.errors import ErrorCode, KafkaError
 log = EventLog("metadata")
 
 NO_OPERATIONS: Final = -(2**31)
-"""Authorised operations were not asked for."""
+"""The client did not request authorized operations."""
 TOPIC_OPERATIONS: Final = sum(1 << bit for bit in (3, 4, 5, 6, 7, 8, 10, 11))
-"""Everything that can be done to a topic: the answer without an authorizer (bits are Kafka's `AclOperation`)."""
+"""All topic operations, as reported without an authorizer. The bits are Kafka's `AclOperation` codes."""
 CLUSTER_OPERATIONS: Final = sum(1 << bit for bit in (5, 7, 8, 9, 10, 11, 12))
 
 ENDPOINT_BROKERS: Final = 1
@@ -54,7 +54,7 @@ class MetadataApi:
     def _brokers(
         self, context: RequestContext, fenced: Collection[int] = ()
     ) -> Iterator[tuple[int, str, int, str | None]]:
-        """Id, host, port and rack of the brokers that this client reaches, this one first, and of these fenced ones."""
+        """Yield id, host, port and rack of this broker, then of other unfenced brokers and those in `fenced`."""
         own_id, known = self.metadata.node_id, self.metadata.image.brokers
         for broker_id in (own_id, *sorted(known.keys() - {own_id})):
             address = self.endpoints.of(broker_id, context.connection, may_be_fenced=broker_id in fenced)
@@ -100,7 +100,7 @@ class MetadataApi:
         )
 
     async def _confirm_leaders(self, topics: Iterable[TopicImage]) -> None:
-        """If a leader of these topics has just died, wait a moment for the next one."""
+        """If a leader of these topics has just failed, wait briefly for its successor."""
         if len(self.metadata.image.brokers) > 1:
             distinct = {topic.topic_id: topic for topic in topics}.values()
             leaders = {partition.leader for topic in distinct for partition in topic.partitions.values()}
@@ -111,9 +111,10 @@ class MetadataApi:
         return image.topic(wanted.name or "") if wanted.topic_id is None else image.topics.get(wanted.topic_id)
 
     async def _create_missing(self, context: RequestContext, asked: Iterable[MetadataRequestTopic]) -> None:
-        """Create topics that are asked for by name and do not exist, and wait until they are served.
+        """Create missing topics that were requested by name, and wait until they are served.
 
-        Kafka first returns UNKNOWN_TOPIC_OR_PARTITION so that the client retries. Here the first response has it.
+        Kafka first returns UNKNOWN_TOPIC_OR_PARTITION so that the client retries. Ottla's first response already
+        includes the topic.
         """
         image = self.metadata.image
         names = {
@@ -208,12 +209,12 @@ class MetadataApi:
 
 
 def _complaint(context: RequestContext, asked: Iterable[MetadataRequestTopic]) -> ErrorCode | None:
-    """What is wrong with the request as a whole."""
+    """Return the error code that applies to the whole request, or None if it is valid."""
     for wanted in asked:
         if context.version < _IDS_FROM_VERSION and (wanted.topic_id is not None or wanted.name is None):
             return ErrorCode.INVALID_REQUEST
         if wanted.topic_id is None and wanted.name is None:
-            return ErrorCode.UNKNOWN_SERVER_ERROR  # what Apache Kafka 4.3.1 answers
+            return ErrorCode.UNKNOWN_SERVER_ERROR  # as returned by Apache Kafka 4.3.1
     return None
 
 

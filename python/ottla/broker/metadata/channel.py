@@ -15,10 +15,11 @@ class ControllerChannel(Protocol):
         """The id of the active controller, or -1 if none is known."""
 
     def is_alone(self, image: MetadataImage) -> bool:
-        """Whether this node is the whole cluster, so that a partition can have only one replica."""
+        """Return whether this node is the whole cluster, so that a partition can have only one replica."""
 
     async def handle(self, request: Any) -> Any:
         """Return the controller's response, after the records it depends on are committed and applied here.
 
-        Raises: KafkaError with NOT_CONTROLLER.
+        Raises:
+            KafkaError: NOT_CONTROLLER if no controller is active.
         """

@@ -14,10 +14,10 @@ from ottla.broker.network.connection import Connection
 class BrokerEndpoints:
     metadata: MetadataPublisher
     advertised: Mapping[str, Endpoint]
-    """This broker's, by listener name. A missing entry, host or port is the one that the client connected to."""
+    """This broker's advertised listeners, by name. Missing values default to the address the client connected to."""
 
     def of(self, broker_id: int, client: Connection, *, may_be_fenced: bool = False) -> tuple[str, int] | None:
-        """Return a broker's host and port on the client's listener; None if it is unknown, fenced or lacks that."""
+        """Return a broker's host and port on the client's listener; None if it is unknown, fenced or not on it."""
         if broker_id == self.metadata.node_id:
             endpoint = self.advertised.get(client.listener_name)
             host, port = client.local

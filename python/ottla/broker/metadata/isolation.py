@@ -1,7 +1,7 @@
-"""A broker that is cut off from the controller sends its clients to the other brokers.
+"""Disconnects the clients of a broker that is partitioned from the controller, so that they find the new leaders.
 
-Such a broker does not learn that it is fenced. Its producers would time out and its consumers would wait until their
-metadata expires, minutes later. Every client asks for metadata when a connection ends, so the broker ends them all.
+Such a broker does not learn that it is fenced. Its producers would time out, and its consumers would wait minutes for
+their metadata to expire. Clients refresh their metadata when a connection closes, so the broker closes them all.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ ANSWER_S: Final = 0.5
 PAUSE_S_MIN: Final = 0.5
 PAUSE_S_MAX: Final = 30.0
 PAUSE_SHARE: Final = 0.125
-"""Of the silence so far, between two disconnections. A client may have asked before another broker led."""
+"""Delay between disconnections, as a fraction of the outage so far. A client may have refreshed before failover."""
 
 
 async def watch_isolation(
     lifecycle: BrokerLifecycle, metadata: MetadataPublisher, peers: BrokerPeers, disconnect_all: Callable[[], None]
 ) -> None:
-    """Call `disconnect_all` now and then while heartbeats get no answer and others may lead. Runs until cancelled."""
+    """Call `disconnect_all` repeatedly while heartbeats fail and other brokers may lead. Runs until cancelled."""
     session_s = metadata.config.integer("broker.session.timeout.ms") / 1000
     while True:
         answered_s = lifecycle.answered_s
@@ -51,9 +51,9 @@ async def watch_isolation(
 
 
 async def may_be_replaced(node_id: int, others: list[BrokerRegistration], peers: BrokerPeers) -> bool:
-    """Whether another broker takes this one for fenced, or none answers although one may run.
+    """Return whether another broker sees this one as fenced, or none responds although one may be running.
 
-    False where the controllers or all other brokers have merely ended: this broker then still serves what it leads.
+    False if the controllers or all other brokers have simply exited. This broker then keeps serving its partitions.
     """
     lists_this: list[bool] = []
     silent = {broker.broker_id for broker in others}

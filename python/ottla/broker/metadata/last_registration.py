@@ -1,11 +1,11 @@
-"""Whether this broker still has all that it acknowledged when it last ran.
+"""Detects whether this broker may have lost acknowledged records since its previous run.
 
-A broker that ended in order says so when it registers: its replicas may lead again. So may those of a process that was
-killed, as long as the machine has run on: what is acknowledged was written to files before, and the kernel keeps that.
-A machine that went down takes it along, and so may a sync that failed. After either the broker says nothing.
+After a clean shutdown, the broker registers with its previous broker epoch, so its replicas may lead again. The same
+holds for a killed process if the host did not reboot: acknowledged records were written to files, and the page cache
+keeps them. A host crash or a failed fsync can lose them. After either, the broker registers without a previous epoch.
 
-The file names incarnations, because a broker knows its incarnation before it registers. It may be killed before it
-learns its epoch.
+The file stores incarnation ids, because a broker knows its incarnation id before it registers, and may be killed before
+it learns its epoch.
 """
 
 from __future__ import annotations
@@ -28,23 +28,24 @@ _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 class LastRegistration:
-    """The runs of which nothing is lost, in a file beside the metadata. Methods touch the disk."""
+    """A file in the metadata directory that lists the incarnations whose data is intact. Methods block on disk I/O."""
 
     def __init__(self, directory: str | None) -> None:
-        """Args: directory: None for a single broker, which has no other replica to yield to and keeps no file."""
+        """Use the file in `directory`. Pass None for a single broker, which has no other replicas and needs no file."""
         self.has_opened_logs = False
-        """A stop syncs only logs that are open, and a killed run may have left others unsynced."""
+        """Shutdown syncs only open logs, and a killed run may have left unopened ones unsynced."""
         self._incarnation_ids: list[str] = []
         self._path = None if directory is None else Path(directory) / FILE
 
     def begin(
         self, incarnation_id: uuid.UUID, registered: BrokerRegistration | None, log_dirs: Sequence[LogDirInfo]
     ) -> int:
-        """Note a run before it registers. Returns the epoch of `registered` if nothing was lost since; -1 otherwise.
+        """Record a run before it registers. Return the epoch of `registered` if nothing was lost since, else -1.
 
         Args:
-            registered: What the controller has of this broker.
-            log_dirs: As the start found them. One that hung at the stop lacks the marker of a clean stop.
+            incarnation_id: The id of this run.
+            registered: This broker's current registration in the metadata.
+            log_dirs: The log directories at startup. One that hung during shutdown has no clean shutdown marker.
         """
         self._incarnation_ids, previous_epoch = [str(incarnation_id)], -1
         if registered is not None and self._has_all_of(registered, log_dirs):
@@ -54,7 +55,7 @@ class LastRegistration:
         return previous_epoch
 
     def end(self) -> None:
-        """The broker has stopped in order: everything is synced, and nothing will be written any more."""
+        """Record a clean shutdown. Call this after everything is synced and all writes have ended."""
         if self.has_opened_logs:
             self._write(is_clean=True)
 
@@ -66,7 +67,7 @@ class LastRegistration:
             found = json.loads(self._path.read_text())
             if not ((found["is_clean"] and were_logs_closed) or (found["boot_id"] and found["boot_id"] == _boot_id())):
                 return False
-            if "broker_epoch" in found:  # as earlier releases wrote it
+            if "broker_epoch" in found:  # the format of earlier releases
                 return bool(found["broker_epoch"] == registered.broker_epoch)
             return str(registered.incarnation_id) in found["incarnation_ids"]
         except (OSError, ValueError, KeyError, TypeError):
@@ -77,7 +78,7 @@ class LastRegistration:
             return
         text = json.dumps({"incarnation_ids": self._incarnation_ids, "is_clean": is_clean, "boot_id": _boot_id()})
         beside = self._path.with_suffix(".tmp")
-        with contextlib.suppress(OSError):  # without it the broker has to fetch more when it comes back
+        with contextlib.suppress(OSError):  # without the file, the broker only has more to fetch after a restart
             with beside.open("w") as file:
                 file.write(text)
                 file.flush()
@@ -86,7 +87,7 @@ class LastRegistration:
 
 
 def _boot_id() -> str:
-    """Changes when the machine starts; "" where the system does not say."""
+    """Return the id that changes on each boot of the host, or "" if the OS does not provide one."""
     try:
         return _BOOT_ID.read_text().strip()
     except OSError:

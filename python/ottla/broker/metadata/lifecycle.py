@@ -1,4 +1,4 @@
-"""This broker in the eyes of the controller: registered under an epoch, kept alive by heartbeats, unfenced, let go."""
+"""The broker's lifecycle with the controller: registration, heartbeats, unfencing and controlled shutdown."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ from ottla.errors import ErrorCode, KafkaError
 log = EventLog("lifecycle")
 
 RETRY_S: Final = 0.1
-"""Between attempts while the controller cannot answer or does not let the broker in yet."""
+"""Retry delay while the controller is unavailable or has not yet accepted or unfenced the broker."""
 LEAVING_S: Final = 0.05
-"""Between questions whether the broker may go."""
+"""Heartbeat interval during a controlled shutdown."""
 
 
 _REFUSALS: Final = {
@@ -46,11 +46,11 @@ _REFUSALS: Final = {
     ErrorCode.INVALID_REGISTRATION: "the controller's log says why; a log directory may be another broker's",
     ErrorCode.UNSUPPORTED_VERSION: "the cluster runs at feature levels that this release does not know",
 }
-"""What a controller elsewhere means: its answer holds a code, and no words."""
+"""Explanations of registration errors, because the response has an error code but no message."""
 
 
 class BrokerLifecycle:
-    """Registers and stays registered. `broker_epoch` is -1 before `start`."""
+    """Registers the broker and keeps it registered. `broker_epoch` is -1 before `start`."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class BrokerLifecycle:
     ) -> None:
         self.broker_epoch = -1
         self.answered_s = 0.0
-        """When a controller last answered a heartbeat, by Trio's clock."""
+        """The time of the last heartbeat response, on Trio's clock."""
         self._answered = trio.Event()
         self._wants_shut_down = False
         self._controller = controller
@@ -95,10 +95,13 @@ class BrokerLifecycle:
         )
 
     async def start(self, *, previous_broker_epoch: int = -1) -> None:
-        """Register and return once the broker is unfenced and its partitions are served.
+        """Register, and wait until the broker is unfenced and its partitions are served.
 
-        Args: previous_broker_epoch: Of the last run, if all that it acknowledged is still here.
-        Raises: KafkaError, if the controller refuses what will not change by itself.
+        Args:
+            previous_broker_epoch: The epoch of the previous run if it lost no acknowledged records, else -1.
+
+        Raises:
+            KafkaError: The controller rejected the broker with a non-retriable error.
         """
         self._registration = replace(self._registration, previous_broker_epoch=previous_broker_epoch)
         await self._register()
@@ -110,13 +113,13 @@ class BrokerLifecycle:
         log.info("unfenced", broker_epoch=self.broker_epoch)
 
     async def run(self) -> None:
-        """Send heartbeats until cancelled. Raises: KafkaError as `start`, if this broker was forgotten."""
+        """Send heartbeats until cancelled. Raises as `start` if the broker has to register again and is rejected."""
         while True:
             await trio.sleep(self._heartbeat_interval_s)
             await self._heartbeat()
 
     async def leave(self) -> None:
-        """Return when others lead what this broker led, and all know it. It serves until then."""
+        """Request a controlled shutdown, and serve until all brokers know the new leaders of this one's partitions."""
         self._wants_shut_down = True
         while True:
             response = await self._heartbeat()
@@ -126,11 +129,11 @@ class BrokerLifecycle:
             await trio.sleep(LEAVING_S)
 
     async def wait_answered(self) -> None:
-        """Return when a controller answers the next heartbeat."""
+        """Wait for the next heartbeat response."""
         await self._answered.wait()
 
     async def allocate_producer_ids(self) -> range:
-        """Get a block of producer ids from the controller. Raises: KafkaError."""
+        """Get a block of producer ids from the controller, or raise `KafkaError`."""
         request = AllocateProducerIdsRequest(broker_id=self.node_id, broker_epoch=self.broker_epoch)
         response: AllocateProducerIdsResponse = await self._controller.handle(request)
         if response.error_code is not ErrorCode.NONE:
@@ -138,9 +141,10 @@ class BrokerLifecycle:
         return range(response.producer_id_start, response.producer_id_start + response.producer_id_len)
 
     async def assign_replicas_to_dirs(self, assignments: Mapping[Replica, uuid.UUID]) -> None:
-        """Tell the controller in which log directories replicas of this broker are; it keeps those that it knows.
+        """Report the log directories of this broker's replicas. The controller ignores unknown replicas.
 
-        Raises: KafkaError.
+        Raises:
+            KafkaError: The request failed as a whole.
         """
         directories: dict[uuid.UUID, dict[uuid.UUID, list[int]]] = {}
         for (topic_id, index), directory in assignments.items():
@@ -184,7 +188,7 @@ class BrokerLifecycle:
             await trio.sleep(RETRY_S)
 
     async def _heartbeat(self, *, is_starting: bool = False) -> BrokerHeartbeatResponse | None:
-        """Register anew if the controller forgot this broker. None: there was no answer."""
+        """Send a heartbeat, and register again if the registration was lost. Return None if the request failed."""
         request = BrokerHeartbeatRequest(
             broker_id=self.node_id,
             broker_epoch=self.broker_epoch,
@@ -212,5 +216,5 @@ def _partition(index: int) -> AssignReplicasToDirsRequestPartitionData:
 
 
 def _may_pass(refusal: ErrorCode) -> bool:
-    """Whether asking again can help: another broker of this id may end, another controller may take over."""
+    """Return whether a retry may succeed, because a duplicate broker may exit or another controller take over."""
     return refusal.retriable or refusal is ErrorCode.DUPLICATE_BROKER_REGISTRATION

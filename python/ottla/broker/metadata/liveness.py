@@ -1,9 +1,9 @@
-"""What a Metadata response must know of other brokers in the moment of a failover.
+"""Liveness checks that keep Metadata responses accurate during a failover.
 
-A client that loses its connection to a leader asks another broker at once, often before any node has noticed the
-loss. If the response names the dead leader, librdkafka asks again only a second later. So a broker first has each
-leader in the response answer a request. If one does not, the response waits until the controller has fenced it.
-See docs/decisions/failover.md.
+A client that loses its connection to a leader immediately requests metadata from another broker, often before any node
+has detected the failure. If the response names the dead leader, librdkafka waits a second before it retries. So a
+broker first pings each leader in the response. If one does not respond, the response is held until the controller has
+fenced it. See docs/decisions/failover.md.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
     from ottla.broker.rpc.broker_peers import BrokerPeers
 
 HOLD_S: Final = 1.0
-"""How long responses wait for a silent broker. After that none waits for it until it has answered again."""
+"""How long responses are held for an unresponsive broker. After that, none are held until it has responded again."""
 RETRY_S: Final = 0.01
 LISTED_S: Final = 3.0
 """How long a fenced broker counts as `just_fenced`."""
 _PING: Final = FetchRequest(max_wait_ms=0)
-"""The I/O thread answers it, however busy the other broker's Python is."""
+"""The other broker's I/O thread serves this request, even while its event loop is busy."""
 _LIBRDKAFKA: Final = re.compile("rdkafka|^confluent-kafka")
 """The software names of librdkafka and its bindings."""
 _LIBRARY_VERSION: Final = re.compile(r"rdkafka-v?(\d{1,4})\.(\d{1,4})\.")
@@ -40,13 +40,11 @@ _DROPS_BROKERS_FROM: Final = (2, 10)
 
 
 def needs_fenced_brokers(software_name: str, software_version: str) -> bool:
-    """Whether a client drops a partition's new leader if the same Metadata response no longer lists the old one.
+    """Return whether a client drops a partition's new leader if the same Metadata response omits the old one.
 
-    True for librdkafka from 2.10 on, and for a binding that does not report its librdkafka's version. Other clients
-    must not see a fenced broker, because they treat each listed broker as live.
-
-    Args:
-        software_name, software_version: From the client's ApiVersions request (KIP-511).
+    True for librdkafka 2.10 and later, and for a binding that does not report its librdkafka version. Other clients
+    must not see a fenced broker, because they treat each listed broker as live. The arguments come from the client's
+    ApiVersions request (KIP-511).
     """
     if not _LIBRDKAFKA.search(software_name):
         return False
@@ -57,7 +55,7 @@ def needs_fenced_brokers(software_name: str, software_version: str) -> bool:
 
 
 class Liveness:
-    """Asks other brokers whether they live, one request at a time for each. Idle brokers send nothing."""
+    """Pings other brokers on demand, with at most one request in flight per broker."""
 
     def __init__(self, peers: BrokerPeers) -> None:
         self._peers = peers
@@ -66,11 +64,11 @@ class Liveness:
         self._silent: set[int] = set()
         self._asking: set[int] = set()
         self._next: dict[int, trio.Event] = {}
-        """By broker, what the next request settles. One that is under way may have been answered before a crash."""
+        """By broker, an event that the next ping sets. A ping already in flight may have succeeded before a crash."""
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Ask on demand, until cancelled."""
+        """Ping on demand, until cancelled."""
         async with trio.open_nursery() as self._nursery:
             task_status.started()
             await trio.sleep_forever()
@@ -82,11 +80,11 @@ class Liveness:
         self._silent &= unfenced
 
     def just_fenced(self) -> Collection[int]:
-        """The brokers that were fenced within `LISTED_S`."""
+        """Return the brokers that were fenced within the last `LISTED_S` seconds."""
         return [broker_id for broker_id, at_s in self._fenced_s.items() if trio.current_time() < at_s + LISTED_S]
 
     async def confirm(self, broker_ids: Iterable[int]) -> None:
-        """Return when each broker has answered since this call or is fenced; after `HOLD_S` at the latest."""
+        """Wait until each broker has responded since this call or is fenced, for at most `HOLD_S`."""
         assert self._nursery is not None
         waits = []
         for broker_id in sorted(self._unfenced.intersection(broker_ids)):

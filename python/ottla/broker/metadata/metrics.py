@@ -49,7 +49,7 @@ def count_changes(counts: Counter[str], node_id: int, published: Published) -> N
 def replication_families(
     image: MetadataImage, config: BrokerConfig, node_id: int, counts: Counter[str]
 ) -> Iterator[Family]:
-    """The state of the partitions now, and the counts of `count_changes`."""
+    """Yield gauges for the current state of the partitions, and the counters from `count_changes`."""
     found = Counter("fenced_brokers" if broker.fenced else "active_brokers" for broker in image.brokers.values())
     for topic in image.topics.values():
         overrides = image.config(ResourceType.TOPIC, topic.name)
@@ -69,7 +69,7 @@ def replication_families(
 
 
 def controller_families(image: MetadataImage, node_id: int, leader_id: int) -> Iterator[Family]:
-    """The quorum as this node knows it. Args: leader_id: -1 if it knows no active controller."""
+    """Yield the metrics of the quorum. `leader_id` is -1 if no active controller is known."""
     for name, text, value in (
         ("active_controller", "1 on the active controller (ActiveControllerCount).", int(leader_id == node_id)),
         ("controller_id", "The active controller, -1 for none (current-leader).", leader_id),

@@ -27,24 +27,28 @@ from ottla.errors import ErrorCode
 
 
 class Published(Struct, frozen=True, kw_only=True):
-    """What one publication changed, for who follows the metadata (coordinators, limits)."""
+    """The result of one publication, as passed to subscribers such as coordinators and quotas."""
 
     image: MetadataImage
     delta: MetadataDelta
     config: BrokerConfig
-    """This broker's configuration under the image's dynamic settings."""
+    """This broker's configuration, including the image's dynamic settings."""
     is_retry: bool = False
-    """Nothing changed but that partitions which could not be opened before now are."""
+    """The only change is that partitions which previously failed to open are now open."""
     is_registered: bool = True
-    """The broker has registered since it started. What it leads before is what it led when it last ended: once it is
-    unfenced, all that it goes on to lead has a new epoch (`on_broker_returned`)."""
+    """Whether the broker has registered since startup.
+
+    Until then, the metadata shows the leadership of its previous run. Once it is unfenced, every partition that it
+    still leads has a new epoch (`on_broker_returned`).
+    """
 
 
 class MetadataPublisher:
     """This broker's view of the cluster metadata."""
 
     def __init__(self, *, node_id: int, config: BrokerConfig, incarnation_id: uuid.UUID) -> None:
-        """
+        """Create a publisher with an empty image.
+
         Args:
             config: The static configuration. Dynamic settings come with the metadata.
             incarnation_id: The id with which this run of the broker registers.
@@ -53,47 +57,45 @@ class MetadataPublisher:
         self.incarnation_id = incarnation_id
         self.image: MetadataImage = EMPTY_IMAGE
         self.config = config
-        """With the dynamic settings of the newest image, which may not be published yet."""
+        """The configuration with the dynamic settings of the newest image, which may not be published yet."""
         self.unavailable: Mapping[tuple[str, int], bytes] = {}
         """Topic ids of this broker's partitions that are not open although they should be."""
         self.out_of_reach: Mapping[tuple[str, int], bytes] = {}
-        """Those of them that are in an offline log directory."""
+        """The subset of `unavailable` that is in an offline log directory."""
         self._delta = MetadataDelta(EMPTY_IMAGE)
         self._offset = -1
         self._epoch = -1
         self._has_gathered = False
         self._woken = trio.Event()
         self._held_up: list[tuple[int, int, Sequence[trio.Event]]] = []
-        """First and last offset of publications, and their disk work that is late."""
+        """First and last offset of each publication with delayed disk work, and that work's completion events."""
         self._published_offset = -1
         self._waiters: list[tuple[int, int, trio.Event]] = []
         self._waiter_count = 0
         self._followers: list[Callable[[Published], None]] = []
 
     def follow(self, follower: Callable[[Published], None]) -> None:
-        """Have `follower` called after each publication, on the event loop; it must not block or fail."""
+        """Call `follower` on the event loop after each publication. It must not block or raise."""
         self._followers.append(follower)
 
     def on_committed(self, records: Iterable[MetadataRecord], *, last_offset: int, epoch: int) -> None:
-        """Take in committed records that end at `last_offset`. Raises: InconsistentMetadata."""
+        """Replay committed records that end at `last_offset`. May raise `InconsistentMetadata`."""
         self._delta.replay_all(records)
         self._offset, self._epoch = last_offset, epoch
         self._has_gathered = True
         self._woken.set()
 
     def topic(self, name: str) -> TopicImage | None:
-        """A topic of the metadata as far as it is known, published or not."""
+        """Look up a topic in the latest committed metadata, published or not."""
         return self._delta.topic(name)
 
     @property
     def registration(self) -> BrokerRegistration | None:
-        """This broker's, as far as the metadata is known, published or not. It may be that of an earlier run."""
+        """This broker's latest committed registration, published or not. It may belong to an earlier run."""
         return self._delta.brokers.get(self.node_id)
 
     async def wait_published(self, offset: int) -> None:
-        """Return when everything up to and including `offset` is applied here, and what the change at that offset asked
-        of disks is done.
-        """
+        """Wait until everything up to and including `offset` is applied, and the disk work for `offset` is done."""
         if self._published_offset < offset:
             event = trio.Event()
             self._waiter_count += 1
@@ -115,7 +117,7 @@ class MetadataPublisher:
         )
 
     def missing_error(self, topic: str, partition: int) -> ErrorCode:
-        """What to answer for a partition that the data plane does not serve."""
+        """Return the error code for a partition that the data plane does not serve."""
         if (topic, partition) in self.unavailable:
             return ErrorCode.KAFKA_STORAGE_ERROR
         if self.image.partition(topic, partition) is not None:
@@ -123,12 +125,12 @@ class MetadataPublisher:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
     def offline_replicas(self, partition: PartitionRegistration, *, is_away: bool) -> tuple[int, ...]:
-        """The replicas that are offline. Args: is_away: This broker's replica is in an offline log directory."""
+        """Return the offline replicas. `is_away` means that this broker's replica is in an offline log directory."""
         own, image = self.node_id, self.image
         return tuple(r for r in partition.replicas if (is_away if r == own else not image.is_online(partition, r)))
 
     def is_registered(self, image: MetadataImage) -> bool:
-        """Whether an image has the registration of this run of the broker."""
+        """Return whether an image has the registration of this run of the broker."""
         registration = image.brokers.get(self.node_id)
         return registration is not None and registration.incarnation_id == self.incarnation_id
 

@@ -20,7 +20,7 @@ from ottla.broker.network.context import RequestContext
 from ottla.errors import ErrorCode
 
 PARTITIONS_MAX: Final = 2000
-"""Partitions in one page, whatever is asked for (`max.request.partition.size.limit`)."""
+"""Upper bound for the partitions in one page (Kafka: `max.request.partition.size.limit`)."""
 
 
 @dataclass(slots=True)
@@ -42,7 +42,7 @@ class TopicPartitionsApi:
             if names and names[0] == cursor.topic_name:
                 first_index = cursor.partition_index
         if cursor is None and any(not topic.name for topic in request.topics):
-            return _refused(request, ErrorCode.UNKNOWN_SERVER_ERROR)  # what Apache Kafka 4.3.1 answers
+            return _refused(request, ErrorCode.UNKNOWN_SERVER_ERROR)  # as returned by Apache Kafka 4.3.1
         found: list[DescribeTopicPartitionsResponseTopic] = []
         left = max(1, min(request.response_partition_limit, PARTITIONS_MAX))
         for name in names:
@@ -59,7 +59,7 @@ class TopicPartitionsApi:
     def _topic(
         self, name: str, *, first_index: int, partitions_max: int
     ) -> tuple[DescribeTopicPartitionsResponseTopic, int | None]:
-        """Describe one topic; also the index to go on from, if not all its partitions found room."""
+        """Describe one topic, and return the next partition index if not all partitions fit into the page."""
         metadata = self.metadata
         topic = metadata.image.topic(name)
         if topic is None:

@@ -1,7 +1,7 @@
-"""ApiVersions: what this broker speaks and which features are finalised. Served before anything else (KIP-511).
+"""ApiVersions: the supported API versions and finalized features. It is a client's first request (KIP-511).
 
-From version 5 on a client may say whom it means to reach, by what Metadata told it: where another cluster or node has
-taken the address over, it is told to begin with its bootstrap servers again.
+From version 5, a client may name the cluster and node that it expects, based on its metadata. If a different cluster or
+node now has the address, the client gets REBOOTSTRAP_REQUIRED.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from ottla.errors import ErrorCode
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 _SOFTWARE_FROM_VERSION: Final = 3
 _ZERO_MINIMUM_FROM_VERSION: Final = 4
-"""Older clients stumble over features whose lowest level is 0; they are not shown any (KAFKA-17011)."""
+"""Older clients fail on features whose minimum level is 0, so those features are omitted (KAFKA-17011)."""
 
 _NO_NODE: Final = -1
 _ANYBODY: Final = (None, _NO_NODE)
@@ -50,7 +50,7 @@ class VersionsApi:
         return with_features(self.api_keys, self.metadata.image, context.version)
 
     def _address_error(self, request: ApiVersionsRequest) -> ErrorCode:
-        """Check the cluster and the node that the client means to reach. Before version 5 it names none."""
+        """Check the cluster id and node id that the client expects. Requests before version 5 have neither."""
         meant = (request.cluster_id, request.node_id)
         if meant in (_ANYBODY, (self.cluster_id, self.metadata.node_id)):
             return ErrorCode.NONE
@@ -59,7 +59,7 @@ class VersionsApi:
 
 
 def with_features(api_keys: tuple[ApiVersion, ...], image: MetadataImage, version: int) -> ApiVersionsResponse:
-    """The response that names these APIs, the supported features and the finalised ones."""
+    """Build the response that lists these APIs, the supported features and the finalized features."""
     return ApiVersionsResponse(
         api_keys=api_keys,
         supported_features=tuple(

@@ -37,7 +37,8 @@ class Metadata:
         advertised: Mapping[str, Endpoint],
         registered: Sequence[RegisteredEndpoint],
     ) -> None:
-        """
+        """Create the components and register their handlers.
+
         Args:
             advertised: See `BrokerEndpoints`.
             registered: The listeners with which the broker registers.

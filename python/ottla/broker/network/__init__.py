@@ -1,1 +1,1 @@
-"""Connections as far as Python sees them: requests in, replies out, and the way to other brokers."""
+"""The Python side of client connections: accepting them, dispatching requests and sending responses."""

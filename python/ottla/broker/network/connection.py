@@ -1,8 +1,8 @@
-"""One connection: the answers that Python owes it, and its end.
+"""One client connection: its pending response, its authentication state and its closing.
 
-Bytes never pass through here: the native I/O thread has the socket, and serves Produce and Fetch. `Network` hands on
-what that says about this connection: a request of another API, at most one at a time, or that the connection is over.
-So an idle connection has no task, and costs the event loop nothing.
+No socket I/O happens here. The native I/O thread owns the socket and serves Produce and Fetch. `Network` forwards its
+events for this connection: a request for another API (at most one at a time), or the closing of the connection. An idle
+connection therefore has no task, and costs the event loop nothing.
 """
 
 from __future__ import annotations
@@ -28,28 +28,28 @@ EVERYTHING: Final = 0
 NOTHING: Final = -1
 TOKENS: Final = -2
 UNIDENTIFIED: Final = -3
-"""How far a connection is let in (`DataPlane.admit`); other numbers are those of principals."""
+"""Admission levels of a connection (`DataPlane.admit`). Other values identify principals."""
 
 QUESTION: Final = -2
-"""In the place of an API key: the data plane asks for permissions (`DataPlane.permit`)."""
+"""A pseudo API key with which the data plane queries permissions (`DataPlane.permit`)."""
 
 
 class Dispatch(Protocol):
-    """Where requests are answered (`dispatch`)."""
+    """The request dispatcher. `dispatch.Dispatcher` implements it."""
 
     def begin(self, connection: Connection, request: Request) -> Response | PendingReply | NeedsTask:
-        """Answer a request as far as that goes without a task."""
+        """Handle a request synchronously, or return `NEEDS_TASK` if that is not possible."""
 
     async def __call__(self, connection: Connection, request: Request) -> Response:
-        """Answer a request, whatever it takes."""
+        """Handle any request in a task."""
 
 
 Start = Callable[..., Any]
-"""`Nursery.start_soon` of the nursery in which requests are answered."""
+"""`Nursery.start_soon` of the nursery in which requests are handled."""
 
 
 class CloseConnection:
-    """An answer that ends the connection: no response can be encoded, or none may be given."""
+    """A handler result that closes the connection, because no response can be encoded or none is allowed."""
 
     __slots__ = ("reason",)
 
@@ -58,7 +58,7 @@ class CloseConnection:
 
 
 class FinalResponse:
-    """An answer after which the connection ends."""
+    """A response after which the connection is closed."""
 
     __slots__ = ("answer", "reason")
 
@@ -68,7 +68,7 @@ class FinalResponse:
 
 
 class NeedsTask:
-    """A request can only be answered by a task."""
+    """A marker for a request that must be handled in a task."""
 
 
 NEEDS_TASK: Final = NeedsTask()
@@ -77,35 +77,35 @@ Response = bytes | CloseConnection | FinalResponse | None
 """Response header and body; None: the request has no response."""
 
 PARKING: Final = frozenset({ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP, ApiKey.SHARE_FETCH})
-"""Requests that wait for other clients, perhaps for minutes: their tasks are given up when their own client leaves.
+"""Requests that may wait minutes for other clients. Their tasks are cancelled when their own client disconnects.
 
-The core's `WAITING_FOR_OTHERS` are the same: only of these does it say at once that their client is gone.
+This must match `WAITING_FOR_OTHERS` in the Rust core, which reports a disconnect immediately only for these APIs.
 """
 UNKNOWN_SOFTWARE: Final = ("unknown", "unknown")
 
 
 class Identity:
-    """Who a client has proved to be."""
+    """The authenticated identity of a client."""
 
     __slots__ = ("by_token", "expires_wall_ms", "new_authenticator", "principal")
 
     def __init__(self, principal: str, *, by_token: bool = False, expires_wall_ms: int | None = None) -> None:
         self.principal = principal
         self.new_authenticator: Callable[[], Authenticator]
-        """Makes the authenticator at which it is to prove that again."""
+        """Creates the authenticator for re-authentication."""
         self.by_token = by_token
-        """By a delegation token, with which no other can be had."""
+        """Whether the client used a delegation token, in which case it cannot obtain other tokens."""
         self.expires_wall_ms = expires_wall_ms
-        """When what it proved it with is over."""
+        """When the client's credential expires, in Unix ms."""
 
 
 class AuthenticatingConnection(Protocol):
-    """A connection whose client logs in."""
+    """A connection whose client is authenticating."""
 
     peer: tuple[str, int]
 
     def admit(self, admission: int) -> None:
-        """Expect tokens without headers next. Raises: AuthenticationFailed."""
+        """Set the admission level, for example to expect raw SASL tokens. May raise `AuthenticationFailed`."""
 
     def on_authenticated(self, identity: Identity, expires_ms: int | None) -> None:
         """Serve the client until its session ends (monotonic ms; None: never)."""
@@ -145,7 +145,7 @@ class Listener(Protocol):
 
 
 class Connection:
-    """A client's connection, from the moment it is accepted until its end."""
+    """A client connection, from accept to close."""
 
     __slots__ = (
         "_dispatch",
@@ -181,19 +181,20 @@ class Connection:
         start: Start,
         listener: Listener | None = None,
     ) -> None:
-        """
+        """Create the state of an accepted connection.
+
         Args:
             local: The address that the client connected to.
-            listener: Authenticates and authorizes the client. None: it may do everything.
+            listener: Authenticates and authorizes the client. None allows everything.
         """
         self._plane = plane
         self._dispatch = dispatch
         self._start = start
         self._is_over = False
         self._parked: PendingReply | None = None
-        """The answer that is to come without a task."""
+        """The pending response of a handler that runs without a task."""
         self._work: trio.CancelScope | None = None
-        """Around a handler that may have to wait for other clients."""
+        """The cancel scope of a handler that may wait for other clients."""
         self.peer = peer
         self.local = local
         self.listener_name = listener_name
@@ -204,18 +205,18 @@ class Connection:
         """Evicts the response that the data plane has cached for this client."""
         self._listener = listener
         self.principal = ANONYMOUS
-        """Whom the connection belongs to, as `type:name`."""
+        """The client's principal, as `type:name`."""
         self.authenticator: Authenticator | None = None if listener is None else listener.new_authenticator()
-        """Keeps the client out until it is authenticated."""
+        """Handles all requests until the client is authenticated."""
         self.identity: Identity | None = None
-        """Who the client has proved to be."""
+        """The client's authenticated identity."""
         self.expires_ms: int | None = None
-        """When it must prove that again."""
+        """When the client must re-authenticate, in monotonic ms."""
         self._is_unidentified = listener is not None and listener.admission == UNIDENTIFIED
         self._is_attached = False
 
     def on_request(self, request: Request) -> None:
-        """Answer a request now, or see to it that it will be. A bug of ours ends this connection only."""
+        """Respond to a request now, or start handling it. An internal error closes only this connection."""
         try:
             if self._is_unidentified:
                 self._identify()
@@ -235,10 +236,10 @@ class Connection:
             self._fail(error)
 
     def on_over(self, reason: str | None) -> None:
-        """The connection is over. A handler at work goes on, unless it waits for other clients, for nobody.
+        """Clean up after the connection has closed. A running handler continues, unless it waits for other clients.
 
         Args:
-            reason: Why, if it was ended from this side.
+            reason: Why the broker closed the connection, or None if there is nothing to log.
         """
         self._is_over = True
         if self._work is not None:
@@ -251,20 +252,20 @@ class Connection:
             log.info("connection_closed", peer=f"{self.peer[0]}:{self.peer[1]}", reason=reason)
 
     def admit(self, admission: int) -> None:
-        """Say how far the data plane is to let the client in."""
+        """Set the connection's admission level in the data plane."""
         self._plane.admit(self.session_id, admission)
 
     def mute(self, wait_ms: int) -> None:
-        """Begin none of the client's requests for a while."""
+        """Stop processing the client's requests for `wait_ms`."""
         self._plane.mute(self.session_id, now_ms() + wait_ms)
 
     def on_authenticated(self, identity: Identity, expires_ms: int | None) -> None:
-        """The client has proved who it is."""
+        """Record a successful authentication, and admit the client."""
         self.identity, self.expires_ms, self.authenticator = identity, expires_ms, None
         self._attach(identity.principal)
 
     def authenticate_again(self) -> None:
-        """Have the client prove once more who it is, before it is served anything else."""
+        """Require the client to re-authenticate before any other request is served."""
         if self.identity is not None and self.authenticator is None:
             self.evict_cached_response()
             self.expires_ms = None
@@ -272,7 +273,7 @@ class Connection:
             self.admit(NOTHING)
 
     def check_session(self, now: int) -> None:
-        """End what has taken too long: an authentication, or a session."""
+        """Close the connection if authentication has timed out. Require re-authentication if the session expired."""
         if self.authenticator is not None:
             if self.authenticator.is_late:
                 self._plane.refuse(self.session_id, "it took too long to authenticate")
@@ -280,7 +281,7 @@ class Connection:
             self.authenticate_again()
 
     def _identify(self) -> None:
-        """Find out whose the connection is. Certificates come with the handshake, before the first request."""
+        """Determine the principal. A client certificate is available after the handshake, before the first request."""
         assert self._listener is not None
         self._is_unidentified = False
         self._attach(self._listener.principal_of(self.session_id))
@@ -298,7 +299,7 @@ class Connection:
         self._is_attached = False
 
     def _permit(self, question: Request) -> None:
-        """Tell the data plane what this principal may do."""
+        """Respond to the data plane's query for this principal's permissions."""
         decided = [] if self._listener is None else self._listener.permissions(self, question[5])
         self._plane.permit(self.session_id, decided)
 
@@ -320,7 +321,7 @@ class Connection:
             answer: Response = None
             if request[1] in PARKING:
                 if self._is_over:
-                    return  # its client left before this task began, and would wait and take records for nobody
+                    return  # the client has disconnected already, so the handler would wait and acquire records in vain
                 with trio.CancelScope() as self._work:
                     answer = await self._dispatch(self, request)
                 self._work = None

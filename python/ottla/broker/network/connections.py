@@ -1,7 +1,7 @@
-"""The broker's connections, as far as Python has to do with them.
+"""The Python side of the broker's listeners and connections.
 
-The native I/O thread accepts who connects, within the limits that are set here, serves Produce and Fetch, and puts
-everything else into one queue. `Network.run` waits for that queue, and hands on what is in it.
+The native I/O thread accepts connections within the limits set here, serves Produce and Fetch, and puts all other
+events into one queue. `Network.run` waits on that queue and dispatches the events.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ log = EventLog("network")
 
 BACKLOG_MAX: Final = 1024
 REQUESTS_A_TURN: Final = 100
-"""Requests that are begun before other tasks may run."""
+"""Maximum number of requests to start before yielding to other tasks."""
 
 HighWatermarkMoved = Callable[[str, int, int], None]
-"""Given topic, partition and high watermark."""
+"""Called with topic, partition and high watermark."""
 
 
 class Network:
@@ -49,13 +49,14 @@ class Network:
         request_batch: RequestBatch,
         metrics: Metrics,
     ) -> None:
-        """
+        """Create the network layer.
+
         Args:
-            connections: Where those that are open are kept, by the ids of their sessions.
-            on_high_watermark: Told of watched partitions whose high watermark moved, or whose appends failed.
-            verify: Has the transaction coordinator asked, and calls `DataPlane.verified`.
-            on_closed: Told the ids of sessions that are over.
-            request_batch: Around all requests that came at once.
+            connections: The registry of open connections, by session id.
+            on_high_watermark: Called for watched partitions whose high watermark moved, or whose appends failed.
+            verify: Verifies transactional writes with the transaction coordinator, then calls `DataPlane.verified`.
+            on_closed: Called with the session id of each closed connection.
+            request_batch: Entered around all requests that arrive together.
         """
         self._plane = plane
         self._on_high_watermark = on_high_watermark
@@ -69,7 +70,7 @@ class Network:
         self._connections = connections
 
     async def run(self) -> None:
-        """Have the I/O thread serve, and hand on what it says, until cancelled. Raises: what the callbacks raise."""
+        """Start the I/O thread and dispatch its events until cancelled. Errors from callbacks propagate."""
         self._plane.start(monotonic_ns())
         tell(self._plane.set_ahead)
         try:
@@ -86,7 +87,7 @@ class Network:
         dispatch: Dispatch,
         start: Start,
     ) -> None:
-        """Accept who connects to these sockets, each with its listener's name. The I/O thread closes them."""
+        """Accept connections on these (listener name, socket) pairs. The I/O thread takes ownership of the sockets."""
         self._dispatch = dispatch
         self._start = start
         self._listeners = listeners
@@ -94,7 +95,7 @@ class Network:
             self._plane.listen(sock.detach(), name, admission=listeners[name].admission, tls=listeners[name].tls)
 
     def configure(self, config: BrokerConfig) -> None:
-        """Take limits that have changed. Connections that are open stay. Raises: InvalidConfig."""
+        """Apply the connection limits. Open connections are unaffected. May raise `InvalidConfig`."""
         self._plane.limit_connections(
             connections_max=config.integer("max.connections"),
             connections_per_second_max=config.integer("max.connection.creation.rate"),
@@ -104,7 +105,7 @@ class Network:
         )
 
     def close(self) -> None:
-        """End all connections."""
+        """Close all connections."""
         for session_id in list(self._connections):
             self._plane.close_session(session_id)
             self._close(session_id, None)
@@ -112,7 +113,7 @@ class Network:
     def _hand_on(self) -> None:
         moved, opened, requests, unverified, closed, refused = self._plane.take(REQUESTS_A_TURN)
         with self._request_batch:
-            # In this order: what a request sees must be neither older than what its client was told, nor lost.
+            # The order matters: a request must see state at least as new as its client has seen, and must not be lost.
             for topic, partition, high_watermark in moved:
                 self._on_high_watermark(topic, partition, high_watermark)
             for session_id, listener_name, peer, local in opened:
@@ -152,7 +153,7 @@ class Network:
 
 
 def _per_ip_overrides(text: str) -> dict[str, int]:
-    """Return `host:number` pairs by address. Raises: InvalidConfig."""
+    """Parse `host:number` pairs into limits by IP address, or raise `InvalidConfig`."""
     overrides = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
         host, _, number = part.rpartition(":")
@@ -165,7 +166,7 @@ def _per_ip_overrides(text: str) -> dict[str, int]:
 
 @functools.cache
 def _addresses(host: str) -> frozenset[str]:
-    """Those of a host, looked up once."""
+    """Resolve a host name to its IP addresses."""
     try:
         return frozenset(str(found[4][0]) for found in socket.getaddrinfo(host, None, proto=socket.IPPROTO_TCP))
     except OSError as error:
@@ -173,11 +174,12 @@ def _addresses(host: str) -> frozenset[str]:
 
 
 def open_listener(endpoint: Endpoint) -> socket.socket:
-    """Bind and listen; the socket does not block.
+    """Bind a non-blocking socket and listen on it.
 
-    An empty host is every interface, by IPv6 and IPv4 where the machine has both; port 0 picks one.
+    An empty host means all interfaces, with both IPv6 and IPv4 if available. Port 0 selects a free port.
 
-    Raises: OSError, with the address in it.
+    Raises:
+        OSError: Binding failed. The message includes the address.
     """
     try:
         if endpoint.host:

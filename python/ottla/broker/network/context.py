@@ -1,4 +1,4 @@
-"""What a handler knows about the request that it serves."""
+"""The request context that is passed to handlers."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ class Access(Protocol):
         """None if ACLs are disabled."""
 
     def allows_topic(self, principal: str, host: str, operation: Operation, topic: str) -> bool:
-        """Whether a client may perform an operation on a topic. A denial is not logged."""
+        """Return whether a client may perform an operation on a topic. A denial is not logged."""
 
     def check(self, context: RequestContext, request: Any) -> Verdict | None:
-        """Authorize a request. None: all of it is allowed."""
+        """Authorize a request. Return None if all of it is allowed."""
 
 
 @dataclass(slots=True)
@@ -50,21 +50,21 @@ class RequestContext:
     version: int
     client_id: str | None
     now: Instant
-    """When its handling began."""
+    """The time at which handling started."""
     throttle_ms: int = 0
     """How long the client must wait before its next request."""
     on_response: Callable[[Connection, Request, bytes], None] | None = None
     """Set by a plain-function handler that needs the encoded response, to cache it in the data plane."""
 
     def requester(self) -> Requester:
-        """The client, for authorization."""
+        """Return the client's identity for authorization."""
         client = self.connection
         return Requester(principal=client.principal, host=client.peer[0], api=self.api, version=self.version)
 
     def may_describe(self, topic: str) -> bool:
-        """Whether the client may learn of a topic that it has not named."""
+        """Return whether the client may see a topic that it did not request by name."""
         return self.may(Operation.DESCRIBE, topic)
 
     def may(self, operation: Operation, topic: str) -> bool:
-        """Whether the current ACLs allow the client an operation on a topic. A denial is not logged."""
+        """Return whether the current ACLs allow the client an operation on a topic. A denial is not logged."""
         return self.access.allows_topic(self.connection.principal, self.connection.peer[0], operation, topic)

@@ -1,4 +1,4 @@
-"""From a request to its response: decode, authorize, call the handler of its API, encode."""
+"""Request dispatch: decode, authorize, call the API's handler, and encode the response."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ log = EventLog("dispatch")
 
 T = TypeVar("T")
 LARGE_BYTES_MIN: Final = 64 * 1024
-"""Requests of this size may take long to decode, and their responses to encode: a thread does both."""
+"""Requests of at least this size are decoded, and their responses encoded, in a worker thread."""
 LARGE_REQUESTS_MAX: Final = 2
-"""So many of them at a time."""
+"""Maximum number of worker threads for large requests."""
 
 
 class RequestQuotas(Protocol):
@@ -53,7 +53,7 @@ class _Quick(NamedTuple):
 
 
 class Dispatcher:
-    """Answers the requests that sessions hand to Python."""
+    """Handles the requests that the data plane passes to Python."""
 
     def __init__(self, handlers: Handlers, access: Access, quotas: RequestQuotas, metrics: Metrics) -> None:
         self._handlers = handlers
@@ -62,13 +62,13 @@ class Dispatcher:
         self._metrics = metrics
         self._routes = {int(api): (api, *span) for api, span in handlers.versions().items() if api not in NATIVE}
         self._quick: dict[tuple[int, int], _Quick] = {}
-        """By key and version, those that were asked before."""
+        """The routes that need no task, by API key and version. Each is added on its first request."""
         self._threads = trio.CapacityLimiter(LARGE_REQUESTS_MAX)
 
     def begin(self, connection: Connection, request: Request) -> Response | PendingReply | NeedsTask:
-        """Answer a request if its handler need not wait, or can be called back.
+        """Handle a request without a task, if its handler returns a response or a `PendingReply` synchronously.
 
-        A task costs more than all of a heartbeat, so what can do without has none.
+        Starting a task costs more than handling a whole heartbeat.
         """
         _, key, version, correlation_id, client_id, body = request
         quick = self._quick.get((key, version))
@@ -92,7 +92,7 @@ class Dispatcher:
         return self._answer(context, request, response)
 
     async def __call__(self, connection: Connection, request: Request) -> Response:
-        """Answer a request, whatever it takes."""
+        """Handle any request in a task."""
         if request[1] == ApiKey.SASL_HANDSHAKE:
             connection.authenticate_again()
         if connection.authenticator is not None:
@@ -100,7 +100,7 @@ class Dispatcher:
         return await self._serve(connection, request)
 
     async def _serve(self, connection: Connection, request: Request) -> Response:
-        """Answer a request of a client that is let in, or that anybody may ask."""
+        """Handle a request from an authenticated client, or one that needs no authentication."""
         _, key, version, correlation_id, client_id, body = request
         route = self._routes.get(key)
         if route is None:
@@ -128,7 +128,7 @@ class Dispatcher:
         return answer
 
     def _handle(self, handler: Handler, context: RequestContext, message: Any) -> Any:
-        """The response of a handler that is a plain function, or PendingReply, to as much as the client may ask for."""
+        """Call a synchronous handler with the authorized part of a request. Return a response or a `PendingReply`."""
         verdict = self._access.check(context, message)
         if verdict is None:
             return handler(context, message)
@@ -140,9 +140,9 @@ class Dispatcher:
         return _finished(verdict, response)
 
     async def _respond(self, handler: Handler, context: RequestContext, message: Any) -> Any:
-        """The same of any handler, once it is there."""
+        """Call any handler with the authorized part of a request, and wait for the response."""
         if self._access.authorizer is not None:
-            SERVED.set(Served(context.requester(), type(message)))  # each request has a task of its own
+            SERVED.set(Served(context.requester(), type(message)))  # each request has a separate task
         verdict = self._access.check(context, message)
         if verdict is None:
             return await respond(handler, context, message)
@@ -158,7 +158,7 @@ class Dispatcher:
         return answer
 
     def _finish(self, context: RequestContext, request: Request, started_ns: int, get: Get) -> Response:
-        """The answer out of what a handler could not have at once."""
+        """Encode the result of a completed `PendingReply`."""
         try:
             response = get()
             self._count(context, started_ns)
@@ -167,7 +167,7 @@ class Dispatcher:
         return self._answer(context, request, response)
 
     def _throttle(self, context: RequestContext, worked_ns: int) -> None:
-        """Count the time that a request took for its client's quota."""
+        """Charge the request's processing time to the client's quota."""
         wait_ms = self._quotas.on_request(
             context.connection.principal, context.client_id, duration_us=worked_ns // 1000, now_ms=context.now.now_ms
         )
@@ -178,7 +178,7 @@ class Dispatcher:
         return CloseConnection(str(error))
 
     def _failed(self, context: RequestContext, error: Exception, started_ns: int) -> Any:
-        """The response that tells of an error, which is counted."""
+        """Count a failed request, and return its error response."""
         self._count(context, started_ns, failed=True)
         api, version = context.api, context.version
         if isinstance(error, KafkaError):
@@ -195,7 +195,7 @@ class Dispatcher:
         if isinstance(response, CloseConnection):
             return response
         if context.throttle_ms:
-            # The client is told, and kept waiting if it does not listen (KIP-219).
+            # Report the throttle time, and mute the connection in case the client ignores it (KIP-219).
             context.connection.mute(context.throttle_ms)
             if hasattr(response, "throttle_time_ms"):
                 response = replace(response, throttle_time_ms=context.throttle_ms)
@@ -207,7 +207,7 @@ class Dispatcher:
             return CloseConnection(f"the response to {api.name} cannot be encoded")
 
     async def _aside(self, body: bytes, work: Callable[[], Any]) -> Any:
-        """Do work whose length follows from a request's size where it holds nobody else up."""
+        """Run `work` inline for a small request, or in a worker thread for a large one."""
         if len(body) < LARGE_BYTES_MIN:
             return work()
         return await trio.to_thread.run_sync(work, limiter=self._threads)
@@ -218,7 +218,11 @@ def _finished(verdict: Verdict, response: Any) -> Any:
 
 
 def unsupported(api: ApiKey, version: int, correlation_id: int) -> Response:
-    """ApiVersions is answered in version 0, with the range of itself: all that any client can read (KIP-511)."""
+    """Reject an unsupported API version.
+
+    ApiVersions gets a version 0 response with its own version range, which every client can parse (KIP-511). For any
+    other API the connection is closed.
+    """
     if api is not ApiKey.API_VERSIONS:
         return CloseConnection(f"{api.name} version {version} is not supported")
     low, high = API_VERSIONS[ApiKey.API_VERSIONS]
@@ -230,7 +234,7 @@ def unsupported(api: ApiKey, version: int, correlation_id: int) -> Response:
 
 
 def failure(api: ApiKey, version: int, code: ErrorCode, message: str | None) -> Any:
-    """A response with only a top-level error; `CloseConnection` if this version has no field for it."""
+    """Return a response with only a top-level error, or `CloseConnection` if this version has no field for it."""
     fields = {shape.name for shape in message_shape(api, version, "response").fields}
     if "error_code" not in fields:
         return CloseConnection(f"{api.name} failed with {code.name}")
@@ -240,7 +244,7 @@ def failure(api: ApiKey, version: int, code: ErrorCode, message: str | None) -> 
 
 
 class Timed(Generic[T]):
-    """An awaitable that knows for how long it has worked, without what it has waited."""
+    """An awaitable wrapper that measures running time, excluding the time spent suspended."""
 
     def __init__(self, work: Awaitable[T]) -> None:
         self._work = work

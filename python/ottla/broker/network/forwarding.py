@@ -1,7 +1,7 @@
-"""The client on whose behalf a broker asks the controller (Kafka: the Envelope of KIP-590).
+"""The client on whose behalf a broker forwards a request to the controller (Kafka: the Envelope of KIP-590).
 
-The broker authorizes a request first. The active controller authorizes it again, by ACLs that may be newer, and names
-the client in its own audit log.
+The broker authorizes the request first. The active controller authorizes it again, with ACLs that may be newer, and
+records the client in its own audit log.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Requester(Struct, frozen=True, kw_only=True):
 
 
 class Served(NamedTuple):
-    """The request that a task is answering."""
+    """The request that a task is handling."""
 
     requester: Requester
     request_class: type
@@ -34,6 +34,6 @@ SERVED: Final = ContextVar[Served | None]("served", default=None)
 
 
 def requester_of(request: Any) -> Requester | None:
-    """The client whose request this is; None: the broker asks in its own name, as for an internal topic."""
+    """Return the client that sent this request, or None for the broker's own, such as creating an internal topic."""
     served = SERVED.get()
     return served.requester if served is not None and served.request_class is type(request) else None

@@ -35,7 +35,7 @@ class Handlers:
         return lambda load: self._loaders.update(dict.fromkeys(apis, functools.cache(load)))
 
     def versions(self) -> dict[ApiKey, tuple[int, int]]:
-        """The lowest and highest version of each API that the broker serves, as ApiVersions reports them."""
+        """Return the lowest and highest version of each API that the broker serves, as ApiVersions reports them."""
         return {api: versions for api, versions in API_VERSIONS.items() if api in self._loaders or api in NATIVE}
 
     def __getitem__(self, api: ApiKey) -> Handler:
@@ -45,7 +45,7 @@ class Handlers:
 
 
 async def respond(handler: Handler, context: Any, request: Any) -> Any:
-    """Return the response of a handler of either kind, once it is there."""
+    """Call a synchronous or async handler, and wait for its response."""
     found = handler(context, request)
     if isinstance(found, PendingReply):
         return await found.wait()

@@ -1,7 +1,8 @@
-"""What a request has instead of its answer where that comes later, without a task that waits for it.
+"""A callback-based future for responses that complete later, without a waiting task.
 
-A task costs more than most of what is waited for: the next member, a write, a deadline. So the coordinator runtime
-returns a `PendingReply` and completes it by a callback. Each layer between it and the connection adds a step.
+Starting a task costs more than handling most of the awaited events: a member joining, a write, a deadline. So the
+coordinator runtime returns a `PendingReply` and completes it by a callback. Each layer between it and the connection
+adds a step.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import trio
 R = TypeVar("R")
 
 Get: TypeAlias = Callable[[], Any]
-"""Returns what came, or raises what went wrong."""
+"""Returns the result, or raises the error."""
 
 
 class PendingReply:
@@ -24,22 +25,23 @@ class PendingReply:
     __slots__ = ("_on_cancelled", "_steps", "came")
 
     def __init__(self, on_cancelled: Callable[[], object]) -> None:
-        """
+        """Create a pending reply.
+
         Args:
-            on_cancelled: Called when the reply is cancelled: `complete` must not be called after that.
+            on_cancelled: Called when the reply is cancelled. `complete` must not be called after that.
         """
         self._on_cancelled = on_cancelled
         self._steps: list[Callable[[Get], Any]] = []
         self.came: Get | None = None
-        """What came, before the steps."""
+        """The result before any step is applied, or None while the reply is pending."""
 
     def then(self, step: Callable[[Get], Any]) -> PendingReply:
-        """Make something else of what comes: `step` is given it and returns (or raises) what the next one is given."""
+        """Add a step. It receives a `Get` for the previous result, and its own result or error goes to the next."""
         self._steps.append(step)
         return self
 
     def complete(self, get: Get) -> None:
-        """It is there. Only what the last step raises is raised."""
+        """Set the result and run the steps. Only an error from the last step propagates."""
         self.came = get
         if self._steps:
             for step in self._steps:
@@ -47,11 +49,11 @@ class PendingReply:
             get()
 
     def cancel(self) -> None:
-        """Give the reply up: no step is taken."""
+        """Cancel the reply without running any step."""
         self._on_cancelled()
 
     async def wait(self) -> Any:
-        """Wait for it in a task, and return or raise it there; cancelling the task cancels the reply."""
+        """Wait for the result, and return or raise it. Cancelling the task cancels the reply."""
         if self.came is not None:
             return self.came()
         came: list[Get] = []
@@ -71,7 +73,7 @@ class PendingReply:
 
 
 def finished(begin: Get, finish: Callable[[Get], R]) -> R | PendingReply:
-    """What `finish` makes of what `begin` returns or raises: at once, or later where that is a `PendingReply`."""
+    """Apply `finish` to the result or error of `begin`: immediately, or on completion if it is a `PendingReply`."""
     try:
         found = begin()
     except Exception as error:

@@ -1,1 +1,1 @@
-"""What a broker tells its operators: the log, metrics and health pages."""
+"""The broker's event log, metrics and health checks."""

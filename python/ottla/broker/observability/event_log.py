@@ -1,7 +1,7 @@
-"""The broker's log: one line an event, as text or JSON, with a level and a bound on each event's rate.
+"""The broker's structured log: one line per event, as text or JSON, with a level and a per-event rate limit.
 
-An event has a name in snake case and fields, not a sentence: names can be searched, counted and alerted on. The
-standard `logging` module carries it, so a program that embeds a broker decides itself where lines go.
+An event has a snake_case name and fields rather than a sentence, so it can be searched, counted and alerted on. Events
+go through the standard `logging` module, so an application that embeds a broker controls their destination.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import traceback
 from typing import Any, Final, TextIO
 
 EVENTS_PER_SECOND_MAX: Final = 20
-"""Lines of one event in one second; the next line after a gap says how many were left out."""
+"""Maximum lines per second for each event. The next line after a gap reports how many were suppressed."""
 
 _FIELDS: Final = "ottla_fields"
 
@@ -26,7 +26,7 @@ class EventLog:
 
     def __init__(self, part: str) -> None:
         self._logger = logging.getLogger(f"ottla.broker.{part}")
-        self._windows: dict[str, list[int]] = {}  # event -> [second, lines in it, lines left out since the last line]
+        self._windows: dict[str, list[int]] = {}  # event -> [second, lines in it, lines suppressed since the last one]
 
     def debug(self, event: str, **fields: Any) -> None:
         self._emit(logging.DEBUG, event, fields, None)
@@ -35,14 +35,14 @@ class EventLog:
         self._emit(logging.INFO, event, fields, None)
 
     def audit(self, event: str, **fields: Any) -> None:
-        """As `info`, but without the limit on lines a second: a burst must not hide a change."""
+        """Log like `info`, but without the rate limit, so that a burst cannot hide a change."""
         self._logger.info(event, extra={_FIELDS: fields})
 
     def warning(self, event: str, **fields: Any) -> None:
         self._emit(logging.WARNING, event, fields, None)
 
     def error(self, event: str, *, error: BaseException | None = None, **fields: Any) -> None:
-        """An event that somebody should look at; `error` adds its traceback."""
+        """Log an event that needs an operator's attention. `error` adds its traceback."""
         self._emit(logging.ERROR, event, fields, error)
 
     def _emit(self, level: int, event: str, fields: dict[str, Any], error: BaseException | None) -> None:
@@ -86,7 +86,7 @@ class TextFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """The same as one JSON object a line."""
+    """Formats each event as one JSON object per line."""
 
     def format(self, record: logging.LogRecord) -> str:
         fields = getattr(record, _FIELDS, {})
@@ -95,10 +95,12 @@ class JsonFormatter(logging.Formatter):
 
 
 def configure_logging(*, level: str, as_json: bool, stream: TextIO | None = None) -> None:
-    """Send the broker's events to `stream` (standard error). For programs of our own; embedders leave it out.
+    """Send the broker's events to a stream. For Ottla's own commands: embedding applications configure `logging`.
 
     Args:
-        level: A name of the standard levels, in any case.
+        level: The name of a standard logging level, case-insensitive.
+        as_json: Write JSON instead of text.
+        stream: The destination. Defaults to standard error.
     """
     handler = logging.StreamHandler(stream or sys.stderr)
     handler.setFormatter(JsonFormatter() if as_json else TextFormatter())

@@ -1,4 +1,4 @@
-"""The broker's loggers and their levels, by Kafka's names (KIP-412). They last until the broker stops."""
+"""Dynamic log levels, with Kafka's level names (KIP-412). Changes last until the broker stops."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 from ottla.errors import ErrorCode, KafkaError
 
 ROOT: Final = "root"
-"""Kafka's name of the logger above all others: here, of the package."""
+"""Kafka's name for the root logger. Here it maps to the `ottla` logger."""
 _PACKAGE: Final = "ottla"
 _LEVELS: Final = {
     "TRACE": 5,
@@ -21,15 +21,16 @@ _LEVELS: Final = {
 
 
 def log_levels() -> dict[str, str]:
-    """Every logger of the broker and the level in force for it."""
+    """Return the effective level of every logger of the broker."""
     names = [name for name in logging.root.manager.loggerDict if name.startswith(f"{_PACKAGE}.")]
     return {name: _name_of_level(_logger(name).getEffectiveLevel()) for name in [ROOT, *sorted(names)]}
 
 
 def check_log_level(name: str, level: str | None) -> None:
-    """Whether a logger can have this level; None stands for its parent's.
+    """Validate a logger's new level. None means that it inherits its parent's level.
 
-    Raises: KafkaError with INVALID_CONFIG (no such logger or level) or INVALID_REQUEST (the root must have one).
+    Raises:
+        KafkaError: INVALID_CONFIG for an unknown logger or level, INVALID_REQUEST for None on the root logger.
     """
     if name not in log_levels():
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"There is no logger named {name}.")

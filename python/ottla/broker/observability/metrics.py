@@ -1,7 +1,7 @@
-"""What the Python side of a broker counts, and Prometheus' text form of any metric.
+"""The counters of the broker's Python side, and the Prometheus text format for all metrics.
 
-No library: a broker has a few dozen families, each in its feature's `metrics` module. Names follow Prometheus' rules
-(base units, `_total` on counters); the format is its text exposition 0.0.4.
+No library is used: a broker has a few dozen families, each in its feature's `metrics` module. Names follow the
+Prometheus conventions (base units, `_total` on counters). The format is text exposition 0.0.4.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ Labels = Mapping[str, str]
 
 
 class ApiCounters:
-    """One API that Python answers."""
+    """The counters of one API that Python serves."""
 
     __slots__ = ("errors", "latency_counts", "latency_sum_us", "requests")
 
     def __init__(self) -> None:
         self.requests = 0
         self.errors = 0
-        """Requests whose handler failed or that were refused."""
+        """Requests that were rejected or whose handler failed."""
         self.latency_counts = [0] * (len(LATENCY_BUCKETS_US) + 1)
         self.latency_sum_us = 0
 
 
 class Metrics:
-    """Counters since the start."""
+    """Counters since startup."""
 
     def __init__(self) -> None:
         self.apis: dict[ApiKey, ApiCounters] = {}
@@ -40,7 +40,7 @@ class Metrics:
         self.malformed_requests = 0
         self.failed_authentications = 0
         self.certificates_expire_ms: dict[str, int] = {}
-        """When the certificate of each listener ends, in Unix ms."""
+        """The expiry time of each listener's certificate, in Unix ms."""
 
     def on_request(self, api: ApiKey, *, duration_us: int, failed: bool) -> None:
         counters = self.apis.get(api)
@@ -56,7 +56,7 @@ class Family:
     """One metric: its help, its type and its samples."""
 
     def __init__(self, name: str, kind: str, about: str) -> None:
-        """Args: kind: counter, gauge or histogram."""
+        """Create a family. `kind` is "counter", "gauge" or "histogram", and `about` is the help text."""
         self.name = name
         self._lines = [f"# HELP {name} {about}", f"# TYPE {name} {kind}"]
 

@@ -1,8 +1,7 @@
-"""Standard output and standard error of a process that serves: saying something never waits for who reads it.
+"""Non-blocking standard output and standard error for server processes.
 
-A pipe takes 64 KiB, a terminal may be stopped, a disk may be full: none of it may hold the broker up. What is written
-goes into a bounded queue, and a thread of its own passes it on. What does not fit is counted, and said as soon as the
-reader goes on.
+A full pipe (64 KiB), a suspended terminal or a full disk must not block the broker. Output goes into a bounded queue,
+which a dedicated thread writes. Lines that do not fit are dropped, and their number is logged once the reader resumes.
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ log = EventLog("output")
 QUEUED_BYTES_MAX: Final = 1 << 20
 WRITE_BYTES_MAX: Final = 1 << 16
 FINISHING_S: Final = 2.0
-"""How long the end of the process waits for the reader to take what is queued."""
+"""How long the process waits at exit for queued output to be written."""
 
 
 class Output(io.TextIOBase):
-    """A text stream over a descriptor whose writers never wait."""
+    """A text stream over a file descriptor, whose `write` never blocks."""
 
     def __init__(self, descriptor: int, *, queued_bytes_max: int = QUEUED_BYTES_MAX) -> None:
         self._descriptor = descriptor
@@ -38,9 +37,9 @@ class Output(io.TextIOBase):
         self._line = ""
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
-        """Of what is in the queue, and of what is being written."""
+        """Bytes that are queued or being written."""
         self._is_full = False
-        """Until all that is queued is written: so what is left out is missing in one place."""
+        """Stays set until the queue has drained, so that the dropped lines form a single gap."""
         self._dropped = 0
         threading.Thread(target=self._run, name=f"ottla-output-{descriptor}", daemon=True).start()
 
@@ -56,7 +55,7 @@ class Output(io.TextIOBase):
         return os.isatty(self._descriptor)
 
     def write(self, text: str) -> int:
-        """Queue whole lines; the beginning of one waits for its end."""
+        """Queue complete lines, and buffer a trailing partial line."""
         with self._changed:
             lines, newline, self._line = (self._line + text).rpartition("\n")
             if newline:
@@ -73,7 +72,7 @@ class Output(io.TextIOBase):
         self._changed.notify_all()
 
     def finish(self, deadline_s: float) -> None:
-        """Return when everything is written, or at a deadline by `time.monotonic`."""
+        """Wait until everything is written, or until a `time.monotonic` deadline."""
         with self._changed:
             if self._line:
                 self._put(self._line.encode("utf-8", "backslashreplace"))
@@ -104,11 +103,11 @@ class Output(io.TextIOBase):
                 log.warning("output_left_out", lines=dropped, descriptor=self._descriptor)
 
     def _pass_on(self, data: bytes) -> bool:
-        """Write, however long it takes. False: it cannot be written (nobody reads any more, or the disk is full)."""
+        """Write all data, blocking as needed. Return False on failure, such as a closed pipe or a full disk."""
         while data:
             try:
                 data = data[os.write(self._descriptor, data) :]
-            except BlockingIOError:  # somebody else who has this pipe or terminal made it so
+            except BlockingIOError:  # another process made the shared pipe or terminal non-blocking
                 with contextlib.suppress(OSError):
                     select.select([], [self._descriptor], [])
             except OSError:
@@ -120,12 +119,12 @@ _outputs: Final[list[Output]] = []
 
 
 def speak_without_waiting() -> None:
-    """Have all that this process says from now on go that way: prints, the log, tracebacks. Once a process."""
+    """Replace `sys.stdout` and `sys.stderr` with non-blocking streams. Call this once per process."""
     for descriptor in (0, 1, 2):
         try:
             os.fstat(descriptor)
         except OSError:
-            # closed by who started this process: else the next file, a log segment perhaps, would get its number
+            # The parent closed it. Reserve the number, or the next file opened (maybe a log segment) would get it.
             os.open(os.devnull, os.O_RDWR)
     for stream in (sys.stdout, sys.stderr):
         if stream is not None:
@@ -137,7 +136,7 @@ def speak_without_waiting() -> None:
 
 
 def finish_output() -> None:
-    """Wait until what was said is written, but not for ever."""
+    """Wait up to `FINISHING_S` for queued output to be written."""
     deadline_s = time.monotonic() + FINISHING_S
     for output in _outputs:
         output.finish(deadline_s)

@@ -1,4 +1,4 @@
-"""ListOffsets and OffsetForLeaderEpoch: where a reader may start, and where its history left ours."""
+"""ListOffsets and OffsetForLeaderEpoch: offset lookup and log divergence detection."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ _FROM_VERSION: Final = {
     LATEST_TIERED: 9,
     EARLIEST_PENDING_UPLOAD: 11,
 }
-"""The version from which each special timestamp is understood."""
+"""The first API version that supports each special timestamp."""
 _OFFSET_NOT_AVAILABLE_FROM_VERSION: Final = 5
 _ISOLATION_LEVELS: Final = (0, 1)
 

@@ -1,4 +1,4 @@
-"""The broker as a client of partitions, whether it leads them itself or another broker does."""
+"""An internal client for partition leaders, whether the leader is this broker or another one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LATEST_TIMESTAMP: Final = -1
 
 
 class PartitionLeaders:
-    """Call `on_high_watermark` when a watched partition has moved."""
+    """Produces to and queries partition leaders. Call `on_high_watermark` when a watched partition advances."""
 
     def __init__(
         self, plane: DataPlane, peers: BrokerPeers, *, node_id: int, image: Callable[[], MetadataImage]
@@ -37,7 +37,7 @@ class PartitionLeaders:
             moved.set()
 
     async def high_watermark(self, topic: str, index: int) -> int:
-        """Return a partition's high watermark, as its leader knows it. Raises: KafkaError."""
+        """Return a partition's high watermark from its leader, or raise `KafkaError`."""
         from ottla._protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 
         leader = self._leader(topic, index)
@@ -51,7 +51,7 @@ class PartitionLeaders:
         return int(answer.offset)
 
     async def produce(self, topic: str, index: int, batch: bytes) -> None:
-        """Append a record batch, and return when all in-sync replicas have it. Raises: KafkaError."""
+        """Append a record batch and wait until all in-sync replicas have it, or raise `KafkaError`."""
         from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 
         leader = self._leader(topic, index)

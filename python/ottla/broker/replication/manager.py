@@ -3,9 +3,9 @@
 For each new image, partitions are opened, led, followed, configured and deleted in the data plane. The image is
 published only after its partitions are served, and before the files of its deleted topics are removed.
 
-Opening and deleting run in worker threads. If a disk stalls, the metadata goes on without its partitions: requests for
-them get a retriable error, and the request that created or deleted them waits. The outcome of such late work is applied
-between two publications.
+Opening and deleting run in worker threads. If a disk stalls, the image is published without waiting for that disk's
+partitions. Requests for them get a retriable error, and the request that created or deleted them waits. The outcome of
+such late work is applied between two publications.
 """
 
 from __future__ import annotations
@@ -46,17 +46,17 @@ if TYPE_CHECKING:
 log = EventLog("metadata")
 
 PRODUCER_KEYS: Final = ("producer.id.expiration.ms", "producer.id.expiration.check.interval.ms")
-"""Of the broker, and used by each log."""
+"""Broker-level settings that every log needs."""
 PATIENCE_S: Final = 2.0
-"""For disks that stall."""
+"""How long disk work may make no progress before the disk counts as stalled."""
 RETRY_S: Final = 10.0
-"""Between attempts to open partitions that could not be opened."""
+"""Delay between attempts to open partitions that failed to open."""
 WORKERS: Final = 4
-"""Threads that open the partitions of one publication: after a crash each reads what it must recover."""
+"""Threads that open the partitions of one publication. After a crash, opening includes log recovery."""
 THREADS_MAX: Final = 32
-"""Threads for all publications: those that wait for a stalled disk take none from other users."""
+"""A separate thread limit for all publications, so that a stalled disk cannot exhaust the shared limiter."""
 PARTITIONS_PER_CALL: Final = 64
-"""Partitions that one thread opens before it looks for more work: a thread's start costs as much as a few of them."""
+"""Partitions opened per call to a worker thread. Starting a call costs as much as opening a few partitions."""
 
 
 class _Opening(Struct, frozen=True, kw_only=True):
@@ -73,25 +73,25 @@ class _Opening(Struct, frozen=True, kw_only=True):
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class _Work:
-    """What one publication has to do on disks: delete partitions, then open others."""
+    """The disk work of one publication: delete partitions, then open others."""
 
     doomed: list[tuple[str, int]] = field(default_factory=list)
-    """The worker takes them from the end. Until then a partition that is wanted again can be taken out."""
+    """Partitions to delete. The worker pops from the end, and an entry can be removed if it is needed again."""
     openings: Sequence[_Opening] = ()
     topics: set[tuple[str, bytes]] = field(default_factory=set)
-    """Names and ids of the topics that it may still have in the data plane, once it is late."""
+    """For late work: names and ids of the topics that it may still hold in the data plane."""
     steps: int = 0
-    """Partitions dealt with so far: a disk on which this grows is slow, and does not stall."""
+    """Partitions processed so far. While this grows, the disk is slow but not stalled."""
     failed: list[_Opening] = field(default_factory=list)
     done: trio.Event = field(default_factory=trio.Event)
     settled: trio.Event = field(default_factory=trio.Event)
-    """What became of it is taken in."""
+    """Set when the outcome has been applied."""
     settles: list[_Work] = field(default_factory=list)
-    """Late work of which this is the rest."""
+    """Earlier late work that is complete only when this follow-up work is."""
 
 
 class ReplicaManager:
-    """Keeps the partitions of the data plane in line with the metadata, and has each image published in turn."""
+    """Keeps the data plane's partitions consistent with the metadata, and publishes the images in order."""
 
     def __init__(
         self,
@@ -103,12 +103,13 @@ class ReplicaManager:
         was_clean: bool = False,
         patience_s: float = PATIENCE_S,
     ) -> None:
-        """
+        """Create the manager.
+
         Args:
-            held: What the log directories held at the start; None: nothing.
-            offline: Knows what is in log directories that are not online.
-            was_clean: The last stop was, so that they held all that was ever made.
-            patience_s: How long the metadata waits for a disk that opens or deletes no partition at all meanwhile.
+            held: The partitions found in the log directories at startup. None means that there were none.
+            offline: Tracks the replicas in offline log directories.
+            was_clean: Whether the last shutdown was clean, so that every partition ever created should exist.
+            patience_s: How long a publication waits for a disk that makes no progress.
         """
         self._metadata = metadata
         self._image = EMPTY_IMAGE
@@ -120,17 +121,17 @@ class ReplicaManager:
         self._patience_s = patience_s
         self._is_started = False
         self._is_alone = True
-        """There was never another broker."""
+        """Whether the cluster has never had another broker."""
         self._nursery: trio.Nursery | None = None
         self._threads = trio.CapacityLimiter(THREADS_MAX)
         self._busy: dict[tuple[str, int], _Work] = {}
-        """By partition: nobody else may touch its directory meanwhile."""
+        """The work in progress, by partition. Other work must not touch that partition's directory."""
         self._late: list[_Work] = []
-        """The metadata went on without them."""
+        """Work on stalled disks that publications no longer wait for."""
         self._unopened: list[_Opening] = []
 
     async def run(self) -> None:
-        """Apply and publish what is committed, until cancelled."""
+        """Apply and publish committed metadata, until cancelled."""
         async with trio.open_nursery() as self._nursery:
             while True:
                 is_woken = await self._metadata.wait_woken(RETRY_S if self._unopened else math.inf)
@@ -143,7 +144,7 @@ class ReplicaManager:
                     await self._apply(*change)
 
     async def _retry(self) -> None:
-        """Try once more to open what could not be opened: the disk may have been full, or the partition under way."""
+        """Retry partitions that failed to open, for example because of a full disk or other work in progress."""
         unopened, self._unopened = self._unopened, []
         wanted = [o for o in unopened if self._is_wanted(o)]
         self._unopened = [o for o in wanted if self._is_in_the_way(o)]
@@ -157,8 +158,8 @@ class ReplicaManager:
             self._metadata.publish(self._image, MetadataDelta(self._image), is_retry=True)
 
     async def _carry_out(self, work: _Work) -> bool:
-        """Have it done; False if a disk stalls, so that it will be taken in later."""
-        # What the log directories hold at the start may take its time: nobody is served before it is recovered.
+        """Run the work. Return False if a disk stalls, in which case the outcome is applied later."""
+        # There is no timeout at startup: clients are not served until all logs are recovered.
         patience_s = self._patience_s if self._is_started else math.inf
         left_to_others = {at for late in self._late for at in tuple(late.doomed)}
         work.doomed = [at for at in work.doomed if at not in left_to_others]
@@ -196,7 +197,7 @@ class ReplicaManager:
         self._unopened += work.failed
 
     async def _take_in_late(self) -> list[_Work]:
-        """Bring what a stalled disk has finished in line with the metadata, which went on. Returns what is over now."""
+        """Reconcile finished late work with the current metadata, and return the work that is now complete."""
         settled: list[_Work] = []
         for work in [work for work in self._late if work.done.is_set()]:
             self._late.remove(work)
@@ -204,7 +205,7 @@ class ReplicaManager:
             opened = [o for o in work.openings if self._is_served(o)]
             wanted = [o for o in opened if self._has_replica(o)]
             unwanted = [(o.topic, o.partition) for o in opened if o not in wanted]
-            unwanted = [at for at in unwanted if at not in self._busy]  # or other work deletes it
+            unwanted = [at for at in unwanted if at not in self._busy]  # else other work deletes it
             for opening in wanted:
                 self._catch_up(opening)
             self._tell_unavailable()
@@ -214,7 +215,7 @@ class ReplicaManager:
         return settled
 
     def _role(self, opening: _Opening) -> Role | None:
-        """What this broker is to the partition now; None: the partition is gone, or has no replica here any more."""
+        """Return this broker's current role, or None if the partition was deleted or reassigned elsewhere."""
         topic = self._image.topic(opening.topic)
         registration = None if topic is None else topic.partitions.get(opening.partition)
         if topic is None or topic.topic_id.bytes != opening.topic_id or registration is None:
@@ -228,7 +229,7 @@ class ReplicaManager:
         return self._role(opening) is not None
 
     def _catch_up(self, opening: _Opening) -> None:
-        """Its role and settings may have changed while it was being opened."""
+        """Apply changes of role and configuration that happened while the partition was being opened."""
         role = self._role(opening)
         if role is not None and role != opening.role:
             self._enter(opening.topic, opening.partition, role)
@@ -244,11 +245,11 @@ class ReplicaManager:
         return partition is not None and partition.topic_id == opening.topic_id
 
     def _is_in_the_way(self, opening: _Opening) -> bool:
-        """Whether the partition, or one of the same name before it, is still to be taken in or removed."""
+        """Return whether this partition, or an earlier one of the same name, is still being opened or removed."""
         return bool(self._awaited_by(opening)) or self._plane.partition(opening.topic, opening.partition) is not None
 
     def _awaited_by(self, opening: _Opening) -> list[_Work]:
-        """Late work on this partition, or on an earlier topic of its name: the data plane holds one topic a name."""
+        """Return late work on this partition or on an earlier topic of its name. The data plane needs unique names."""
         return [
             work
             for work in self._late
@@ -261,7 +262,7 @@ class ReplicaManager:
         if self._offline is not None and not self._is_started:
             self._offline.on_start(image)
         removed = list(delta.removed_topics.values())
-        # A name that is taken again cannot be served before the old topic is out of its way.
+        # A recreated topic cannot be served until the old topic of that name is deleted.
         doomed = self._doomed(topic for topic in removed if topic.name in image.topic_ids)
         doomed += self._moved_away(image, delta)
         self._tell_peers(image, delta)
@@ -285,7 +286,7 @@ class ReplicaManager:
         self._metadata.on_applied([work.settled for work in late])
 
     def _reconfigured(self, image: MetadataImage, delta: MetadataDelta, *, changed: bool) -> list[TopicImage]:
-        """Topics whose logs have other settings than before: all of them, if the broker's own changed."""
+        """Return the topics whose log configuration changed: all of them if the broker's configuration changed."""
         if changed:
             return list(image.topics.values())
         names = (resource.name for resource in delta.changed_configs if resource.type == ResourceType.TOPIC)
@@ -296,7 +297,7 @@ class ReplicaManager:
         return of_topic | {key: str(self._metadata.config.integer(key)) for key in PRODUCER_KEYS}
 
     def _to_open(self, image: MetadataImage, delta: MetadataDelta) -> Iterator[_Opening]:
-        """Put the open partitions that changed into their roles; yield the ones that must be opened first."""
+        """Update the roles of changed partitions that are open, and yield those that must be opened first."""
         for topic_id, indexes in delta.changed_partitions.items():
             topic = image.topics[topic_id]
             config: dict[str, str] | None = None
@@ -306,7 +307,7 @@ class ReplicaManager:
                     continue
                 partition = self._plane.partition(topic.name, index)
                 if partition is not None and partition.topic_id == topic_id.bytes:
-                    with contextlib.suppress(KeyError, ValueError):  # it may have been on its way out
+                    with contextlib.suppress(KeyError, ValueError):  # it may have been queued for deletion
                         self._busy[topic.name, index].doomed.remove((topic.name, index))
                     self._enter(topic.name, index, role)
                     continue
@@ -325,7 +326,7 @@ class ReplicaManager:
             log.error("partitions_offline", partitions=out_of_reach[:10], count=len(out_of_reach), reason=reason)
 
     def _enter(self, topic: str, index: int, role: Role) -> None:
-        """Have an open partition led, or copied from its leader. What the data plane knows already changes nothing."""
+        """Make an open partition a leader or a follower. Repeating its current role has no effect."""
         now, wall = now_ms(), wall_ms()
         if self._is_alone:
             partition = self._plane.partition(topic, index)
@@ -339,7 +340,7 @@ class ReplicaManager:
             self._plane.follow(topic, index, **epochs, leader_id=role.leader_id, now_ms=now, wall_ms=wall)
 
     def _tell_peers(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        """Tell the data plane where leaders are reached. A lone broker needs none."""
+        """Pass the brokers' addresses to the data plane. A single broker needs none."""
         self._is_alone = self._is_alone and set(image.brokers) <= {self._node_id}
         if not delta.changed_brokers or self._is_alone:
             return
@@ -352,7 +353,7 @@ class ReplicaManager:
         self._plane.set_peers(peers)
 
     def _tell_partition_counts(self, delta: MetadataDelta) -> None:
-        """Let the data plane tell a partition of other brokers from one that does not exist."""
+        """Pass partition counts to the data plane, so that it can distinguish remote partitions from unknown ones."""
         if self._is_alone:
             return
         for topic in delta.removed_topics.values():
@@ -362,7 +363,7 @@ class ReplicaManager:
             self._plane.set_partition_count(topic.name, topic_id.bytes, len(topic.partitions))
 
     def _moved_away(self, image: MetadataImage, delta: MetadataDelta) -> list[tuple[str, int]]:
-        """The partitions that are served here and have no replica here any more."""
+        """Return the open partitions that were reassigned away from this broker."""
         return [
             (topic.name, index)
             for topic_id, indexes in delta.changed_partitions.items()
@@ -374,7 +375,7 @@ class ReplicaManager:
         ]
 
     def _tell_unavailable(self) -> None:
-        """Have requests for what could not be opened answered as such, until it is opened or not wanted any more."""
+        """Mark partitions that are assigned here but not open as unavailable, so that requests get a storage error."""
         self._unopened = [o for o in self._unopened if self._is_wanted(o)]
         late = [o for work in self._late for o in work.openings if self._is_wanted(o)]
         unavailable = {(o.topic, o.partition): o.topic_id for o in (*late, *self._unopened)}
@@ -393,7 +394,7 @@ class ReplicaManager:
             while chunk := list(islice(rest, PARTITIONS_PER_CALL)):
                 await in_thread(partial(self._open_chunk, work, chunk), limiter=self._threads)
                 followed += [opening for opening in chunk if not isinstance(opening.role, Leader)]
-            # Together: each addition to a fetcher costs its leader a look at all partitions of the fetch.
+            # Add followers together: each addition to a fetcher makes the leader scan all partitions of the fetch.
             for opening in filter(self._is_served, followed):
                 self._enter(opening.topic, opening.partition, opening.role)
 
@@ -402,7 +403,7 @@ class ReplicaManager:
                 nursery.start_soon(worker)
 
     def _open_chunk(self, work: _Work, openings: Iterable[_Opening]) -> None:
-        """Open partitions. In a worker thread. One that cannot be opened stays away; the others are served."""
+        """Open partitions, in a worker thread. One that fails stays unavailable, and the others are served."""
         for opening in openings:
             work.steps += 1
             try:
@@ -413,13 +414,13 @@ class ReplicaManager:
                 log.error("partition_not_opened", topic=opening.topic, partition=opening.partition, reason=str(error))
 
     def _tell_of_loss(self, opening: _Opening) -> None:
-        """A partition was opened that may have been made anew."""
+        """Log possible data loss if a partition that should have existed was created empty."""
         if self._held.holds(opening.topic, opening.partition, opening.topic_id):
             return
         if not isinstance(opening.role, Leader):
-            return  # a new replica, which its leader fills
+            return  # a new replica, which fetches from its leader
         at: dict[str, Any] = {"topic": opening.topic, "partition": opening.partition}
-        # Every start raises the epoch: above 0 it was led before, and whatever it held was in a directory.
+        # Every startup bumps the epoch. An epoch above 0 means an earlier leader, so a directory should have existed.
         if opening.leader_epoch > 0 or (self._was_clean and not self._is_started):
             reason = "no log directory held it: if it had records, they are gone"
             log.error("partition_made_anew", **at, reason=reason)
@@ -456,7 +457,7 @@ class ReplicaManager:
                 self._plane.update_config(topic.name, index, config)
 
     def _doomed(self, topics: Iterable[TopicImage]) -> list[tuple[str, int]]:
-        """The partitions of removed topics that are served."""
+        """Return the open partitions of removed topics."""
         return [
             (topic.name, index)
             for topic in topics
@@ -466,12 +467,12 @@ class ReplicaManager:
         ]
 
     def _delete_all(self, work: _Work) -> None:
-        """Delete partitions. In a worker thread."""
+        """Delete partitions, in a worker thread."""
         while work.doomed:
             topic, index = work.doomed.pop()
             work.steps += 1
             try:
-                with contextlib.suppress(KeyError):  # late work had just taken it off its list
+                with contextlib.suppress(KeyError):  # late work has deleted it already
                     self._plane.delete_partition(topic, index, now_ms(), wall_ms())
             except (KafkaError, OSError) as error:
                 log.error("partition_not_deleted", topic=topic, partition=index, reason=str(error))

@@ -1,7 +1,7 @@
-"""AlterPartition: what the leaders of this broker propose about who is in sync, and what the controller makes of it.
+"""AlterPartition: sends the ISR changes that this broker's leaders propose to the controller, and applies results.
 
-The data plane notices that a follower has caught up or lags; it may not act on that alone, or a deposed leader could
-acknowledge what the next one does not have.
+The data plane detects that a follower has caught up or lags. It must not change the ISR by itself, or a deposed leader
+could acknowledge records that the next leader does not have.
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ Proposal: TypeAlias = tuple[str, int, int, int, list[tuple[int, int]]]
 
 RETRY_S: Final = 0.05
 PROPOSALS_MAX: Final = 250
-"""In one request: the controller decides on all of them in one step, and sends no heartbeat meanwhile."""
+"""Maximum proposals per request. The controller processes them in one step, and sends no heartbeat meanwhile."""
 _TRIED_AGAIN: Final = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.STALE_BROKER_EPOCH})
-"""The controller that answered knows less than this leader, or this broker is about to register again."""
+"""Retriable errors: the controller's state is older than this leader's, or this broker is about to re-register."""
 _NOT_DONE: Final = frozenset({ErrorCode.INELIGIBLE_REPLICA, ErrorCode.OPERATION_NOT_ATTEMPTED})
-"""After these the ISR is surely the one that it was."""
+"""Errors that guarantee that the ISR is unchanged."""
 
 
 class IsrChanges:
-    """Carries proposals to the controller, one request at a time: what gathers meanwhile goes together."""
+    """Sends proposals to the controller, one request at a time. Those that arrive meanwhile form the next batch."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class IsrChanges:
         self._broker_epoch = broker_epoch
         self._image = image
         self.changes = 0
-        """ISRs that were changed on this broker's word."""
+        """The number of ISR changes that this broker proposed and the controller accepted."""
 
     async def run(self) -> None:
         """Propose until cancelled."""
@@ -78,7 +78,7 @@ class IsrChanges:
                     proposals += self._plane.take_isr_changes()
 
     async def _propose(self, proposals: Sequence[Proposal]) -> list[Proposal]:
-        """Ask the controller; returns what is to be asked again."""
+        """Send proposals to the controller, and return those that must be retried."""
         image = self._image()
         by_topic: dict[uuid.UUID, dict[int, Proposal]] = defaultdict(dict)
         for proposal in proposals:
@@ -117,7 +117,7 @@ class IsrChanges:
         return again
 
     def _take_answer(self, proposal: Proposal, answer: AlterPartitionResponsePartitionData) -> bool:
-        """Returns whether that was the last word on a proposal."""
+        """Apply the controller's response to a proposal. Return False if it must be retried."""
         topic, index, _, partition_epoch, _ = proposal
         if answer.error_code in _TRIED_AGAIN:
             return False
@@ -126,7 +126,7 @@ class IsrChanges:
             log.info("isr_change_refused", topic=topic, partition=index, reason=answer.error_code.name)
             if answer.error_code in _NOT_DONE:
                 self._plane.reject_isr_change(topic, index, partition_epoch)
-            # Else an earlier attempt may have been carried out: the metadata will say what counts.
+            # Otherwise an earlier attempt may have succeeded, and the metadata log will deliver the actual ISR.
             return True
         self.changes += 1
         log.info("isr_changed", topic=topic, partition=index, isr=",".join(map(str, answer.isr)))

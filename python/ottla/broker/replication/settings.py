@@ -1,4 +1,4 @@
-"""Hands the data plane what replication needs from the metadata: throttles and racks."""
+"""Passes replication throttles and broker racks from the metadata to the data plane."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def configure_replication(plane: DataPlane, node_id: int, published: Published) 
 
 
 def throttled_replicas(image: MetadataImage, key: str, node_id: int) -> Iterator[tuple[bytes, int]]:
-    """Topic id and partition of this broker's replicas that a topic key lists as `partition:broker` or `*`."""
+    """Yield topic id and partition of each local replica that topic config `key` lists (`partition:broker` or `*`)."""
     for resource, values in image.configs.items():
         if resource.type == ResourceType.TOPIC and key in values and (topic := image.topic(resource.name)):
             listed = {entry.strip() for entry in values[key].split(",")}

@@ -1,7 +1,7 @@
-"""Connections to the other brokers, by the addresses that the metadata has.
+"""Connections to the other brokers, at the addresses in the metadata.
 
-A broker serves the requests of a connection one after the other, and a marker may wait long for its followers. So each
-request has a connection to itself, out of a small pool.
+A broker serves a connection's requests sequentially, and a transaction marker may wait a long time for replication. So
+each request takes its own connection from a small pool.
 """
 
 from __future__ import annotations
@@ -25,18 +25,22 @@ if TYPE_CHECKING:
 
 ANSWER_TIMEOUT_S: Final = 30.0
 CONNECTIONS_MAX: Final = 16
-"""To one broker; more requests wait."""
+"""Maximum connections per broker. Further requests wait."""
 FENCED_CHECK_S: Final = 0.5
 PROBE_TIMEOUT_S: Final = 1.0
 
 
 class BrokerPeers:
-    """Asks other brokers what Kafka's brokers ask each other."""
+    """Sends Kafka's inter-broker requests to other brokers."""
 
     def __init__(
         self, image: Callable[[], MetadataImage], *, listener_name: str, credentials: Credentials | None = None
     ) -> None:
-        """Args: listener_name: Through which brokers speak with each other; the first one where a broker lacks it."""
+        """Create the pool.
+
+        Args:
+            listener_name: The inter-broker listener. For a broker that lacks it, its first listener is used.
+        """
         self._credentials = credentials
         self._image = image
         self.listener_name = listener_name
@@ -52,7 +56,7 @@ class BrokerPeers:
             await trio.sleep_forever()
 
     def on_brokers_changed(self) -> None:
-        """End the requests to brokers that are fenced now."""
+        """Cancel the requests to brokers that are now fenced."""
         self._brokers_changed.set()
         self._brokers_changed = trio.Event()
 
@@ -62,7 +66,11 @@ class BrokerPeers:
         return None if endpoint is None else (endpoint.host, endpoint.port)
 
     async def request(self, broker_id: int, api: ApiKey, message: Any, *, timeout_s: float = ANSWER_TIMEOUT_S) -> Any:
-        """Return a broker's response. Raises: KafkaError (NETWORK_EXCEPTION, REQUEST_TIMED_OUT, ...)."""
+        """Send a request to a broker, and return its response.
+
+        Raises:
+            KafkaError: For example NETWORK_EXCEPTION or REQUEST_TIMED_OUT.
+        """
         answer: Any = KafkaError(ErrorCode.NETWORK_EXCEPTION, f"Broker {broker_id} is fenced.")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cancel_when_fenced, broker_id, nursery.cancel_scope)
@@ -79,7 +87,7 @@ class BrokerPeers:
         return answer
 
     async def _cancel_when_fenced(self, broker_id: int, scope: trio.CancelScope) -> None:
-        """A frozen broker keeps its connections open, while others have long taken over its partitions."""
+        """Cancel `scope` once the broker is fenced. A frozen broker keeps its connections open long after failover."""
         while True:
             with trio.move_on_after(FENCED_CHECK_S):
                 await self._brokers_changed.wait()
@@ -94,7 +102,7 @@ class BrokerPeers:
             return await peer.request(api, message, timeout_s=timeout_s)
         except BaseException:
             if peer.connection is not None:
-                peer.connection.close("a request was given up")  # the next one would wait behind it
+                peer.connection.close("a request was given up")  # it would block the next request
             raise
         finally:
             idle.append(peer)
@@ -110,7 +118,7 @@ class BrokerPeers:
 
 
 async def refuses(broker: BrokerRegistration, listener_name: str) -> bool:
-    """Whether the broker's machine answers that no process listens on its port."""
+    """Return whether the broker's host refuses connections to its port, which means that no process listens."""
     if (endpoint := broker.endpoint(listener_name)) is None:
         return False
     try:

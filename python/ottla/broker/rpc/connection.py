@@ -1,7 +1,7 @@
-"""One end of a connection between nodes: many requests at a time, answered in any order.
+"""One end of a connection between nodes, with concurrent requests and responses in any order.
 
-Who sends never waits: frames go through a bounded queue of bytes, and one task writes. So a request that is cancelled
-leaves no half of a frame behind, and the quorum can speak from plain calls.
+Sending never blocks: frames go into a queue bounded in bytes, and one task writes them. A cancelled request therefore
+never leaves a partial frame, and the quorum can send from synchronous code.
 """
 
 from __future__ import annotations
@@ -18,26 +18,30 @@ from ottla.broker.rpc.tls import Stream
 from ottla.errors import ErrorCode, KafkaError
 
 FINISH_S: Final = 5.0
-"""How long a last frame may take to leave."""
+"""Timeout for sending the final frame."""
 RECEIVE_BYTES_MAX: Final = 256 << 10
 SENT_BYTES_MIN: Final = 64 << 10
-"""Frames that wait are sent together until they are so large."""
+"""Queued frames are coalesced until a write reaches this size."""
 QUEUED_BYTES_MAX: Final = 64 << 20
-"""What may wait to be sent; one frame alone may be larger. Whatever comes on top is lost, as with the connection."""
+"""Capacity of the send queue, which a single frame may exceed. Further frames are dropped."""
 
 
 class ConnectionLost(KafkaError):
-    """The other node went away, or cannot be reached. A request under way may or may not have been carried out."""
+    """The other node disconnected or is unreachable. A request in flight may or may not have been executed."""
 
     def __init__(self, message: str) -> None:
         super().__init__(ErrorCode.NETWORK_EXCEPTION, message)
 
 
 class FrameStream:
-    """Frames over a stream. `run` moves them until either side ends."""
+    """Frames over a stream. `run` sends and receives them until either side closes."""
 
     def __init__(self, stream: Stream, on_frame: Callable[[bytes], None]) -> None:
-        """Args: on_frame: Takes what comes, on the event loop. Raises MalformedMessage to end the connection."""
+        """Wrap a stream.
+
+        Args:
+            on_frame: Called on the event loop with each frame. It raises `MalformedMessage` to close the connection.
+        """
         self.stream = stream
         self.buffer = FrameBuffer()
         self._on_frame = on_frame
@@ -47,10 +51,10 @@ class FrameStream:
         self._scope = trio.CancelScope()
         self.is_closed = False
         self.reason = "the connection was closed"
-        """Why it ended."""
+        """Why the connection closed."""
 
     def send_nowait(self, frame: bytes) -> bool:
-        """Have a frame sent; False: it is lost, as too much waits or the connection has ended."""
+        """Queue a frame. Return False if it is dropped, because the queue is full or the connection is closed."""
         if self.is_closed or (self._queue and self._queued_bytes + len(frame) > QUEUED_BYTES_MAX):
             return False
         self._queue.append(frame)
@@ -59,14 +63,14 @@ class FrameStream:
         return True
 
     def close(self, reason: str) -> None:
-        """End `run` soon."""
+        """Close the connection, which makes `run` return."""
         if not self.is_closed:
             self.is_closed = True
             self.reason = reason
             self._scope.cancel()
 
     def finish(self, frame: bytes | None, reason: str) -> None:
-        """Take nothing more in, and end once a last frame has left."""
+        """Ignore further incoming frames, and close after sending a final frame, if given."""
         if frame is not None and self.send_nowait(frame):
             self.is_closed, self.reason = True, reason
             self._scope.relative_deadline = FINISH_S
@@ -74,7 +78,7 @@ class FrameStream:
             self.close(reason)
 
     async def run(self) -> None:
-        """Returns when the connection has ended, whoever ended it."""
+        """Send and receive until either side closes the connection."""
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""Opens connections to other nodes: TCP, then the TLS handshake and the SASL login that their listener asks for."""
+"""Opens connections to other nodes: TCP, then the TLS handshake and SASL login that their listener requires."""
 
 from __future__ import annotations
 
@@ -20,31 +20,36 @@ Address = tuple[str, int]
 
 CONNECT_TIMEOUT_S: Final = 2.0
 LOGIN_TIMEOUT_S: Final = 20.0
-"""For the handshake and the login together; a KDC or an identity provider may have to be asked."""
+"""Timeout for the handshake and the login together. It allows for a call to a KDC or an identity provider."""
 SESSION_SHARE: Final = 0.7
-"""The share of a SASL session's lifetime after which a node logs in again."""
+"""The fraction of a SASL session's lifetime after which a node re-authenticates."""
 SASL_VERSION: Final = 1
-"""Of SaslHandshake and SaslAuthenticate."""
+"""The version of SaslHandshake and SaslAuthenticate."""
 _ANSWER_BYTES_MAX: Final = 512 << 10
 
 
 class Credentials(Protocol):
-    """How this node proves itself on one listener of the other nodes."""
+    """This node's credentials for one listener of the other nodes."""
 
     async def encrypt(self, stream: trio.SocketStream, host: str) -> Stream:
-        """Do the TLS handshake, if the listener has TLS. Raises: OSError, ValueError, trio.BrokenResourceError."""
+        """Perform the TLS handshake, if the listener uses TLS.
+
+        Raises:
+            OSError, ValueError, trio.BrokenResourceError: The handshake failed.
+        """
 
     async def begin_login(self, host: str) -> tuple[str, sasl.Exchange] | None:
-        """Return the mechanism and a new exchange; None: the listener has no SASL. Raises: KafkaError."""
+        """Return the mechanism and a new exchange, or None if the listener has no SASL. May raise `KafkaError`."""
 
     def on_outcome(self, address: Address, failure: str | None) -> None:
-        """Learn why a handshake or a login failed, or that it succeeded."""
+        """Record why a handshake or login failed, or that it succeeded (None)."""
 
 
 async def dial(address: Address, credentials: Credentials | None) -> tuple[Stream, int]:
-    """Return a stream that is ready for requests, and its session's lifetime in ms (0: no end).
+    """Return a stream that is ready for requests, and its session's lifetime in ms (0: unlimited).
 
-    Raises: ConnectionLost.
+    Raises:
+        ConnectionLost: Connecting, the handshake or the login failed.
     """
     try:
         with trio.fail_after(CONNECT_TIMEOUT_S):

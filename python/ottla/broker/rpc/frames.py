@@ -1,6 +1,6 @@
-"""Kafka's framing, as far as nodes need it for each other: a size, a header, and bytes that others understand.
+"""Kafka's framing for connections between nodes: a size, a header and an opaque body.
 
-Requests that only nodes know have API keys of their own, far from Kafka's.
+Internal requests use API keys far above Kafka's.
 """
 
 from __future__ import annotations
@@ -12,31 +12,31 @@ from typing import Final, NamedTuple
 from ottla._protocol.errors import MalformedMessage
 
 FRAME_BYTES_MAX: Final = 256 << 20
-"""A snapshot of the metadata of a large cluster is the largest that is sent."""
+"""Sized for the largest frame: the metadata snapshot of a large cluster."""
 _SIZE: Final = struct.Struct(">i")
 _HEAD: Final = struct.Struct(">hhih")
 _CORRELATION_ID: Final = struct.Struct(">i")
 
 
 class RequestFrame(NamedTuple):
-    """A request as it came."""
+    """A received request with its header parsed."""
 
     key: int
     version: int
     correlation_id: int
     body: bytes
-    """What is behind the client id: tagged fields of the header, if it has any, and the message."""
+    """The bytes after the client id: the header's tagged fields, if any, and the message."""
 
 
 class FrameBuffer:
-    """Cuts what is received into frames. Memory is taken for what has come, not for what a size announces."""
+    """Splits received bytes into frames. It allocates only for data received, never for a declared size."""
 
     def __init__(self, bytes_max: int = FRAME_BYTES_MAX) -> None:
         self._held = bytearray()
         self.bytes_max = bytes_max
 
     def feed(self, data: bytes | bytearray) -> Iterator[bytes]:
-        """Take data in and yield the frames that are whole now, without their sizes. Raises: MalformedMessage."""
+        """Append data, and yield the complete frames without their size prefixes. May raise `MalformedMessage`."""
         self._held += data
         position = 0
         try:
@@ -55,17 +55,17 @@ class FrameBuffer:
 
 
 def framed(frame: bytes) -> bytes:
-    """A frame with its size in front."""
+    """Prefix a frame with its size."""
     return _SIZE.pack(len(frame)) + frame
 
 
 def request_frame(key: int, correlation_id: int, body: bytes) -> bytes:
-    """A request that only nodes know, without its size."""
+    """Encode an internal request, without the size prefix."""
     return _HEAD.pack(key, 0, correlation_id, -1) + body
 
 
 def parse_request(frame: bytes) -> RequestFrame:
-    """Raises: MalformedMessage."""
+    """Parse a request header, or raise `MalformedMessage`."""
     if len(frame) < _HEAD.size:
         raise MalformedMessage(f"a request of {len(frame)} bytes has no header")
     key, version, correlation_id, name_length = _HEAD.unpack_from(frame)
@@ -73,12 +73,12 @@ def parse_request(frame: bytes) -> RequestFrame:
 
 
 def response_frame(correlation_id: int, body: bytes) -> bytes:
-    """The response to a request that only nodes know, without its size."""
+    """Encode the response to an internal request, without the size prefix."""
     return _CORRELATION_ID.pack(correlation_id) + body
 
 
 def correlation_id_of(frame: bytes) -> int:
-    """Of a response. Raises: MalformedMessage."""
+    """Return the correlation id of a response, or raise `MalformedMessage`."""
     if len(frame) < _CORRELATION_ID.size:
         raise MalformedMessage(f"a response of {len(frame)} bytes has no header")
     (correlation_id,) = _CORRELATION_ID.unpack_from(frame)

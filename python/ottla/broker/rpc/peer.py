@@ -1,4 +1,4 @@
-"""Another node, for all that this one asks of it: one connection, opened anew whenever it was lost."""
+"""The client side of a connection to another node, with automatic reconnection."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from ottla.errors import ErrorCode, KafkaError
 
 BACKOFF_S_MIN: Final = 0.02
 BACKOFF_S_MAX: Final = 0.5
-"""Pauses between attempts: they double."""
+"""Bounds of the exponential backoff between connection attempts."""
 UNANSWERED_MS_MAX: Final = 4_000
-"""How long the kernel tries to deliver what the other side does not acknowledge: its machine or the network is gone."""
+"""TCP_USER_TIMEOUT: how long data may stay unacknowledged before the host or network counts as down."""
 
 
 class Connection:
@@ -39,11 +39,11 @@ class Connection:
         self._answers: dict[int, tuple[trio.Event, list[bytes]]] = {}
         self._next_correlation_id = 0
         self._held: list[bytes] | None = None
-        """Frames that wait while the node logs in again."""
+        """Frames held back during re-authentication."""
         self._versions: dict[int, tuple[int, int]] = {}
 
     async def run(self) -> None:
-        """Serve those who ask until the connection ends."""
+        """Send requests and receive responses until the connection closes."""
         try:
             await self._frames.run()
         finally:
@@ -56,17 +56,17 @@ class Connection:
 
     @property
     def reason(self) -> str:
-        """Why it ended."""
+        """Why the connection closed."""
         return self._frames.reason
 
     def _on_frame(self, frame: bytes) -> None:
         waiting = self._answers.get(correlation_id_of(frame))
-        if waiting is not None:  # else who asked has gone
+        if waiting is not None:  # else the caller was cancelled
             waiting[1].append(frame)
             waiting[0].set()
 
     def send_nowait(self, key: int, body: bytes) -> bool:
-        """Send what is not answered; False: it is lost."""
+        """Send a one-way message. Return False if it is dropped."""
         return self._send(request_frame(key, 0, body))
 
     def _send(self, frame: bytes) -> bool:
@@ -76,7 +76,7 @@ class Connection:
         return True
 
     async def renew_session(self, credentials: Credentials, host: str, lifetime_ms: int) -> None:
-        """Log in again before each SASL session ends (KIP-368). A failure ends the connection."""
+        """Re-authenticate before each SASL session expires (KIP-368). A failure closes the connection."""
 
         async def ask(api: ApiKey, message: Any) -> Any:
             encode = partial(encode_request_frame, api, SASL_VERSION, message, client_id="ottla")
@@ -98,9 +98,14 @@ class Connection:
             self.close(f"logging in again failed: {error}")
 
     async def exchange(self, build: Callable[[int], bytes], *, is_login: bool = False) -> bytes:
-        """Send a request and return the response's frame. Raises: ConnectionLost.
+        """Send a request and return the response frame.
 
-        Args: build: Returns the request's frame for a correlation id.
+        Args:
+            build: Returns the request frame for a correlation id.
+            is_login: Send even while other frames are held back for re-authentication.
+
+        Raises:
+            ConnectionLost: The connection closed before the response arrived.
         """
         correlation_id = self._next_correlation_id = (self._next_correlation_id + 1) & 0x7FFFFFFF
         answered, frames = trio.Event(), list[bytes]()
@@ -117,13 +122,16 @@ class Connection:
         return frames[0]
 
     async def call(self, key: int, body: bytes) -> bytes:
-        """A request that only nodes know: bytes for bytes. Raises: ConnectionLost."""
+        """Send an internal request and return the response body, or raise `ConnectionLost`."""
         return (await self.exchange(lambda correlation_id: request_frame(key, correlation_id, body)))[4:]
 
     async def request(self, api: ApiKey, message: Any, *, version: int | None = None) -> Any:
-        """A request of Kafka's, in the highest version that both sides know, and no higher than `version`.
+        """Send a Kafka request in the highest version that both sides support, up to `version`.
 
-        Raises: ConnectionLost, KafkaError (UNSUPPORTED_VERSION), MalformedMessage.
+        Raises:
+            ConnectionLost: The connection closed before the response arrived.
+            KafkaError: UNSUPPORTED_VERSION if there is no common version.
+            MalformedMessage: The response cannot be decoded.
         """
         if api is not ApiKey.API_VERSIONS and not self._versions:
             found: ApiVersionsResponse = await self.request(ApiKey.API_VERSIONS, ApiVersionsRequest(), version=0)
@@ -141,7 +149,7 @@ class Connection:
 
 
 class Peer:
-    """A node of the cluster. `run` it in a nursery; ask from any task."""
+    """Another node of the cluster. Start `run` in a nursery, then send requests from any task."""
 
     def __init__(
         self,
@@ -153,17 +161,18 @@ class Peer:
         on_lost: Callable[[], None] | None = None,
         keeps_connected: bool = False,
     ) -> None:
-        """
+        """Create a disconnected peer.
+
         Args:
-            address: Where the node is now; None: that is not known.
-            credentials: For TLS and SASL; None: the link is plain.
-            greet: Speaks first on each connection, before anybody else. Raises KafkaError to give it up.
-            on_lost: Called when a connection has ended that was in use.
-            keeps_connected: Whether a connection is opened before anybody asks.
+            address: Returns the node's current address, or None if it is unknown.
+            credentials: For TLS and SASL. None means plaintext.
+            greet: Runs a handshake on each new connection before other requests. It raises `KafkaError` to close it.
+            on_lost: Called when an established connection closes.
+            keeps_connected: Connect eagerly rather than on the first request.
         """
         self.node_id = node_id
         self.connection: Connection | None = None
-        """The one in use."""
+        """The established connection, if any."""
         self.refusal: str | None = None
         """Why the last attempt to connect failed."""
         self._address = address
@@ -176,7 +185,7 @@ class Peer:
         self._changed = trio.Event()
 
     async def run(self) -> None:
-        """Connect, and connect again, until cancelled."""
+        """Connect and reconnect, until cancelled."""
         delays_s = backoff(2 * BACKOFF_S_MIN, BACKOFF_S_MAX)
         while True:
             if not self._keeps_connected:
@@ -190,7 +199,7 @@ class Peer:
             await trio.sleep(next(delays_s))
 
     async def _connect_and_serve(self) -> bool:
-        """Returns when the connection has ended, or could not be made: whether it was in use."""
+        """Connect, and serve until the connection closes. Return whether it was established."""
         address = self._address()
         if address is None:
             self.refusal = "its address is not known"
@@ -234,7 +243,7 @@ class Peer:
         self._changed = trio.Event()
 
     async def connected(self) -> Connection:
-        """Return the connection; waits for one attempt to make it. Raises: ConnectionLost."""
+        """Return the connection, waiting for at most one connection attempt, or raise `ConnectionLost`."""
         failures = self._failures
         while self.connection is None or self.connection.closed.is_set():
             if self._failures > failures:
@@ -244,16 +253,16 @@ class Peer:
         return self.connection
 
     def send_nowait(self, key: int, body: bytes) -> bool:
-        """Send what is not answered, if there is a connection; False: it is lost."""
+        """Send a one-way message if connected. Return False if it is dropped."""
         return self.connection is not None and self.connection.send_nowait(key, body)
 
     async def call(self, key: int, body: bytes, *, timeout_s: float) -> bytes:
-        """As `Connection.call`. Raises: ConnectionLost, KafkaError (REQUEST_TIMED_OUT)."""
+        """Like `Connection.call`, but raise `KafkaError` (REQUEST_TIMED_OUT) after `timeout_s`."""
         answer: bytes = await self._in_time(lambda connection: connection.call(key, body), timeout_s)
         return answer
 
     async def request(self, api: ApiKey, message: Any, *, version: int | None = None, timeout_s: float) -> Any:
-        """As `Connection.request`. Raises: as that; KafkaError (REQUEST_TIMED_OUT)."""
+        """Like `Connection.request`, but raise `KafkaError` (REQUEST_TIMED_OUT) after `timeout_s`."""
         return await self._in_time(lambda connection: connection.request(api, message, version=version), timeout_s)
 
     async def _in_time(self, ask: Callable[[Connection], Awaitable[Any]], timeout_s: float) -> Any:

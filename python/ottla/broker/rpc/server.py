@@ -1,4 +1,4 @@
-"""The other end: a listener that serves the nodes of a cluster."""
+"""The server side of connections between nodes."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from ottla.broker.rpc.peer import UNANSWERED_MS_MAX
 from ottla.broker.rpc.tls import Stream
 
 REQUESTS_MAX: Final = 1_000
-"""Requests of one connection that are being answered; beyond that it is given up."""
+"""Maximum requests in flight per connection. A connection that exceeds it is closed."""
 
 
 class Caller:
-    """A node at the other end of a connection that it has opened."""
+    """The remote node of an accepted connection."""
 
     def __init__(self, address: tuple[str, int], frames: FrameStream) -> None:
         self.address = address
@@ -29,14 +29,14 @@ class Caller:
         self.listener_name = ""
         self.principal = ANONYMOUS
         self.node_id = -1
-        """Who it says it is; -1 before it did."""
+        """The node id from the handshake, or -1 before it."""
         self.answered: trio.Event | None = None
-        """Set when its latest request of Kafka's protocol has been answered."""
+        """Set when the response to its latest Kafka protocol request is ready."""
         self.close: Callable[[str], None] = frames.close
 
 
 Serve = Callable[[Caller, RequestFrame], Awaitable[bytes | None] | None]
-"""Takes a request at once, in the order of sending, and returns what makes the response: header and body, or None."""
+"""Called synchronously for each request, in order. Returns an awaitable for the response frame, or None."""
 
 
 async def serve_nodes(
@@ -48,10 +48,10 @@ async def serve_nodes(
     on_opened: Callable[[Caller], None] = lambda _: None,
     connections_max: int = 1_000,
 ) -> None:
-    """Accept and serve until cancelled, then close.
+    """Accept and serve connections until cancelled, then close them.
 
     Args:
-        on_opened, on_closed: Told when a connection has begun and ended.
+        on_opened, on_closed: Called when a connection opens and closes.
         wrap: Adds TLS to an accepted stream.
     """
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(listening))
@@ -59,7 +59,7 @@ async def serve_nodes(
 
     async def handle(stream: trio.SocketStream) -> None:
         if not limiter.available_tokens:
-            return  # waiting connections would use up the descriptors
+            return  # queued connections would exhaust the file descriptors
         _keep_alive(stream)
         async with limiter:
             await _serve_one(wrap(stream), serve, on_opened, on_closed)
@@ -68,9 +68,9 @@ async def serve_nodes(
 
 
 def _keep_alive(stream: trio.SocketStream) -> None:
-    """Have the kernel end a connection that the caller has forgotten, as after a power failure or a cut network.
+    """Enable TCP keepalive to detect half-open connections, as after a power failure or a network partition.
 
-    The listener only answers, so it would never notice, and would refuse the node's next start as a second one.
+    The listener only sends responses, so it would never notice, and would reject the restarted node as a duplicate.
     """
     stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in {"TCP_KEEPIDLE": 2, "TCP_KEEPINTVL": 1, "TCP_USER_TIMEOUT": UNANSWERED_MS_MAX}.items():
@@ -106,7 +106,7 @@ async def _serve_one(
         try:
             address = stream.socket.getpeername()
         except OSError:
-            return  # it has gone already
+            return  # the peer has disconnected already
         caller = Caller((address[0].removeprefix("::ffff:"), address[1]), frames)
         on_opened(caller)
         try:

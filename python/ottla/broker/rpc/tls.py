@@ -1,4 +1,4 @@
-"""TLS on a Trio stream, by rustls: the key stores and rules are those of the brokers' listeners."""
+"""TLS on a Trio stream with rustls, using the same key stores and rules as the brokers' listeners."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ class TlsStream:
     """An encrypted stream. After the handshake one task may send while another receives."""
 
     def __init__(self, plain: trio.SocketStream, session: TlsSession, threads: trio.CapacityLimiter) -> None:
-        """Args: threads: Bounds the threads that compute handshakes."""
+        """Wrap a stream. `threads` limits the worker threads that compute handshakes."""
         self.socket = plain.socket
         self.session = session
         self._plain = plain
         self._threads = threads
         self._early = b""
-        """Plain text that came together with the end of the handshake."""
+        """Plaintext that arrived together with the end of the handshake."""
 
     async def handshake(self) -> None:
-        """Complete the handshake. Raises: OSError, trio.BrokenResourceError."""
+        """Complete the handshake, or raise `OSError` or `trio.BrokenResourceError`."""
         await self.send_all(b"")
         while self.session.is_handshaking():
             data = await self._plain.receive_some(_HANDSHAKE_BYTES_MAX)
@@ -36,16 +36,16 @@ class TlsStream:
                 self._early += await trio.to_thread.run_sync(self.session.decrypt, bytes(data), limiter=self._threads)
             except OSError:
                 with contextlib.suppress(trio.BrokenResourceError):
-                    await self.send_all(b"")  # the alert tells the peer why
+                    await self.send_all(b"")  # send the TLS alert
                 raise
             await self.send_all(b"")
 
     async def send_all(self, data: bytes | bytearray) -> None:
-        """Raises: trio.BrokenResourceError."""
+        """Encrypt and send data, or raise `trio.BrokenResourceError`."""
         await self._plain.send_all(self.session.encrypt(bytes(data)))
 
     async def receive_some(self, max_bytes: int) -> bytes:
-        """Return plain text, up to one TLS record more than `max_bytes`; empty at the end. Raises: as `handshake`."""
+        """Return plaintext, up to one TLS record more than `max_bytes`, or b"" at EOF. Raises as `handshake`."""
         if self.session.is_handshaking():
             await self.handshake()
         plain, self._early = self._early, b""

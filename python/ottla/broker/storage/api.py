@@ -1,4 +1,4 @@
-"""DeleteRecords, DescribeLogDirs and AlterReplicaLogDirs: the logs themselves."""
+"""DeleteRecords, DescribeLogDirs and AlterReplicaLogDirs."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from ottla.errors import ErrorCode, KafkaError, code_of
 
 NO_LOW_WATERMARK: Final = -1
 FOLLOWERS_CHECK_S: Final = 0.02
-"""Between looks at how far followers have deleted records: they say so with their fetches."""
+"""Polling interval for the followers' log start offsets, which they report in their fetches."""
 
 
 @dataclass(slots=True)
@@ -53,7 +53,7 @@ class LogApi:
     plane: DataPlane
     log_moves: LogMoves
     log_dirs: Sequence[str]
-    """In the data plane's order."""
+    """The online log directories, in the data plane's order."""
     offline_log_dirs: Collection[str]
     disk_threads: Sequence[trio.CapacityLimiter]
     space_threads: Sequence[trio.CapacityLimiter]
@@ -65,7 +65,7 @@ class LogApi:
     ) -> DeleteRecordsResponse:
         topics: dict[str, dict[int, DeleteRecordsPartition]] = {}
         for topic in request.topics:
-            # As in Kafka the last of several entries of one partition counts.
+            # As in Kafka, the last entry wins if a partition is listed more than once.
             topics.setdefault(topic.name, {}).update((p.partition_index, p) for p in topic.partitions)
         deleted = {
             name: [self._delete(name, wanted) for wanted in partitions.values()]
@@ -88,7 +88,7 @@ class LogApi:
         )
 
     async def _checkpoint(self, deleted: Mapping[str, list[DeleteRecordsPartitionResult]]) -> None:
-        """Write the new log start offsets down, so that a crash does not bring the records back."""
+        """Checkpoint the new log start offsets, so that a crash does not restore the deleted records."""
         plane = self.plane
         log_dirs = {
             partition.log_dir
@@ -140,7 +140,7 @@ class LogApi:
         if request.topics is None:
             wanted |= {topic.name: topic.partitions.keys() for topic in self.metadata.image.topics.values()}
         else:
-            for topic in request.topics:  # entries of one topic count together, and each partition once
+            for topic in request.topics:  # merge the entries of each topic, and drop duplicate partitions
                 wanted[topic.topic] = dict.fromkeys([*wanted.get(topic.topic, ()), *topic.partitions])
         found: dict[str, dict[str, list[DescribeLogDirsPartition]]] = {log_dir: {} for log_dir in self.log_dirs}
         for name, indexes in wanted.items():
@@ -151,7 +151,7 @@ class LogApi:
                     found[self.log_dirs[partition.log_dir]].setdefault(name, []).append(size)
                     future = self.log_moves.futures.get((name, index))
                     if future is not None and future.log_dir != partition.log_dir:
-                        # The copy goes by bytes, so its lag in records is an estimate.
+                        # Files are copied as bytes, so the lag in records is an estimate.
                         offsets, left = partition.offsets(), max(0, 1 - future.size_bytes / max(size.partition_size, 1))
                         lag = round(left * (offsets.log_end_offset - offsets.log_start_offset))
                         copy = replace(size, partition_size=future.size_bytes, offset_lag=lag, is_future_key=True)
@@ -161,7 +161,7 @@ class LogApi:
         async def describe(log_dir: str, threads: trio.CapacityLimiter) -> None:
             described[log_dir] = await in_thread(partial(_describe, log_dir, found[log_dir]), limiter=threads)
 
-        # A stalled disk may hold this up: never on the event loop, and none behind another.
+        # A stalled disk may block, so query each directory concurrently in its own thread.
         async with trio.open_nursery() as nursery:
             for log_dir, threads in zip(self.log_dirs, self.space_threads, strict=True):
                 nursery.start_soon(describe, log_dir, threads)
@@ -200,7 +200,7 @@ def _offline(log_dir: str) -> DescribeLogDirsResult:
 
 
 def _describe(log_dir: str, topics: Mapping[str, list[DescribeLogDirsPartition]]) -> DescribeLogDirsResult:
-    path = str(Path(log_dir).absolute())  # who asks is somewhere else
+    path = str(Path(log_dir).absolute())  # a relative path means nothing to a remote client
     try:
         space = os.statvfs(log_dir)
     except OSError:

@@ -1,7 +1,7 @@
-"""The identity of a broker's data directories: `meta.properties`, as Kafka writes it (KIP-858).
+"""The identity of a broker's data directories: `meta.properties`, in Kafka's format (KIP-858).
 
-A fresh directory is formatted on the spot. One that belongs to another node or cluster is refused. One that cannot be
-used (its disk is dead) is offline until the next start, and the broker does without it.
+An empty directory is formatted automatically. One that belongs to another node or cluster is rejected. One that cannot
+be used, for example on a failed disk, stays offline until the next startup, and the broker runs without it.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from ottla._config.properties import format_properties, parse_properties
 
 META_PROPERTIES: Final = "meta.properties"
 VERSIONS: Final = ("0", "1")
-"""Those of `meta.properties`: Kafka's before and since KRaft."""
+"""The versions of `meta.properties`: 0 before KRaft, 1 with KRaft."""
 EARLY_DIRECTORY_ID: Final = Path(METADATA_PARTITION) / "directory-id"
-"""Holds the id of a fresh metadata directory until `meta.properties` can be written."""
+"""Holds the id of an unformatted metadata directory until `meta.properties` can be written."""
 LOCK: Final = ".lock"
 SECURITY: Final = "security"
-"""Keys and passwords of `ottla serve --secure` lie there before there is anything else."""
+"""The subdirectory for the keys and passwords of `ottla serve --secure`. It may exist before formatting."""
 DIRECTORY_IDS_RESERVED: Final = 100
-"""So many ids from 0 on are nobody's. Source: Kafka's DirectoryId.reserved."""
+"""The number of reserved ids, starting at 0. Source: Kafka's DirectoryId.reserved."""
 
 
 class InvalidDataDirectory(Exception):
@@ -40,23 +40,23 @@ class InvalidDataDirectory(Exception):
 
 
 class DataDirs(Struct, frozen=True, kw_only=True):
-    """What the directories say: one cluster, one node, an id for each directory."""
+    """The identity stored in the data directories: the cluster id, the node id and each directory's id."""
 
     cluster_id: str
     node_id: int
     directory_ids: Mapping[str, uuid.UUID]
-    """By path, those that are online."""
+    """The ids of the online directories, by path."""
     offline: Mapping[str, str] = {}
-    """By path, why the others are not."""
+    """The reason why each offline directory is offline, by path."""
 
     def without(self, failed: Mapping[str, str]) -> DataDirs:
-        """The same, with more of them offline. Args: failed: By path, why."""
+        """Return a copy in which the `failed` directories (path to reason) are offline too."""
         online = {path: directory_id for path, directory_id in self.directory_ids.items() if path not in failed}
         return replace(self, directory_ids=online, offline={**self.offline, **failed})
 
 
 def kafka_uuid(value: uuid.UUID) -> str:
-    """The form of a UUID in Kafka's files and configuration: URL-safe base64 without padding."""
+    """Format a UUID as in Kafka's files and configuration: URL-safe base64 without padding."""
     return base64.urlsafe_b64encode(value.bytes).decode().rstrip("=")
 
 
@@ -71,20 +71,25 @@ def _parse_directory_id(path: Path, text: str) -> uuid.UUID:
 
 
 def _new_uuid() -> uuid.UUID:
-    """A random id whose text does not start with a dash, which tools would take for an option (as Kafka does)."""
+    """Return a random id that does not start with a dash, which tools would parse as an option. Kafka does the same."""
     while kafka_uuid(value := uuid.uuid4()).startswith("-"):
         continue
     return value
 
 
 def same_directory(path: str, known: Sequence[str]) -> str:
-    """The one of `known` that means the same directory, otherwise `path`."""
+    """Return the entry of `known` that refers to the same directory as `path`, or else `path`."""
     return next((other for other in known if os.path.abspath(other) == os.path.abspath(path)), path)
 
 
 def lock_directory(path: str) -> IO[bytes]:
-    """Take the lock of a directory, as the data plane takes that of a log directory; closing what this returns gives it
-    back. SLOW. Raises: InvalidDataDirectory, OSError.
+    """Lock a directory as the data plane locks a log directory. Closing the returned file releases the lock.
+
+    Blocking.
+
+    Raises:
+        InvalidDataDirectory: Another process holds the lock.
+        OSError: The lock file cannot be opened.
     """
     file = (Path(path) / LOCK).open("ab")
     try:
@@ -101,9 +106,10 @@ def lock_directory(path: str) -> IO[bytes]:
 def known_identity(
     paths: Sequence[str], *, node_id: int | None, metadata_dir: str, node_id_default: int = 1
 ) -> tuple[str | None, int]:
-    """Return cluster id and node id as the directories say them, without writing anything; None: they are fresh.
+    """Return the stored cluster id (None if unformatted) and the node id, without formatting any directory.
 
-    For a node of a cluster of several, which learns the id from the others. SLOW. Raises: as `open_data_dirs`.
+    This is for a node of a multi-node cluster, which learns the cluster id from the others. Blocking. Raises as
+    `open_data_dirs`.
     """
     read: dict[str, dict[str, str]] = {}
     for text in dict.fromkeys((metadata_dir, *paths)):
@@ -119,9 +125,12 @@ def known_identity(
 
 
 def metadata_directory_id(metadata_dir: str) -> uuid.UUID:
-    """The directory id under which a node takes part in the quorum, chosen durably if the directory is fresh.
+    """Return the directory id that a node uses in the quorum. Generate and persist one if there is none.
 
-    A voter needs it before the cluster has an id. SLOW. Raises: InvalidDataDirectory, OSError.
+    A voter needs it before the cluster has an id. Blocking.
+
+    Raises:
+        InvalidDataDirectory, OSError: The directory cannot be used.
     """
     path, early = Path(metadata_dir) / META_PROPERTIES, Path(metadata_dir) / EARLY_DIRECTORY_ID
     values = _read(path, others=(METADATA_PARTITION,)) or {}
@@ -147,21 +156,21 @@ def open_data_dirs(
     metadata_dir: str | None = None,
     cluster_id: str | None = None,
 ) -> DataDirs:
-    """Read the identity of the directories, and write it where it is missing. SLOW: touches the disk.
+    """Read the identity of the directories, and write it where it is missing. Blocking.
 
     Args:
         paths: The log directories.
-        node_id: The configured id. None: the directories' own, or `node_id_default` where they are fresh.
-        metadata_dir: The directory with the metadata, without which there is nothing to start: one of `paths`, or
-            another one, which is not in the result.
-        cluster_id: What the nodes of the cluster have agreed on; None: this node is alone, and decides where the
-            directories are fresh.
-    Raises: InvalidDataDirectory, OSError (`metadata_dir` cannot be used, or none of those that could say whose they
-        are).
+        node_id: The configured id. None means the stored id, or `node_id_default` for unformatted directories.
+        metadata_dir: The metadata directory, which must be usable. If it is not in `paths`, the result omits it.
+        cluster_id: The id that the cluster has agreed on. None for a single node, which generates one if needed.
+
+    Raises:
+        InvalidDataDirectory: The directories are corrupt, inconsistent, or belong to another node.
+        OSError: `metadata_dir` is unusable, or failures leave no formatted directory or no usable log directory.
     """
     if len(set(paths)) < len(paths):
         raise InvalidDataDirectory(f"a data directory is named twice: {', '.join(paths)}")
-    # The one with the metadata comes first: what a crash leaves fresh must not be that one.
+    # Format the metadata directory first, so that a crash never leaves it as the only unformatted one.
     wanted = dict.fromkeys(paths if metadata_dir is None else (metadata_dir, *paths))
     read: dict[str, dict[str, str]] = {}
     failed: dict[str, OSError] = {}
@@ -210,9 +219,10 @@ def open_data_dirs(
 
 
 def _check_place_of_metadata(metadata_dir: str, read: Mapping[str, Mapping[str, str]]) -> None:
-    """Started without its metadata a broker would know no topic, and set all partitions aside.
+    """Raise `InvalidDataDirectory` unless the metadata log is in `metadata_dir`.
 
-    Source: Kafka's MetaPropertiesEnsemble.verify. Raises: InvalidDataDirectory.
+    A broker that started without its metadata would know no topics, and treat all partitions as strays. Source: Kafka's
+    MetaPropertiesEnsemble.verify.
     """
     for text in read:
         if text != metadata_dir and os.path.exists(Path(text) / METADATA_PARTITION):
@@ -234,10 +244,15 @@ def _node_id(stored: str | None, configured: int | None, default: int) -> int:
 
 
 def _read(path: Path, *, others: Sequence[str] = ()) -> dict[str, str] | None:
-    """What a directory's `meta.properties` say; None for one that is fresh, and made here where there is none.
+    """Parse `meta.properties`, or return None for an unformatted directory. A missing directory is created.
 
-    Args: others: What may be in a fresh one.
-    Raises: InvalidDataDirectory, OSError.
+    Args:
+        path: The path of `meta.properties`.
+        others: Additional entries that an unformatted directory may contain.
+
+    Raises:
+        InvalidDataDirectory: The file is corrupt, or is missing from a directory that is not empty.
+        OSError: The directory cannot be read.
     """
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -246,7 +261,7 @@ def _read(path: Path, *, others: Sequence[str] = ()) -> dict[str, str] | None:
     with contextlib.suppress(FileNotFoundError):
         try:
             found = parse_properties(path.read_text())
-        except ValueError as error:  # not UTF-8, or no properties
+        except ValueError as error:  # not UTF-8, or not a properties file
             raise InvalidDataDirectory(f"{path} is damaged: {error}") from None
         if found.get("version") not in VERSIONS:
             raise InvalidDataDirectory(f"{path} is damaged: its version is {found.get('version')!r}, not 0 or 1")
@@ -258,7 +273,7 @@ def _read(path: Path, *, others: Sequence[str] = ()) -> dict[str, str] | None:
 
 
 def _agreed(read: Mapping[str, Mapping[str, str]], *keys: str) -> str | None:
-    """The value that all files give the first of `keys` that they have."""
+    """Return the value that all files agree on, reading from each file the first of `keys` that it has."""
     found = {value for values in read.values() if (value := next((values[k] for k in keys if k in values), None))}
     if len(found) > 1:
         raise InvalidDataDirectory(f"the data directories disagree on {keys[0]}: {', '.join(sorted(found))}")
@@ -270,7 +285,7 @@ def _beside(path: Path) -> Path:
 
 
 def _replace(path: Path, text: str) -> None:
-    """Write, sync, rename: a crash leaves the old file or the new one."""
+    """Replace a file atomically: write, sync, rename."""
     temporary = _beside(path)
     with temporary.open("w") as file:
         file.write(text)
@@ -281,7 +296,7 @@ def _replace(path: Path, text: str) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable. SLOW. Raises: OSError."""
+    """Sync a directory to make its entries durable. Blocking. May raise `OSError`."""
     directory = os.open(path, os.O_RDONLY)
     try:
         os.fsync(directory)

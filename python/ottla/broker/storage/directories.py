@@ -1,9 +1,9 @@
-"""In which log directories this broker's replicas are, and which of them are out of reach (KIP-858).
+"""The assignment of this broker's replicas to log directories, and the replicas that are offline (KIP-858).
 
-The metadata names a directory for each replica. A broker with one directory is given it; where there are several the
-broker chooses, and says so afterwards. So a start knows what lies on a disk that is dead, not mounted or gone: such
-partitions are not made anew, empty, in a directory that works. The exception is a replaced disk: a replica that is
-out of sync and has a leader is copied again.
+The metadata records a directory for each replica. For a broker with one directory, the controller assigns it. A broker
+with several chooses one and reports it afterwards. At startup the broker therefore knows which partitions are on a
+failed, unmounted or missing disk, and does not recreate them empty in a healthy directory. The exception is a replaced
+disk: a replica that is out of sync and has a leader is replicated again.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ log = EventLog("directories")
 
 _NOT_TOLD: Final = frozenset({DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING})
 ASSIGNMENTS_MAX: Final = 2000
-"""Replicas in one request to the controller."""
+"""Maximum replicas per request to the controller."""
 RETRY_S: Final = 0.5
 
 
 class OfflineReplicas:
-    """The partitions that are in no directory which is online, though they must be somewhere."""
+    """The partitions that should exist on this broker but are not in any online log directory."""
 
     def __init__(self, node_id: int, dirs: DataDirs, held: HeldPartitions) -> None:
-        """Args: held: What the directories which are online held at the start."""
+        """Create the tracker. `held` lists the partitions found in the online directories at startup."""
         self._node_id = node_id
         self._online = frozenset(dirs.directory_ids.values())
         self._is_any_offline = bool(dirs.offline)
@@ -48,11 +48,11 @@ class OfflineReplicas:
         self._news: list[str] = []
 
     def on_start(self, image: MetadataImage) -> None:
-        """Take in what the metadata has when the broker starts, before it registers.
+        """Record the replicas whose directory is uncertain. Call this at startup, before the broker registers.
 
-        What is in it and was never assigned may be in a directory that is away: it may have been made there just before
-        the end of the last run. It stays so, however often its leadership changes. Of the next starts the controller
-        takes care (`DirectoryControl.on_broker_registered`).
+        A replica without an assigned directory may be in an offline one, if it was created just before the previous run
+        ended. It stays uncertain across leadership changes. For later startups the controller handles this
+        (`DirectoryControl.on_broker_registered`).
         """
         registered = image.brokers.get(self._node_id)
         had = () if registered is None else registered.log_dirs
@@ -65,7 +65,7 @@ class OfflineReplicas:
             }
 
     def is_offline(self, topic: TopicImage, index: int) -> bool:
-        """Whether a partition that this broker leads must not be made here; it is remembered then."""
+        """Return whether a replica is offline and must not be recreated on this broker. If so, record it."""
         at, topic_id = (topic.name, index), topic.topic_id.bytes
         directory = topic.partitions[index].directory_of(self._node_id)
         if directory in self._online or self._held.holds(*at, topic_id):
@@ -81,17 +81,17 @@ class OfflineReplicas:
         return True
 
     def _can_be_copied(self, partition: PartitionRegistration) -> bool:
-        """Whether an empty log does no harm. A directory that is offline may come back with the replica."""
+        """Return whether recreating the log empty is safe. An offline directory may come back with the replica."""
         counted_on = (partition.leader, *partition.isr, *partition.eligible_leader_replicas)
         return not self._is_any_offline and partition.leader >= 0 and self._node_id not in counted_on
 
     def take_news(self) -> list[str]:
-        """What was found since the last call."""
+        """Return the partitions found offline since the last call."""
         news, self._news = self._news, []
         return news
 
     def left(self, image: MetadataImage) -> Mapping[tuple[str, int], bytes]:
-        """Topic ids of those that the metadata still has."""
+        """Return the topic ids of the offline partitions that still exist in the metadata."""
         for (name, index), topic_id in list(self._found.items()):
             topic = image.topic(name)
             if topic is None or topic.topic_id.bytes != topic_id:
@@ -100,7 +100,7 @@ class OfflineReplicas:
 
 
 class DirectoryAssignments:
-    """Tells the controller where replicas are."""
+    """Reports the log directories of this broker's replicas to the controller."""
 
     def __init__(
         self,
@@ -110,9 +110,11 @@ class DirectoryAssignments:
         node_id: int,
         directory_ids: Mapping[str, uuid.UUID],
     ) -> None:
-        """Args:
-        assign: Gets directories by replica, `ASSIGNMENTS_MAX` at most. Raises: KafkaError.
-        directory_ids: In the order of the data plane's directories.
+        """Create the reporter.
+
+        Args:
+            assign: Sends up to `ASSIGNMENTS_MAX` assignments of replica to directory. It may raise `KafkaError`.
+            directory_ids: The directory ids by path, in the data plane's order.
         """
         self._plane = plane
         self._assign = assign
@@ -138,16 +140,18 @@ class DirectoryAssignments:
             self._woken.set()
 
     def on_moved(self, topic: str, index: int) -> None:
-        """A replica may be in another log directory now."""
+        """Queue a report for a replica that may have changed its log directory."""
         if (partition := self._plane.partition(topic, index)) is not None:
             replica = uuid.UUID(bytes=partition.topic_id), index
             self._pending[replica] = self._failed.get(replica) or self._directory_ids[partition.log_dir]
             self._woken.set()
 
     def set_failed(self, topic: str, index: int, topic_id: bytes, how: uuid.UUID | None) -> None:
-        """A log is offline, or that is over. The controller lets another replica lead meanwhile.
+        """Mark a log as offline or as recovered. While it is offline, the controller elects another leader.
 
-        Args: how: DIRECTORY_FAILED; DIRECTORY_LOST once the log is known to lack records, which stays so; None.
+        Args:
+            how: DIRECTORY_FAILED; DIRECTORY_LOST if the log is known to have lost records, which a later
+                DIRECTORY_FAILED does not override; or None after recovery.
         """
         replica = uuid.UUID(bytes=topic_id), index
         before = self._failed.pop(replica, None)
@@ -157,9 +161,9 @@ class DirectoryAssignments:
             self.on_moved(topic, index)
 
     def is_counted_on(self, topic: str, index: int, topic_id: bytes) -> bool:
-        """Whether a failed log must not come back shorter: it could lead then, and the other replicas would follow it.
+        """Return whether a failed log must recover completely, because it could lead and truncate other replicas.
 
-        That ends when the controller has committed the report of the loss, and this broker has the role that follows.
+        This holds until the controller has committed the report of the loss and this broker no longer leads.
         """
         replica, partition = (uuid.UUID(bytes=topic_id), index), self._image.partition(topic, index)
         if partition is None or len(partition.replicas) == 1:
@@ -170,7 +174,7 @@ class DirectoryAssignments:
         )
 
     def _moved_to(self, topic: TopicImage, index: int, registration: PartitionRegistration) -> uuid.UUID | None:
-        """Where a partition is, unless the metadata knows."""
+        """Return the id of a partition's directory if it differs from the metadata, else None."""
         if self._node_id not in registration.replicas or (topic.topic_id, index) in self._failed:
             return None
         known = registration.directory_of(self._node_id)
@@ -183,7 +187,7 @@ class DirectoryAssignments:
         return None if directory == known else directory
 
     async def run(self) -> None:
-        """Tell of what comes until cancelled."""
+        """Send queued assignments until cancelled."""
         while True:
             await self._woken.wait()
             self._woken = trio.Event()

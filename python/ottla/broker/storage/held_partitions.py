@@ -1,7 +1,7 @@
-"""Which partitions the log directories hold when the broker starts, and of which topics.
+"""The partitions found in the log directories at startup, with their topic ids.
 
-A name does not tell where there are several directories: a topic may have been deleted, and made again, while one of
-them was away.
+With several directories a topic name is ambiguous: the topic may have been deleted and recreated while one directory
+was offline.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ PARTITION_METADATA: Final = "partition.metadata"
 
 
 class HeldPartitions:
-    """What was found. An id that is not known is None, and could be any."""
+    """The partitions found at startup. An unknown topic id is None, and matches any id."""
 
     def __init__(self, held: Mapping[tuple[str, int], Mapping[str, bytes | None]]) -> None:
-        """Args: held: By (topic, partition), and path of the log directory, the id of the topic."""
+        """Wrap a mapping of (topic, partition) to log directory path to topic id."""
         self._held = held
 
     @classmethod
     def look(cls, log_dirs: Sequence[LogDirInfo]) -> HeldPartitions:
-        """Read the topics' ids where there are several directories. SLOW."""
+        """List the partitions, and read their topic ids if there are several directories. Blocking."""
         held: dict[tuple[str, int], dict[str, bytes | None]] = {}
         for log_dir in log_dirs:
             path = log_dir["path"]
@@ -36,16 +36,16 @@ class HeldPartitions:
         return cls(held)
 
     def holds(self, topic: str, partition: int, topic_id: bytes) -> bool:
-        """Whether there is that partition of that topic, as far as is known."""
+        """Return whether the partition was found with a matching or unknown topic id."""
         return any(found in (topic_id, None) for found in self._held.get((topic, partition), {}).values())
 
     def is_of(self, topic_id: bytes, log_dir: str, topic: str, partition: int) -> bool:
-        """Whether what a log directory held under that name belongs to that topic, as far as is known."""
+        """Return whether the partition in `log_dir` has a matching or unknown topic id."""
         return self._held[topic, partition][log_dir] in (topic_id, None)
 
 
 def _stored_topic_id(log_dir: str, topic: str, partition: int) -> bytes | None:
-    """The id of a partition's topic as its directory has it; None if that does not say, or cannot be read. SLOW."""
+    """Read the topic id from `partition.metadata`. Return None if it is missing or unreadable. Blocking."""
     with contextlib.suppress(OSError, ValueError):
         for line in (Path(log_dir) / f"{topic}-{partition}" / PARTITION_METADATA).read_text().splitlines():
             key, _, value = line.partition(":")

@@ -1,7 +1,7 @@
 """Moves replicas between the log directories of this broker (AlterReplicaLogDirs, KIP-113).
 
-The core copies the files while the partition serves (`partition/moving.rs`). This module runs one move at a time and
-keeps the rate. The future directory is the durable record of a move: a start that finds one begins that move again.
+The Rust core copies the files while the partition stays online (`partition/moving.rs`). This module runs one move at a
+time and throttles it. The future directory is the durable record of a move: if startup finds one, the move restarts.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class FutureReplica:
 
 
 class LogMoves:
-    """The moves that were asked for. `run` carries them out."""
+    """The requested moves. `run` executes them."""
 
     def __init__(
         self,
@@ -64,11 +64,11 @@ class LogMoves:
         self._on_moved = on_moved
         self._current: FutureReplica | None = None
         self._deciding = trio.Lock()
-        """A request must not look at a partition while it changes its directory."""
+        """Keeps a request from inspecting a partition while it switches directories."""
         self._woken = trio.Event()
 
     def recover(self) -> None:
-        """Clean up after moves that the last run left unfinished. SLOW; before partitions open. Raises: OSError."""
+        """Clean up after unfinished moves of the previous run, before partitions open. Blocking; may raise `OSError`."""
         held = [set(info["partitions"]) for info in self._plane.log_dirs()]
         for log_dir, path in enumerate(map(Path, self._log_dirs)):
             for at in list(held[log_dir]):

@@ -1,4 +1,4 @@
-"""Opening and closing the data plane: all log directories of a broker, whatever their disks do."""
+"""Opening and closing the data plane and its log directories, tolerating failed and stalled disks."""
 
 from __future__ import annotations
 
@@ -15,14 +15,17 @@ from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.threads import close_in_thread, in_thread
 
 ACKNOWLEDGING_S: Final = 2.0
-"""How long a stop waits for producers to be told of what is written; a disk may stall."""
+"""How long shutdown waits for appended records to be acknowledged, in case a disk stalls."""
 ACKNOWLEDGED_CHECK_S: Final = 0.002
 CLOSING_S: Final = 15.0
-"""How long a stop waits for a log directory: much may have to be synced."""
+"""How long shutdown waits for a log directory, which may have much data to sync."""
 
 
 def open_plane(identity: DataDirs, metadata_dir: str, config: BrokerConfig) -> tuple[DataPlane, DataDirs]:
-    """Open and lock the directories; return those that are online then. SLOW. Raises: OSError, KafkaError."""
+    """Open and lock the directories. Return the data plane, and `identity` with failed directories offline.
+
+    Blocking. May raise `OSError` or `KafkaError`.
+    """
     plane = DataPlane(broker_id=identity.node_id, log_dirs=tuple(identity.directory_ids), options=config.static)
     failed = dict(plane.offline_log_dirs())
     if metadata_dir in failed:
@@ -32,9 +35,9 @@ def open_plane(identity: DataDirs, metadata_dir: str, config: BrokerConfig) -> t
 
 
 async def close_plane(plane: DataPlane, log_dirs: Sequence[str]) -> None:
-    """End the I/O thread, then close all directories at once, so that none waits for another's disk.
+    """Stop the I/O thread, then close all directories concurrently, so that one slow disk does not delay others.
 
-    Raises: the first error there was.
+    If any directory fails to close, the first error is raised.
     """
     await in_thread(plane.stop)
     errors: list[Exception] = []
@@ -54,10 +57,10 @@ async def close_plane(plane: DataPlane, log_dirs: Sequence[str]) -> None:
 
 
 async def drain_plane(plane: DataPlane) -> None:
-    """Take nothing more in, and have producers told of what was taken, unless a disk stalls.
+    """Stop receiving requests, and wait until appended records are acknowledged, unless a disk stalls.
 
-    An idempotent producer that is not told sends its batches again, and a start after a clean stop knows only the last
-    one of each producer, as in Kafka: the others would be out of order, which is the end of the producer.
+    An idempotent producer resends unacknowledged batches. As in Kafka, a broker that restarts after a clean shutdown
+    knows only each producer's last batch. Earlier ones would be out of order, which is fatal for the producer.
     """
     with trio.move_on_after(ACKNOWLEDGING_S):
         while plane.stop_receiving():  # noqa: ASYNC110  # the data plane wakes nobody for that

@@ -1,4 +1,4 @@
-"""What logs need from time to time: due syncs, forgotten producers, checkpoints, retention and compaction."""
+"""Periodic log maintenance: flushes, producer id expiry, checkpoints, retention and compaction."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ CHECKPOINT_S: Final = 60.0
 """Kafka: log.flush.offset.checkpoint.interval.ms."""
 RECOVERY_RETRY_S: Final = 5.0
 RECOVERY_TOLD_S: Final = 2.0
-"""Between two lines of the log on a recovery that takes long."""
+"""Interval between progress messages during a long log recovery."""
 CLEAN_STEP_BYTES: Final = 2 << 20
-"""What compaction reads and writes between two looks at the clock: some milliseconds of work."""
+"""Bytes that compaction reads and writes per step, which takes a few milliseconds."""
 
 
 class MaintenanceSettings(Struct, frozen=True, kw_only=True):
@@ -59,15 +59,15 @@ async def maintain_logs(
     on_log_back: Callable[[str, int, int], None],
     assignments: DirectoryAssignments,
 ) -> None:
-    """Look after the logs of all partitions, until cancelled.
+    """Maintain the logs of all partitions, until cancelled.
 
-    A task for each directory and job: a stalled disk holds up its own only.
+    Each directory has a task for each job, so a stalled disk delays only its own maintenance.
 
     Args:
-        settings: As they are now; asked again for every round.
-        on_log_start: Told of partitions that have lost their beginning to retention.
-        on_log_back: Told of partitions that were offline and may have lost their end, with the high watermark.
-        assignments: Told of logs that are offline, and when they are back.
+        settings: Returns the current settings. It is called on every iteration.
+        on_log_start: Called for partitions whose log start offset was advanced by retention.
+        on_log_back: Called with the high watermark for partitions that were offline and may have been truncated.
+        assignments: Notified when logs go offline and when they recover.
     """
     from ottla._native import LogMaintenance
 
@@ -82,13 +82,13 @@ async def maintain_logs(
 
 
 def log_warnings(plane: DataPlane) -> None:
-    """Put into the log what was found wrong and takes no partition offline."""
+    """Log the data plane's warnings: problems that did not take a partition offline."""
     for complaint in plane.warnings():
         log.warning("log_complaint", reason=complaint)
 
 
 async def log_recovery_progress(plane: DataPlane) -> None:
-    """Say every few seconds how far each recovery is that takes that long, until cancelled."""
+    """Periodically log the progress of long log recoveries, until cancelled."""
     known: set[tuple[str, int]] = set()
     while True:
         await trio.sleep(RECOVERY_TOLD_S)
@@ -124,17 +124,17 @@ async def _bring_back(
     topic: str,
     partition: int,
 ) -> None:
-    """Recover a log whose write or sync failed, as often as it takes, until it is back or deleted."""
+    """Recover a log after a failed write or sync, retrying until it is online or deleted."""
     topic_id = bytes(16)
     while (offline := plane.partition(topic, partition)) is not None:
         topic_id = offline.topic_id
         if must_be_whole := assignments.is_counted_on(topic, partition, topic_id):
-            assignments.set_failed(topic, partition, topic_id, DIRECTORY_FAILED)  # first: the recovery may hang
+            assignments.set_failed(topic, partition, topic_id, DIRECTORY_FAILED)  # first: recovery may hang
         try:
             await in_thread(partial(offline.reopen, wall_ms(), must_be_whole=must_be_whole))
         except (KafkaError, OSError) as error:
             log.error("log_not_recovered", topic=topic, partition=partition, reason=str(error))
-            is_lost = isinstance(error, KafkaError)  # the disk answers, but the files are short or damaged
+            is_lost = isinstance(error, KafkaError)  # the disk works, but the files are truncated or corrupt
             assignments.set_failed(topic, partition, topic_id, DIRECTORY_LOST if is_lost else DIRECTORY_FAILED)
             await trio.sleep(RECOVERY_RETRY_S)
         else:
@@ -145,7 +145,7 @@ async def _bring_back(
 
 
 async def _write_checkpoints(plane: DataPlane, log_dir: int) -> None:
-    """If one fails the old one stays."""
+    """Write checkpoints periodically. After a failure the previous checkpoint remains."""
     while True:
         await trio.sleep(CHECKPOINT_S)
         try:
@@ -168,7 +168,7 @@ async def _delete_old_segments(
 
 
 async def _compact(maintenance: LogMaintenance, settings: Callable[[], MaintenanceSettings]) -> None:
-    """Compact whatever is due, one log after the other; rest for a while when nothing is, or when something failed."""
+    """Compact eligible logs one at a time. Back off when none is eligible, or after a failure."""
     while True:
         picked = None
         try:

@@ -1,8 +1,8 @@
-"""Partition directories that the metadata does not know: left by a topic whose deletion a crash interrupted, or which
-was deleted while their disk was away.
+"""Stray partitions: directories of partitions that are not in the metadata.
 
-They would stand in the way of a new topic of their name. As in Kafka they are set aside under another name, with their
-records, not deleted: a disk may also have been put into the wrong machine.
+They remain if a crash interrupts a topic's deletion, or if the topic is deleted while their disk is offline, and would
+conflict with a new topic of the same name. As in Kafka, they are renamed rather than deleted, because the disk may have
+been installed in the wrong host.
 """
 
 from __future__ import annotations
@@ -25,17 +25,19 @@ Find = Callable[[str], TopicImage | None]
 
 
 def set_strays_aside(plane: DataPlane, find: Find, held: HeldPartitions, node_id: int) -> None:
-    """Rename what is no partition of a topic that `find` finds. SLOW; before anything is served.
+    """Rename the partition directories that match no topic from `find`. Blocking; call it before serving.
 
     Replicas that were reassigned to other brokers while this one was down are deleted.
 
-    Raises: OSError; InvalidDataDirectory (a partition is in two directories).
+    Raises:
+        InvalidDataDirectory: A partition exists in two directories.
+        OSError: A directory cannot be renamed or deleted.
     """
     holders: dict[tuple[str, int], str] = {}
     for log_dir, info in enumerate(plane.log_dirs()):
         for name, index in info["partitions"]:
             if name == METADATA_TOPIC:
-                continue  # the quorum's own log, which the metadata does not name
+                continue  # the quorum's own log, which the metadata does not list
             topic = find(name)
             path = info["path"]
             if (
@@ -55,7 +57,7 @@ def set_strays_aside(plane: DataPlane, find: Find, held: HeldPartitions, node_id
 
 
 def make_way(plane: DataPlane, topic: str, partition: int) -> None:
-    """Rename the directory of an earlier topic of this name. SLOW. Raises: OSError."""
+    """Rename the directory of an earlier topic of this name. Blocking. May raise `OSError`."""
     for log_dir, info in enumerate(plane.log_dirs()):
         if (topic, partition) in info["partitions"]:
             _set_aside(plane, log_dir, topic, partition)

@@ -18,7 +18,7 @@ from ottla.broker.storage.log_moves import LogMoves
 from ottla.broker.storage.runtime import MaintenanceSettings, maintain_logs
 
 DISK_THREADS: Final = 4
-"""Threads that read for Python, per log directory."""
+"""Threads per log directory for disk reads that Python starts."""
 
 
 class Storage:
@@ -32,7 +32,11 @@ class Storage:
         *,
         on_log_start: Callable[[str, int], None],
     ) -> None:
-        """Args: on_log_start: Called with topic and partition when records were deleted from the start of a log."""
+        """Create the components and register their handlers.
+
+        Args:
+            on_log_start: Called with topic and partition when records were deleted from the start of a log.
+        """
         self._plane, self._metadata, self._on_log_start = plane, metadata, on_log_start
         log_dirs = tuple(dirs.directory_ids)
         self.disk_threads = [trio.CapacityLimiter(DISK_THREADS) for _ in log_dirs]
