@@ -31,8 +31,7 @@ class MovableClock(trio.abc.Clock):
     def __init__(self) -> None:
         self.ahead_ms = 0
         self.advances: list[tuple[int, int]] = []
-        """Pairs of the host's Unix time (ms) from which an offset applies and that offset (`ahead_ms`), oldest first.
-        """
+        """(host's Unix ms from which it applies, `ahead_ms`) for each advance, oldest first."""
         self._moved = trio.Event()
         self._resting: set[trio.lowlevel.Task] = set()
         self._at_work: set[trio.lowlevel.Task] = set()

@@ -34,7 +34,7 @@ def not_closed() -> list[str]:
 
 def _leave_behind(call: _Call[Any], what: str, waited_s: float) -> None:
     _left_behind[:] = [*(other for other in _left_behind if not other.is_done), call]
-    log.error("thread_left_behind", doing=what, waited_s=waited_s, reason="the disk does not answer")
+    log.error("thread_left_behind", doing=what, waited_s=waited_s, reason="the disk is not responding")
 
 
 async def in_thread(

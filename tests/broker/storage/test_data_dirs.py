@@ -53,7 +53,7 @@ def test_the_one_with_the_metadata_must_be_usable(tmp_path: Path, paths: list[st
 def test_a_fresh_directory_does_not_take_the_place_of_the_metadata(paths: list[str]) -> None:
     """All partitions of the others would be strays."""
     open_data_dirs(paths[1:], node_id=1)
-    with pytest.raises(InvalidDataDirectory, match="should hold the metadata and is fresh"):
+    with pytest.raises(InvalidDataDirectory, match="should hold the metadata but is empty"):
         open_data_dirs(paths, node_id=1, metadata_dir=paths[0])
     assert not (Path(paths[0]) / META_PROPERTIES).exists()
 
@@ -78,7 +78,7 @@ def test_the_metadata_is_where_it_was(tmp_path: Path, paths: list[str]) -> None:
         with pytest.raises(InvalidDataDirectory, match=rf"a/data holds metadata .*, which should be in {other}"):
             open_data_dirs(paths, node_id=1, metadata_dir=other)
     (Path(paths[0]) / METADATA_PARTITION).rmdir()
-    with pytest.raises(InvalidDataDirectory, match="m should hold the metadata and is fresh"):
+    with pytest.raises(InvalidDataDirectory, match="m should hold the metadata but is empty"):
         open_data_dirs(paths, node_id=1, metadata_dir=outside)
 
 
@@ -130,8 +130,8 @@ def test_formatting_that_was_cut_off_is_done_again(
 @pytest.mark.parametrize(
     ("change", "said"),
     [
-        ({"directory.id": "AAAAAAAAAAAAAAAAAAAAAQ"}, "is a reserved one"),
-        ({"directory.id": "no id"}, "is no id"),
+        ({"directory.id": "AAAAAAAAAAAAAAAAAAAAAQ"}, "is reserved"),
+        ({"directory.id": "no id"}, "is not a valid id"),
         ({"version": "2"}, "its version is '2', not 0 or 1"),
         ({"version": None}, "its version is None"),
     ],

@@ -35,8 +35,8 @@ from ottla.broker.security.client_quotas import ClientQuotas
 from ottla.errors import ErrorCode, KafkaError
 
 _DELETION_DISABLED_FROM_VERSION: Final = 3
-_NO_SENSE: Final = (ErrorCode.INVALID_REQUEST, "A topic is named by its name or by its id.")
-TIMED_OUT: Final = KafkaError(ErrorCode.REQUEST_TIMED_OUT, "It is not done yet, but may still be.")
+_NO_SENSE: Final = (ErrorCode.INVALID_REQUEST, "Specify either a topic name or a topic id.")
+TIMED_OUT: Final = KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The request timed out. The change may still complete.")
 
 
 _QUOTA_KNOWN_FROM: Final = {ApiKey.CREATE_TOPICS: 6, ApiKey.DELETE_TOPICS: 5, ApiKey.CREATE_PARTITIONS: 3}
@@ -63,9 +63,7 @@ class TopicApi:
         wait_ms = used(0)
         if wait_ms and context.version >= _QUOTA_KNOWN_FROM[context.api]:
             context.throttle_ms = wait_ms
-            raise KafkaError(
-                ErrorCode.THROTTLING_QUOTA_EXCEEDED, "The client changes topics faster than its quota allows."
-            )
+            raise KafkaError(ErrorCode.THROTTLING_QUOTA_EXCEEDED, "The client exceeded its controller mutation quota.")
         wait_ms = used(partitions)
         if context.version < _QUOTA_KNOWN_FROM[context.api]:
             context.throttle_ms = wait_ms

@@ -241,8 +241,8 @@ class ClusterNode:
         await self._relay.has_cluster_id.wait()
         if self._known_cluster_id not in (None, self._relay.cluster_id):
             raise InvalidDataDirectory(
-                f"the log directories belong to cluster {self._known_cluster_id}, the controllers are those of "
-                f"{self._relay.cluster_id}: log.dirs or controller.quorum.voters name the wrong ones"
+                f"the log directories belong to cluster {self._known_cluster_id}, but the controllers belong to "
+                f"{self._relay.cluster_id}: correct log.dirs or controller.quorum.voters"
             )
 
     async def wait_cluster_id(self) -> str:
@@ -392,10 +392,10 @@ class ClusterNode:
             self._refusals[voter] = welcome.refusal
             if welcome.may_pass:
                 if welcome.node_id >= 0 and trio.current_time() > self._duplicate_until_s:
-                    raise InvalidDataDirectory(f"the controllers refuse this node: {welcome.refusal}")
+                    raise InvalidDataDirectory(f"the controllers rejected this node: {welcome.refusal}")
                 raise KafkaError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, welcome.refusal)
             if len(self._refusals) > len(self._membership.voters) // 2 and not self._relay.has_cluster_id.is_set():
-                raise InvalidDataDirectory(f"the controllers refuse this node: {welcome.refusal}")
+                raise InvalidDataDirectory(f"the controllers rejected this node: {welcome.refusal}")
             raise KafkaError(ErrorCode.INVALID_REQUEST, welcome.refusal)
         self._refusals.pop(voter, None)
         self._duplicate_until_s = math.inf

@@ -149,9 +149,9 @@ class ConfigApi:
             for config in resource.configs:
                 deletes = config.config_operation == Operation.DELETE
                 if not deletes and config.config_operation != Operation.SET:
-                    raise KafkaError(ErrorCode.INVALID_REQUEST, "A level can be set or deleted, nothing else.")
+                    raise KafkaError(ErrorCode.INVALID_REQUEST, "Log levels support only SET and DELETE.")
                 if not deletes and config.value is None:
-                    raise KafkaError(ErrorCode.INVALID_REQUEST, f"{config.name}: there is no value.")
+                    raise KafkaError(ErrorCode.INVALID_REQUEST, f"{config.name}: SET requires a value.")
                 levels[config.name] = None if deletes else config.value
                 check_log_level(config.name, levels[config.name])
         except KafkaError as error:

@@ -102,7 +102,7 @@ def decode_outcome(data: bytes) -> tuple[int, bytes]:
         MalformedMessage: The data is truncated.
     """
     if len(data) < _HEAD.size:
-        raise MalformedMessage("an outcome is cut short")
+        raise MalformedMessage("a controller response is truncated")
     code, number = _HEAD.unpack_from(data)
     body = data[_HEAD.size :]
     if code:
@@ -138,9 +138,9 @@ def decode_part(data: bytes) -> MetadataPart:
             records.append(data[position : position + length])
             position += length
     except struct.error as error:
-        raise MalformedMessage(f"metadata is cut short: {error}") from error
+        raise MalformedMessage(f"a metadata response is truncated: {error}") from error
     if position != len(data):
-        raise MalformedMessage(f"metadata of {len(data)} bytes takes {position}")
+        raise MalformedMessage(f"a metadata response has {len(data)} bytes, but declares {position}")
     return MetadataPart(
         leader_id=leader_id, last_offset=last_offset, epoch=epoch, is_snapshot=is_snapshot, records=records
     )

@@ -39,7 +39,7 @@ class QuorumApi:
     ) -> UnregisterControllerResponse:
         """Always return an error: controllers are tracked by their connections and never register."""
         if request.controller_id == self.controller.leader_id:
-            error, why = ErrorCode.INVALID_REQUEST, "is the active one and cannot be unregistered"
+            error, why = ErrorCode.INVALID_REQUEST, "is the active controller and cannot be unregistered"
         else:
             error, why = ErrorCode.CONTROLLER_ID_NOT_REGISTERED, "is not registered"
         return UnregisterControllerResponse(
@@ -66,7 +66,7 @@ def _unknown(topic: DescribeQuorumRequestTopicData) -> DescribeQuorumResponseTop
             DescribeQuorumResponsePartitionData(
                 partition_index=partition.partition_index,
                 error_code=code,
-                error_message="only the metadata's partition can be described",
+                error_message="only the metadata partition can be described",
             )
             for partition in topic.partitions
         ),

@@ -427,4 +427,4 @@ def _check_feature_levels(metadata: MetadataDelta) -> None:
 def _say_what_is_kept(metadata: MetadataDelta) -> None:
     """Log the finalized features that Ottla does not fully implement, so that operators do not rely on them."""
     for name, level in unimplemented_features(metadata.features).items():
-        log.info("feature_kept", feature=name, level=level, reason="not all that it promises is served here")
+        log.info("feature_kept", feature=name, level=level, reason="this feature level is not fully implemented")

@@ -121,7 +121,7 @@ class ControllerService:
         if request.key == messages.HELLO:
             return encode_value(self._welcome(caller, decode_value(Hello, request.body)))
         if caller.node_id < 0:
-            raise MalformedMessage(f"request {request.key} of a node that has not said who it is")
+            raise MalformedMessage(f"request {request.key} arrived before the handshake")
         if request.key == messages.VOTERS:
             return encode_value(Welcome(node_id=self._node_id, voters=self._runtime.quorum.voters()))
         if request.key == messages.METADATA:
@@ -143,7 +143,7 @@ class ControllerService:
         value, _, client = value.partition(b"\n")
         cls = _REQUESTS.get(name.decode(errors="replace"))
         if cls is None:
-            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{name!r} is nothing that this controller serves.")
+            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{name!r} is not supported by this controller.")
         request: Any = decode_value(cls, value)
         requester = decode_value(Requester, client) if client else None
         if requester is not None and not (self._runtime.is_active and self._listeners.is_caught_up):
@@ -169,14 +169,14 @@ class ControllerService:
         own_id, refusal, may_pass = self._cluster_id(), None, False
         incarnation, others = self._callers.get(hello.node_id, ("", set()))
         if not 0 <= hello.node_id < 2**31 - 1:
-            raise MalformedMessage(f"{hello.node_id} is no node id")
+            raise MalformedMessage(f"{hello.node_id} is not a valid node id")
         if hello.asks_for != self._node_id:
             refusal = f"this is node {self._node_id}, not {hello.asks_for}: controller.quorum.voters differ"
         elif None not in (own_id, hello.cluster_id) and own_id != hello.cluster_id:
             refusal = f"this is cluster {own_id}, the log directories of node {hello.node_id} are of {hello.cluster_id}"
             refusal += ": correct log.dirs or controller.quorum.voters"
         elif hello.node_id == self._node_id or (others and incarnation != hello.incarnation_id):
-            refusal = f"another node with id {hello.node_id} is running: give each node a node.id of its own"
+            refusal = f"another node with id {hello.node_id} is running: give each node a unique node.id"
             may_pass = hello.node_id != self._node_id  # it may have been killed a moment ago
         if refusal is not None:
             log.warning("node_refused", peer=caller.peer, node=hello.node_id, reason=refusal)

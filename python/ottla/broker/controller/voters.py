@@ -174,7 +174,7 @@ class VoterControl:
         if not self._quorum.status().is_active:
             raise QuorumNotLeaderError("leadership was lost")
         if any(voter.node_id == node_id for voter in self._quorum.voters()):
-            raise KafkaError(ErrorCode.DUPLICATE_VOTER, f"Node {node_id} is a voter already.")
+            raise KafkaError(ErrorCode.DUPLICATE_VOTER, f"Node {node_id} is already a voter.")
         observer = self.controllers().get(node_id)
         if observer is not None and observer.directory_id != directory_id:
             text = f"Node {node_id} runs with directory {_text(observer.directory_id)}, not {_text(directory_id)}."
@@ -193,7 +193,7 @@ class VoterControl:
                 if key in self._removed and self._wall_ms() < self._removed[key] + SILENT_MS:
                     return  # a leader that removes itself resigns, so the request may be retried on its successor
                 known = ", ".join(f"{voter.node_id} ({_text(voter.directory_id)})" for voter in voters)
-                text = f"Node {key[0]} with directory {_text(key[1])} is no voter. The voters are {known}."
+                text = f"Node {key[0]} with directory {_text(key[1])} is not a voter. The voters are {known}."
                 raise KafkaError(ErrorCode.VOTER_NOT_FOUND, text)
             if sum(self._is_up(voter.node_id) for voter in rest) <= len(rest) // 2:
                 text = f"Without node {key[0]} no majority of the voters would be running. Remove stopped voters first."

@@ -42,8 +42,8 @@ LEAVING_S: Final = 0.05
 
 _REFUSALS: Final = {
     ErrorCode.DUPLICATE_BROKER_REGISTRATION: "another broker with this node.id is running, or has just ended",
-    ErrorCode.INCONSISTENT_CLUSTER_ID: "the log directories or the controllers' addresses are another cluster's",
-    ErrorCode.INVALID_REGISTRATION: "the controller's log says why; a log directory may be another broker's",
+    ErrorCode.INCONSISTENT_CLUSTER_ID: "the log directories or the controllers belong to another cluster",
+    ErrorCode.INVALID_REGISTRATION: "see the controller's log; a log directory may belong to another broker",
     ErrorCode.UNSUPPORTED_VERSION: "the cluster runs at feature levels that this release does not know",
 }
 """Explanations of registration errors, because the response has an error code but no message."""

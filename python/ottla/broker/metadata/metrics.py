@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 _GAUGES: Final = {
     "leader_partitions": "Partitions that this broker leads (LeaderCount).",
     "under_replicated_partitions": "Partitions led here with a replica out of sync (UnderReplicatedPartitions).",
-    "under_min_isr_partitions": "Partitions led here that refuse acks=all (UnderMinIsrPartitionCount).",
-    "at_min_isr_partitions": "Partitions led here with no replica to spare (AtMinIsrPartitionCount).",
+    "under_min_isr_partitions": "Partitions led here that reject acks=all (UnderMinIsrPartitionCount).",
+    "at_min_isr_partitions": "Partitions led here whose ISR is at the minimum size (AtMinIsrPartitionCount).",
     "reassigning_partitions": "Partitions led here that are being reassigned (ReassigningPartitions).",
     "offline_partitions": "Partitions of the cluster without a leader (OfflinePartitionsCount).",
     "preferred_replica_imbalance": "Partitions of the cluster not led by their first replica.",
@@ -28,7 +28,7 @@ _COUNTERS: Final = {
     "isr_shrinks": "Times that the ISR of a partition led here lost a replica (IsrShrinksPerSec).",
     "isr_expands": "Times that the ISR of a partition led here gained a replica (IsrExpandsPerSec).",
     "leader_elections": "Times that this broker took over the leadership of a partition.",
-    "unclean_leader_elections": "Those of them that may have lost records (UncleanLeaderElectionsPerSec).",
+    "unclean_leader_elections": "Leader elections that may have lost records (UncleanLeaderElectionsPerSec).",
 }
 
 
@@ -73,7 +73,7 @@ def controller_families(image: MetadataImage, node_id: int, leader_id: int) -> I
     for name, text, value in (
         ("active_controller", "1 on the active controller (ActiveControllerCount).", int(leader_id == node_id)),
         ("controller_id", "The active controller, -1 for none (current-leader).", leader_id),
-        ("controller_epoch", "Rises with each election of a controller (current-epoch).", image.epoch),
+        ("controller_epoch", "Increases with each controller election (current-epoch).", image.epoch),
     ):
         yield Family(f"ottla_{name}", "gauge", text).add(value)
 

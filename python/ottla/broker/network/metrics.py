@@ -18,14 +18,14 @@ def network_families(metrics: Metrics, native: DataPlaneMetrics, *, connections:
     yield from _requests(metrics, native)
     yield Family("ottla_connections", "gauge", "Open client connections.").add(connections)
     accepted = metrics.connections_accepted
-    yield Family("ottla_connections_accepted_total", "counter", "Connections taken in.").add(accepted)
-    yield Family("ottla_connections_ended_total", "counter", "Connections ended by the broker.").add(
+    yield Family("ottla_connections_accepted_total", "counter", "Connections accepted.").add(accepted)
+    yield Family("ottla_connections_ended_total", "counter", "Connections closed by the broker.").add(
         native["refused_connections"]
     )
-    yield Family("ottla_failed_authentications_total", "counter", "Clients that did not prove who they are.").add(
+    yield Family("ottla_failed_authentications_total", "counter", "Failed authentication attempts.").add(
         metrics.failed_authentications
     )
-    expiries = Family("ottla_certificate_expiry_seconds", "gauge", "When a listener's certificate ends, in Unix time.")
+    expiries = Family("ottla_certificate_expiry_seconds", "gauge", "Unix time when a listener's certificate expires.")
     for listener, expires_ms in metrics.certificates_expire_ms.items():
         expiries.add(expires_ms // 1000, {"listener": listener})
     yield expiries
@@ -39,9 +39,9 @@ def network_families(metrics: Metrics, native: DataPlaneMetrics, *, connections:
 
 
 def _requests(metrics: Metrics, native: DataPlaneMetrics) -> Iterator[Family]:
-    requests = Family("ottla_requests_total", "counter", "Requests answered.")
-    errors = Family("ottla_request_errors_total", "counter", "Requests, or partitions of them, answered with an error.")
-    durations = Family("ottla_request_duration_seconds", "histogram", "From taking a request in to its answer.")
+    requests = Family("ottla_requests_total", "counter", "Requests completed.")
+    errors = Family("ottla_request_errors_total", "counter", "Requests, or partitions in them, that returned an error.")
+    durations = Family("ottla_request_duration_seconds", "histogram", "Time from receiving a request to its response.")
     for api, counters in metrics.apis.items():
         labels = {"api": api.name}
         # A cached response takes less than the first bucket's time.
@@ -51,7 +51,7 @@ def _requests(metrics: Metrics, native: DataPlaneMetrics) -> Iterator[Family]:
         errors.add(counters.errors, labels)
         durations.add_histogram((first + answered, *others), LATENCY_BUCKETS_US, counters.latency_sum_us, labels)
     request_bytes = Family("ottla_request_bytes_total", "counter", "Bytes of produce and fetch requests.")
-    record_bytes = Family("ottla_record_bytes_total", "counter", "Bytes of record batches taken in and given out.")
+    record_bytes = Family("ottla_record_bytes_total", "counter", "Bytes of record batches produced and fetched.")
     for name, api in NATIVE.items():
         labels = {"api": api.name}
         found = native["produce"] if name == "produce" else native["fetch"]
@@ -61,6 +61,6 @@ def _requests(metrics: Metrics, native: DataPlaneMetrics) -> Iterator[Family]:
         request_bytes.add(found["request_bytes"], labels)
         record_bytes.add(found["record_bytes"], labels)
     yield from (requests, errors, durations, request_bytes, record_bytes)
-    yield Family("ottla_malformed_requests_total", "counter", "Requests that could not be read.").add(
+    yield Family("ottla_malformed_requests_total", "counter", "Requests that could not be decoded.").add(
         metrics.malformed_requests
     )

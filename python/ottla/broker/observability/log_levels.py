@@ -37,7 +37,7 @@ def check_log_level(name: str, level: str | None) -> None:
     if level is None and name == ROOT:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "The root logger must have a level.")
     if level is not None and level not in _LEVELS:
-        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{level} is no level; there are {', '.join(_LEVELS)}.")
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{level} is not a log level; use one of {', '.join(_LEVELS)}.")
 
 
 def set_log_level(name: str, level: str | None) -> None:

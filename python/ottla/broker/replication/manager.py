@@ -322,7 +322,7 @@ class ReplicaManager:
                     config=config,
                 )
         if self._offline is not None and (out_of_reach := self._offline.take_news()):
-            reason = "they are in a log directory that is not online"
+            reason = "their log directory is offline"
             log.error("partitions_offline", partitions=out_of_reach[:10], count=len(out_of_reach), reason=reason)
 
     def _enter(self, topic: str, index: int, role: Role) -> None:
@@ -422,10 +422,10 @@ class ReplicaManager:
         at: dict[str, Any] = {"topic": opening.topic, "partition": opening.partition}
         # Every startup bumps the epoch. An epoch above 0 means an earlier leader, so a directory should have existed.
         if opening.leader_epoch > 0 or (self._was_clean and not self._is_started):
-            reason = "no log directory held it: if it had records, they are gone"
+            reason = "not found in any log directory: any records that it had are lost"
             log.error("partition_made_anew", **at, reason=reason)
         elif not self._is_started:
-            reason = "no log directory held it: it was about to be made when the broker ended, or is gone"
+            reason = "not found in any log directory: either the broker stopped before creating it, or it was lost"
             log.warning("partition_not_found", **at, reason=reason)
 
     def _open_one(self, opening: _Opening) -> None:

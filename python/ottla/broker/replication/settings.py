@@ -31,7 +31,7 @@ def configure_replication(plane: DataPlane, node_id: int, published: Published) 
     if node_id in delta.changed_brokers and published.is_registered and image.brokers[node_id].is_live:
         given, in_force = config.static.get(_MIN_ISR, "").strip(), config.text(_MIN_ISR)
         if given and given != in_force:
-            remedy = f"the cluster keeps one value for all: ottla configs set broker '' {_MIN_ISR}={given}"
+            remedy = f"this setting is cluster-wide: ottla configs set broker '' {_MIN_ISR}={given}"
             log.warning("configuration_overridden", key=_MIN_ISR, given=given, in_force=in_force, remedy=remedy)
     for is_leader, rate_key, replicas_key in _THROTTLES:
         rate = config.throttle(rate_key)

@@ -102,7 +102,7 @@ class BrokerPeers:
             return await peer.request(api, message, timeout_s=timeout_s)
         except BaseException:
             if peer.connection is not None:
-                peer.connection.close("a request was given up")  # it would block the next request
+                peer.connection.close("a request was cancelled or failed")  # it would block the next request
             raise
         finally:
             idle.append(peer)

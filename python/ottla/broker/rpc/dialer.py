@@ -55,7 +55,7 @@ async def dial(address: Address, credentials: Credentials | None) -> tuple[Strea
         with trio.fail_after(CONNECT_TIMEOUT_S):
             plain = await trio.open_tcp_stream(*address)
     except (OSError, trio.TooSlowError) as error:
-        raise ConnectionLost(str(error) or "no answer") from error
+        raise ConnectionLost(str(error) or "the connection attempt timed out") from error
     if credentials is None:
         return plain, 0
     try:

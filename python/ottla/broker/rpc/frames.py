@@ -43,7 +43,7 @@ class FrameBuffer:
             while len(self._held) - position >= _SIZE.size:
                 (size,) = _SIZE.unpack_from(self._held, position)
                 if not 0 <= size <= self.bytes_max:
-                    raise MalformedMessage(f"a frame of {size} bytes")
+                    raise MalformedMessage(f"a frame of {size} bytes is outside the allowed size range")
                 end = position + _SIZE.size + size
                 if len(self._held) < end:
                     break

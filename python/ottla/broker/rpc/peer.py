@@ -95,7 +95,7 @@ class Connection:
                 if not all(map(self._frames.send_nowait, held)):
                     self.close("too many requests waited for the login")
         except (KafkaError, MalformedMessage, trio.TooSlowError) as error:
-            self.close(f"logging in again failed: {error}")
+            self.close(f"re-authentication failed: {error}")
 
     async def exchange(self, build: Callable[[int], bytes], *, is_login: bool = False) -> bytes:
         """Send a request and return the response frame.
@@ -221,7 +221,7 @@ class Peer:
                         with trio.fail_after(CONNECT_TIMEOUT_S):
                             await self._greet(connection)
                 except (KafkaError, MalformedMessage, trio.TooSlowError) as error:
-                    self.refusal = str(error) or f"{name} does not answer"
+                    self.refusal = str(error) or f"{name} did not respond to the handshake"
                     connection.close(self.refusal)
                     return False
                 self.refusal = None
@@ -268,4 +268,4 @@ class Peer:
     async def _in_time(self, ask: Callable[[Connection], Awaitable[Any]], timeout_s: float) -> Any:
         with trio.move_on_after(timeout_s):
             return await ask(await self.connected())
-        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"node {self.node_id} did not answer within {timeout_s:g} s")
+        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"node {self.node_id} did not respond within {timeout_s:g} s")

@@ -92,14 +92,14 @@ async def _serve_one(
             finally:
                 answering -= 1
             if response is not None and not frames.send_nowait(response):
-                frames.close("it does not read what it asked for")
+                frames.close("the peer is not reading its responses")
 
         def on_frame(frame: bytes) -> None:
             work = serve(caller, parse_request(frame))
             if work is None:
                 return
             if answering >= REQUESTS_MAX:
-                frames.close(f"it has more than {REQUESTS_MAX} requests open")
+                frames.close(f"the peer has more than {REQUESTS_MAX} requests in flight")
             nursery.start_soon(functools.partial(answer, work))
 
         frames = FrameStream(stream, on_frame)

@@ -31,7 +31,7 @@ class TlsStream:
         while self.session.is_handshaking():
             data = await self._plain.receive_some(_HANDSHAKE_BYTES_MAX)
             if not data:
-                raise ConnectionResetError("the peer left during the TLS handshake")
+                raise ConnectionResetError("the peer disconnected during the TLS handshake")
             try:
                 self._early += await trio.to_thread.run_sync(self.session.decrypt, bytes(data), limiter=self._threads)
             except OSError:

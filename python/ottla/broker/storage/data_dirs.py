@@ -64,9 +64,9 @@ def _parse_directory_id(path: Path, text: str) -> uuid.UUID:
     try:
         directory_id = uuid.UUID(bytes=base64.urlsafe_b64decode(text + "=="))
     except ValueError:
-        raise InvalidDataDirectory(f"{path}: directory.id {text!r} is no id") from None
+        raise InvalidDataDirectory(f"{path}: directory.id {text!r} is not a valid id") from None
     if directory_id.int < DIRECTORY_IDS_RESERVED:
-        raise InvalidDataDirectory(f"{path}: directory.id {text!r} is a reserved one")
+        raise InvalidDataDirectory(f"{path}: directory.id {text!r} is reserved")
     return directory_id
 
 
@@ -227,16 +227,16 @@ def _check_place_of_metadata(metadata_dir: str, read: Mapping[str, Mapping[str, 
     for text in read:
         if text != metadata_dir and os.path.exists(Path(text) / METADATA_PARTITION):
             said = f"{text} holds metadata ({METADATA_PARTITION}), which should be in {metadata_dir}"
-            raise InvalidDataDirectory(f"{said}: have the directories changed places?")
+            raise InvalidDataDirectory(f"{said}: check the order of log.dirs, and metadata.log.dir")
     if read and metadata_dir not in read:
-        raise InvalidDataDirectory(f"{metadata_dir} should hold the metadata and is fresh: is its disk not mounted?")
+        raise InvalidDataDirectory(f"{metadata_dir} should hold the metadata but is empty: is its disk mounted?")
 
 
 def _node_id(stored: str | None, configured: int | None, default: int) -> int:
     if stored is None:
         return default if configured is None else configured
     if not stored.isdecimal():
-        raise InvalidDataDirectory(f"the data directories' node.id {stored!r} is no number")
+        raise InvalidDataDirectory(f"the data directories' node.id {stored!r} is not a number")
     if configured is not None and int(stored) != configured:
         said = f"the data belongs to node {stored}, the configuration says node {configured}"
         raise InvalidDataDirectory(f"{said}: correct node.id or log.dirs")
@@ -262,9 +262,9 @@ def _read(path: Path, *, others: Sequence[str] = ()) -> dict[str, str] | None:
         try:
             found = parse_properties(path.read_text())
         except ValueError as error:  # not UTF-8, or not a properties file
-            raise InvalidDataDirectory(f"{path} is damaged: {error}") from None
+            raise InvalidDataDirectory(f"{path} is corrupt: {error}") from None
         if found.get("version") not in VERSIONS:
-            raise InvalidDataDirectory(f"{path} is damaged: its version is {found.get('version')!r}, not 0 or 1")
+            raise InvalidDataDirectory(f"{path} is corrupt: its version is {found.get('version')!r}, not 0 or 1")
         return found
     left_over = {LOCK, SECURITY, _beside(path).name, *others}
     if any(entry.name not in left_over and not entry.name.startswith("lost+") for entry in path.parent.iterdir()):

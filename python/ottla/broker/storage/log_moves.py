@@ -68,7 +68,7 @@ class LogMoves:
         self._woken = trio.Event()
 
     def recover(self) -> None:
-        """Clean up after unfinished moves of the previous run, before partitions open. Blocking; may raise `OSError`."""
+        """Clean up the previous run's unfinished moves before partitions open. Blocking; may raise `OSError`."""
         held = [set(info["partitions"]) for info in self._plane.log_dirs()]
         for log_dir, path in enumerate(map(Path, self._log_dirs)):
             for at in list(held[log_dir]):

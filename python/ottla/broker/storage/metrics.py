@@ -10,13 +10,13 @@ from ottla.broker.storage.data_dirs import DataDirs
 
 
 def log_dir_families(plane: DataPlane, dirs: DataDirs) -> Iterator[Family]:
-    tail = Family("ottla_log_dir_unwritten_bytes", "gauge", "Bytes of appends taken and not yet written.")
-    full = Family("ottla_log_dir_full", "gauge", "Whether appends are refused for want of space.")
+    tail = Family("ottla_log_dir_unwritten_bytes", "gauge", "Bytes of appends accepted but not yet written.")
+    full = Family("ottla_log_dir_full", "gauge", "Whether appends are rejected because the disk is full.")
     for info in plane.log_dirs():
         labels = {"log_dir": str(info["path"])}
         tail.add(info["tail_bytes"], labels)
         full.add(int(info["is_full"]), labels)
-    offline = Family("ottla_log_dir_offline", "gauge", "Whether the directory could not be used at the start.")
+    offline = Family("ottla_log_dir_offline", "gauge", "Whether the directory could not be used at startup.")
     for log_dir in dirs.directory_ids:
         offline.add(0, {"log_dir": log_dir})
     for log_dir in dirs.offline:

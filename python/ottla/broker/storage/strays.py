@@ -50,7 +50,7 @@ def set_strays_aside(plane: DataPlane, find: Find, held: HeldPartitions, node_id
                 log.info("reassigned_partition_deleted", topic=name, partition=index)
                 plane.discard_partition(log_dir, name, index)
             elif other := holders.get((name, index)):
-                said = f"{name}-{index} is in two log directories, {other} and {path}: take one away"
+                said = f"{name}-{index} is in two log directories, {other} and {path}: remove one of them"
                 raise InvalidDataDirectory(said)
             else:
                 holders[name, index] = path

@@ -210,7 +210,7 @@ def test_metadata_in_a_directory_of_its_own_is_one_brokers(disks: Disks, tmp_pat
             assert wire.values("topic") == [b"value"]
         broker.terminate()
         take_away(tmp_path / "m")
-        with pytest.raises(BrokerFailed, match="m should hold the metadata and is fresh"):
+        with pytest.raises(BrokerFailed, match="m should hold the metadata but is empty"):
             broker.start()
 
 
