@@ -75,8 +75,8 @@ def test_who_waits_for_the_start_is_told_before_anybody_else(
 def test_the_collector_spares_what_is_there() -> None:
     """Runs in a subprocess, because garbage collector state is process-wide."""
     program = (
-        "import gc; from ottla.broker import foreground as f; before = len(gc.get_objects()); f.spare_what_is_there(); "
-        "print(gc.get_freeze_count() >= before > len(gc.get_objects()), gc.get_threshold() == f.COLLECTED_AFTER)"
+        "import gc; from ottla.broker import foreground as f; before = len(gc.get_objects()); f.freeze_heap(); "
+        "print(gc.get_freeze_count() >= before > len(gc.get_objects()), gc.get_threshold() == f.GC_THRESHOLDS)"
     )
     done = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True)
     assert done.stdout == "True True\n"
@@ -114,7 +114,7 @@ def test_a_stop_that_leaves_something_open(monkeypatch: pytest.MonkeyPatch) -> N
 
     async def close(_server: Any) -> None:
         held.append(Held())
-        await close_in_thread("a directory", held[0], patience_s=0.01)
+        await close_in_thread("a directory", held[0], grace_s=0.01)
 
     try:
         assert serve(monkeypatch, close=close) == 1

@@ -52,7 +52,7 @@ def test_who_is_cancelled_still_gets_the_result() -> None:
                     scope.cancel()
                     work.let_go.set()
 
-                got = await in_thread(work, patience_s=WAIT_S_MAX)
+                got = await in_thread(work, grace_s=WAIT_S_MAX)
         assert got == "done"
 
     trio.run(main)
@@ -70,7 +70,7 @@ def test_a_thread_that_does_not_come_back_is_left_behind() -> None:
                     scope.cancel()
 
                 with trio.fail_after(WAIT_S_MAX):
-                    await in_thread(work, patience_s=0.01)
+                    await in_thread(work, grace_s=0.01)
                 is_left = False
         assert is_left
         assert not work.is_done
@@ -83,8 +83,8 @@ def test_what_is_not_closed_is_known_until_it_is() -> None:
     async def main() -> None:
         close, quick = Held(), Held()
         quick.let_go.set()
-        await close_in_thread("one", quick, patience_s=WAIT_S_MAX)
-        await close_in_thread("other", close, patience_s=0.01)
+        await close_in_thread("one", quick, grace_s=WAIT_S_MAX)
+        await close_in_thread("other", close, grace_s=0.01)
         assert not_closed() == ["other"]
         close.let_go.set()
 

@@ -18,7 +18,7 @@ from ottla.broker.instant import Instant
 CHECKS_TIMEOUT_S: Final = 10.0
 """How long `MovableClock.advance` waits for the periodic checks that it triggered."""
 
-SETTLING_TURNS: Final = 5
+SETTLING_ITERATIONS: Final = 5
 """Event loop iterations, 1 ms apart, that let tasks with expired deadlines run and their writes complete."""
 
 
@@ -34,7 +34,7 @@ class MovableClock(trio.abc.Clock):
         """(host's Unix ms from which it applies, `ahead_ms`) for each advance, oldest first."""
         self._moved = trio.Event()
         self._resting: set[trio.lowlevel.Task] = set()
-        self._at_work: set[trio.lowlevel.Task] = set()
+        self._running: set[trio.lowlevel.Task] = set()
         """Tasks that `advance` has woken and that have not yet called `rest` again."""
         self._all_rest = trio.Event()
         self.on_moved: Callable[[list[tuple[int, int]]], None] = lambda _advances: None
@@ -55,8 +55,8 @@ class MovableClock(trio.abc.Clock):
     async def rest(self, seconds: float) -> None:
         """Sleep for `seconds`, or until the clock is advanced."""
         task = trio.lowlevel.current_task()
-        self._at_work.discard(task)
-        if not self._at_work:
+        self._running.discard(task)
+        if not self._running:
             self._all_rest.set()
         self._resting.add(task)
         try:
@@ -79,14 +79,14 @@ class MovableClock(trio.abc.Clock):
         """Advance the clock, and wait until the work that became due is done, including periodic checks."""
         self.move(ms)
         self.notify()
-        self._at_work = set(self._resting)
+        self._running = set(self._resting)
         self._all_rest = trio.Event()
         moved, self._moved = self._moved, trio.Event()
         moved.set()
-        if self._at_work:
+        if self._running:
             with trio.move_on_after(CHECKS_TIMEOUT_S):
                 await self._all_rest.wait()
-        for _ in range(SETTLING_TURNS):
+        for _ in range(SETTLING_ITERATIONS):
             await trio.sleep(0.001)
 
 
@@ -98,7 +98,7 @@ def _ahead_ms() -> int:
     return 0 if clock is None else clock.ahead_ms
 
 
-def tell(on_moved: Callable[[list[tuple[int, int]]], None]) -> None:
+def subscribe_to_clock(on_moved: Callable[[list[tuple[int, int]]], None]) -> None:
     """Register a callback that receives this broker's clock offsets, for a component with separate clocks."""
     clock = _movable.get()
     if clock is not None:

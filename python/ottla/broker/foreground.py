@@ -25,9 +25,9 @@ from ottla.broker.metadata.core.delta import InconsistentMetadata
 from ottla.broker.metadata.core.records import MalformedRecord
 from ottla.broker.node import SWITCH_INTERVAL_S, Ready, Server
 from ottla.broker.observability.event_log import EventLog, configure_logging
-from ottla.broker.observability.output import finish_output, speak_without_waiting
+from ottla.broker.observability.output import finish_output, make_output_nonblocking
 from ottla.broker.storage.data_dirs import InvalidDataDirectory
-from ottla.broker.threads import has_left_threads, not_closed
+from ottla.broker.threads import has_abandoned_threads, not_closed
 from ottla.errors import KafkaError
 
 log = EventLog("foreground")
@@ -45,12 +45,12 @@ _EXPLAINED: Final = (
 """Errors whose message is enough for the operator. Any other error is a bug and keeps its traceback."""
 
 
-COLLECTED_AFTER: Final = (2_000, 20, 20)
+GC_THRESHOLDS: Final = (2_000, 20, 20)
 """Thresholds for `gc.set_threshold`. A young collection takes tenths of a millisecond, and cycles are rare."""
 STARTING_S: Final = 1.0
 """How long a shutdown waits for a startup in progress. Most finish in time, and then shut down normally."""
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
-IMPATIENCE_S: Final = 1.0
+DUPLICATE_SIGNAL_S: Final = 1.0
 """A SIGINT this soon after the first signal is treated as a forwarded duplicate, not as a second Ctrl-C."""
 
 
@@ -71,28 +71,28 @@ async def serve(settings: Mapping[str, str], on_started: Callable[[Ready], None]
         return 1
     is_started = False
 
-    async def give_start_up(nursery: trio.Nursery) -> None:
+    async def abort_startup(nursery: trio.Nursery) -> None:
         await trio.sleep(STARTING_S)
         if not is_started:
-            log.warning("start_given_up")
+            log.warning("startup_aborted")
             nursery.cancel_scope.cancel()
 
     async def stop_on_signal(nursery: trio.Nursery, *, task_status: trio.TaskStatus[None]) -> None:
-        obeyed = [number for number in STOP_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
+        handled = [number for number in STOP_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
         stopping_since_s: float | None = None
-        if not obeyed:
+        if not handled:
             task_status.started()
             return
-        with trio.open_signal_receiver(*obeyed) as signals:
+        with trio.open_signal_receiver(*handled) as signals:
             task_status.started()
             async for number in signals:
                 if stopping_since_s is None:
                     stopping_since_s = trio.current_time()
                     log.info("stop_requested", signal=signal.Signals(number).name)
                     server.stop()
-                    nursery.start_soon(give_start_up, nursery)
-                elif number == signal.SIGINT and trio.current_time() > stopping_since_s + IMPATIENCE_S:
-                    _die_of(signal.SIGINT)
+                    nursery.start_soon(abort_startup, nursery)
+                elif number == signal.SIGINT and trio.current_time() > stopping_since_s + DUPLICATE_SIGNAL_S:
+                    _terminate_by_signal(signal.SIGINT)
 
     try:
         async with trio.open_nursery() as nursery:
@@ -126,14 +126,14 @@ def _leaves(error: BaseException) -> list[BaseException]:
     return [error]
 
 
-def _die_of(number: signal.Signals) -> None:
+def _terminate_by_signal(number: signal.Signals) -> None:
     """Terminate the process with the signal's default action."""
     finish_output()
     signal.signal(number, signal.SIG_DFL)
     signal.raise_signal(number)
 
 
-def _say_where_threads_are(_number: int, _frame: FrameType | None) -> None:
+def _dump_threads(_number: int, _frame: FrameType | None) -> None:
     """Print a thread dump and keep running, as a JVM does on SIGQUIT."""
     names = {thread.ident: thread.name for thread in threading.enumerate()}
     for thread_id, frame in sys._current_frames().items():
@@ -141,13 +141,13 @@ def _say_where_threads_are(_number: int, _frame: FrameType | None) -> None:
         print(f'Thread "{names.get(thread_id, thread_id)}":\n{where}', file=sys.stderr)
 
 
-def spare_what_is_there() -> None:
+def freeze_heap() -> None:
     """Exclude all existing objects from garbage collection. Only for a process that runs nothing but a broker.
 
     Nearly all of them live until exit, and scanning them would pause request handling for 20 ms.
     """
     gc.freeze()
-    gc.set_threshold(*COLLECTED_AFTER)
+    gc.set_threshold(*GC_THRESHOLDS)
 
 
 def _allow_open_files() -> None:
@@ -158,7 +158,7 @@ def _allow_open_files() -> None:
 
 def run(settings: Mapping[str, str]) -> int:
     """Run a broker until it stops, and return the exit status. `settings` uses Kafka's keys."""
-    speak_without_waiting()
+    make_output_nonblocking()
     try:
         return _run(settings)
     finally:
@@ -166,14 +166,14 @@ def run(settings: Mapping[str, str]) -> int:
 
 
 def _run(settings: Mapping[str, str]) -> int:
-    signal.signal(signal.SIGQUIT, _say_where_threads_are)
+    signal.signal(signal.SIGQUIT, _dump_threads)
     settings = dict(settings)
     client_file = settings.pop(CLIENT_FILE, None)
 
     def on_started(ready: Ready) -> None:
         if client_file is not None:
             _show_client_file(Path(client_file), ready, settings.get("advertised.listeners", ""))
-        spare_what_is_there()
+        freeze_heap()
 
     try:
         config = BrokerConfig.load(settings)
@@ -189,8 +189,8 @@ def _run(settings: Mapping[str, str]) -> int:
     _allow_open_files()
     keep_freed_memory()
     status = trio.run(serve, settings, on_started)
-    if has_left_threads():
-        _end_at_once(status)
+    if has_abandoned_threads():
+        _exit_immediately(status)
     return status
 
 
@@ -203,7 +203,7 @@ def _show_client_file(path: Path, ready: Ready, advertised: str) -> None:
     print(f"Clients need these settings, which are in {path}:\n\n{write_address(path, listener)}", flush=True)
 
 
-def _end_at_once(status: int) -> NoReturn:
+def _exit_immediately(status: int) -> NoReturn:
     """Exit without interpreter finalization, which may wait for a thread that is blocked on a hung disk."""
     logging.shutdown()
     finish_output()

@@ -58,11 +58,11 @@ from ottla.broker.storage.data_dirs import (
     open_data_dirs,
     same_directory,
 )
-from ottla.broker.storage.held_partitions import HeldPartitions
 from ottla.broker.storage.metrics import log_dir_families, log_families
+from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.broker.storage.plane_lifecycle import close_plane, drain_plane, open_plane
 from ottla.broker.storage.runtime import log_recovery_progress, log_warnings
-from ottla.broker.storage.strays import set_strays_aside
+from ottla.broker.storage.strays import rename_strays
 from ottla.broker.storage.wiring import Storage
 from ottla.broker.threads import in_thread, not_closed
 from ottla.broker.transactions.metrics import transaction_families
@@ -77,7 +77,7 @@ log = EventLog("server")
 
 CLUSTER_DEFAULTS: Final = {"broker.heartbeat.interval.ms": "500", "broker.session.timeout.ms": "2500"}
 """An unresponsive broker blocks its clients until it is fenced. Kafka's defaults are 2 and 9 seconds."""
-LOADING_PATIENCE_S: Final = 1
+LOADING_TIMEOUT_S: Final = 1
 """How long startup waits for the coordinators to load before it accepts clients."""
 LEAVING_S: Final = 10.0
 """Timeout of the controlled shutdown, in which other brokers take over leadership."""
@@ -85,9 +85,9 @@ SWITCH_INTERVAL_S: Final = 0.0005
 """How long the event loop may have to wait for the GIL when a worker thread runs Python."""
 
 
-def the_error(error: BaseException) -> BaseException:
+def unwrap_error(error: BaseException) -> BaseException:
     """Unwrap nested exception groups that contain only one distinct error."""
-    while isinstance(error, BaseExceptionGroup) and len({repr(the_error(e)) for e in error.exceptions}) == 1:
+    while isinstance(error, BaseExceptionGroup) and len({repr(unwrap_error(e)) for e in error.exceptions}) == 1:
         error = error.exceptions[0]
     return error
 
@@ -131,7 +131,7 @@ class BrokerServer:
         plane: DataPlane,
         controller: SingleNode | ClusterNode,
         dirs: DataDirs,
-        held: HeldPartitions,
+        inventory: PartitionInventory,
         *,
         config: BrokerConfig,
         listeners: Mapping[str, Endpoint],
@@ -141,7 +141,7 @@ class BrokerServer:
         metrics: Metrics,
         verify_with: AddPartitions | None,
     ) -> None:
-        self._plane, self._controller, self._dirs, self._held = plane, controller, dirs, held
+        self._plane, self._controller, self._dirs, self._inventory = plane, controller, dirs, inventory
         self._handlers, self._connections, self._metrics = handlers, connections, metrics
         self._publisher = publisher = MetadataPublisher(
             node_id=dirs.node_id, config=config, incarnation_id=uuid.uuid4()
@@ -183,7 +183,7 @@ class BrokerServer:
             broker_epoch=lambda: lifecycle.broker_epoch,
             credentials=credentials,
             dirs=dirs,
-            held=held,
+            inventory=inventory,
             disk_threads=disk_threads,
         )
         leaders = self._replication.leaders
@@ -261,7 +261,7 @@ class BrokerServer:
 
         # Detect strays against the whole metadata log, and rename them before any partition is opened.
         await services.start(self._controller.follow, publisher)
-        await in_thread(partial(set_strays_aside, plane, publisher.topic, self._held, publisher.node_id))
+        await in_thread(partial(rename_strays, plane, publisher.topic, self._inventory, publisher.node_id))
         services.start_soon(self._replication.manager.run)
 
         begin = partial(last_registration.begin, publisher.incarnation_id, publisher.registration, found)
@@ -275,7 +275,7 @@ class BrokerServer:
         services.start_soon(self._storage.moves.run)
 
         # A client that finds its coordinator loading backs off, and most coordinators load at once.
-        with trio.move_on_after(LOADING_PATIENCE_S):
+        with trio.move_on_after(LOADING_TIMEOUT_S):
             for runtime in self._runtimes.values():
                 await runtime.wait_loaded()
         self._storage.start_maintenance(services, self._on_high_watermark)
@@ -410,7 +410,7 @@ class Server:
                 plane,
                 controller,
                 dirs,
-                await in_thread(partial(HeldPartitions.look, plane.log_dirs())),
+                await in_thread(partial(PartitionInventory.scan, plane.log_dirs())),
                 config=config,
                 listeners=listeners,
                 advertised=advertised,

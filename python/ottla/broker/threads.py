@@ -14,36 +14,36 @@ from ottla.broker.observability.event_log import EventLog
 
 log = EventLog("worker")
 
-PATIENCE_S: Final = 3.0
+GRACE_S: Final = 3.0
 """How long a cancelled task waits for its thread."""
 
 Result = TypeVar("Result")
 
-_left_behind: Final[list[_Call[Any]]] = []
+_abandoned: Final[list[_Call[Any]]] = []
 
 
-def has_left_threads() -> bool:
+def has_abandoned_threads() -> bool:
     """Return whether an abandoned thread is still running, which may block the interpreter's exit."""
-    return any(not call.is_done for call in _left_behind)
+    return any(not call.is_done for call in _abandoned)
 
 
 def not_closed() -> list[str]:
     """Return the names of the resources that `close_in_thread` abandoned and that are still open."""
-    return [call.closes for call in _left_behind if call.closes and not call.is_done]
+    return [call.closes for call in _abandoned if call.closes and not call.is_done]
 
 
-def _leave_behind(call: _Call[Any], what: str, waited_s: float) -> None:
-    _left_behind[:] = [*(other for other in _left_behind if not other.is_done), call]
-    log.error("thread_left_behind", doing=what, waited_s=waited_s, reason="the disk is not responding")
+def _abandon(call: _Call[Any], what: str, waited_s: float) -> None:
+    _abandoned[:] = [*(other for other in _abandoned if not other.is_done), call]
+    log.error("thread_abandoned", doing=what, waited_s=waited_s, reason="the disk is not responding")
 
 
 async def in_thread(
-    work: Callable[[], Result], *, limiter: trio.CapacityLimiter | None = None, patience_s: float = PATIENCE_S
+    work: Callable[[], Result], *, limiter: trio.CapacityLimiter | None = None, grace_s: float = GRACE_S
 ) -> Result:
     """Run `work` in a thread, like `trio.to_thread.run_sync`.
 
     A caller that is cancelled after the work has started still gets its result or exception, so that no operation is
-    left half done. The thread is abandoned only after `patience_s`.
+    left half done. The thread is abandoned only after `grace_s`.
     """
     call = _Call(work)
     try:
@@ -51,23 +51,23 @@ async def in_thread(
     except trio.Cancelled:
         if call.withdraw():
             raise
-        with trio.move_on_after(patience_s, shield=True):
+        with trio.move_on_after(grace_s, shield=True):
             await call.wait_done()
         if not call.is_done:
-            _leave_behind(call, _name(work), patience_s)
+            _abandon(call, _name(work), grace_s)
             raise
     return call.result()
 
 
-async def close_in_thread(what: str, close: Callable[[], None], *, patience_s: float = PATIENCE_S) -> None:
-    """Run `close` in a thread, and abandon the thread after `patience_s`. Errors from `close` propagate."""
+async def close_in_thread(what: str, close: Callable[[], None], *, grace_s: float = GRACE_S) -> None:
+    """Run `close` in a thread, and abandon the thread after `grace_s`. Errors from `close` propagate."""
     call = _Call(close, closes=what)
-    with trio.move_on_after(patience_s):
+    with trio.move_on_after(grace_s):
         await trio.to_thread.run_sync(call.run, abandon_on_cancel=True)
     if call.is_done:
         call.result()
     else:
-        _leave_behind(call, f"closing {what}", patience_s)
+        _abandon(call, f"closing {what}", grace_s)
 
 
 def _name(work: Callable[..., object]) -> str:

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 from ottla.broker.clock import MovableClock
-from ottla.broker.node import Ready, Server, the_error
+from ottla.broker.node import Ready, Server, unwrap_error
 from ottla.client._environment import embedded_plaintext
 from ottla.testing.faults import Faults, Front
 from ottla.testing.fork import Owner, is_file_in, is_socket_on
@@ -277,7 +277,7 @@ class EmbeddedBroker(Owner, Inspector):
         try:
             trio.run(self._main, clock=self._movable_clock)
         except BaseException as error:
-            self._outcome.put(the_error(error))
+            self._outcome.put(unwrap_error(error))
         else:
             self._outcome.put(None)
 

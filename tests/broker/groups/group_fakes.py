@@ -88,7 +88,7 @@ async def call_handler(
     coordinator: Any, image: MetadataImage, api: ApiKey, version: int, request: Any, client_id: str | None
 ) -> Any:
     """Serve a request of the group APIs or FindCoordinator as the dispatcher does."""
-    metadata: Any = SimpleNamespace(image=image, out_of_reach={}, node_id=NODE_ID)
+    metadata: Any = SimpleNamespace(image=image, in_offline_dirs={}, node_id=NODE_ID)
     share_groups: Any = None
     handlers = Handlers()
     register_group_apis(handlers, metadata, coordinator, share_groups)

@@ -148,7 +148,7 @@ def test_what_is_withdrawn_elsewhere_goes_on_here(world: World) -> None:
 def test_a_connection_that_ends_tells_of_its_member(world: World) -> None:
     world.cache_response()
     assert world.is_answered()
-    world.connection.on_over(None)
+    world.connection.on_closed(None)
     assert world.runtime.heard == [("group", "member")]
     assert len(world.cache) == 0
 

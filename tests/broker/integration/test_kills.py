@@ -41,7 +41,7 @@ def check_all(broker: BrokerProcess, data_dir: Path, everybody: list[Client]) ->
             client.check(wire)
     output = broker.output_path.read_text()
     assert "Traceback" not in output
-    assert "partition_made_anew" not in output
+    assert "partition_recreated_empty" not in output
     deleted = next(client.deleted for client in everybody if isinstance(client, Churn))
     deadline_s = time.monotonic() + 10
     while leftover := leftover_directories(data_dir, deleted):

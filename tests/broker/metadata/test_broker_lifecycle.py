@@ -64,7 +64,10 @@ def test_what_may_pass_is_waited_for() -> None:
 
 @pytest.mark.parametrize(
     ("code", "text"),
-    [(ErrorCode.UNSUPPORTED_VERSION, "feature levels"), (ErrorCode.INCONSISTENT_CLUSTER_ID, "belong to another cluster")],
+    [
+        (ErrorCode.UNSUPPORTED_VERSION, "feature levels"),
+        (ErrorCode.INCONSISTENT_CLUSTER_ID, "belong to another cluster"),
+    ],
 )
 def test_what_will_not_change_ends_the_start(code: ErrorCode, text: str) -> None:
     """A remote controller returns only an error code; one in this process adds a message."""

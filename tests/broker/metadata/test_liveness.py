@@ -128,8 +128,8 @@ def test_a_broker_without_a_controller_disconnects_clients_only_if_others_may_le
     async def refuses(broker: Any, _listener_name: str) -> bool:
         return bool(peers.states[broker.broker_id] == "dead")
 
-    monkeypatch.setattr(isolation, "refuses", refuses)
-    lifecycle: Any = SimpleNamespace(node_id=1, answered_s=0.0, wait_answered=trio.sleep_forever)
+    monkeypatch.setattr(isolation, "refuses_connections", refuses)
+    lifecycle: Any = SimpleNamespace(node_id=1, last_response_s=0.0, wait_response=trio.sleep_forever)
     metadata: Any = SimpleNamespace(
         config=SimpleNamespace(integer=lambda _key: 2_500),
         image=SimpleNamespace(brokers={i: SimpleNamespace(broker_id=i) for i in (1, 2, 3)}),

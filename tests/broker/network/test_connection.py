@@ -115,7 +115,7 @@ def test_an_answer_that_comes_later_has_no_task() -> None:
         connection.on_request(JOIN)
         assert not nursery.child_tasks
         later.complete(lambda: b"later")
-        connection.on_over(None)
+        connection.on_closed(None)
 
     assert run(scenario, at_once=lambda _request: later) == [(1, b"later")]
 
@@ -125,7 +125,7 @@ def test_a_client_that_leaves_does_not_want_its_answer_any_more() -> None:
 
     async def scenario(connection: Connection, _nursery: trio.Nursery) -> None:
         connection.on_request(JOIN)
-        connection.on_over(None)
+        connection.on_closed(None)
 
     assert run(scenario, at_once=lambda _request: PendingReply(lambda: dropped.append("answer"))) == []
     assert dropped == ["answer"]
@@ -152,7 +152,7 @@ def test_a_client_that_leaves_ends_what_waits_for_others_on_its_behalf() -> None
         connection.on_request(JOIN)
         await trio.testing.wait_all_tasks_blocked()
         assert len(nursery.child_tasks) == 1
-        connection.on_over(None)
+        connection.on_closed(None)
 
     assert run(scenario, wait_for_ever) == []
 
@@ -167,7 +167,7 @@ def test_nothing_begins_to_wait_for_a_client_that_has_left() -> None:
 
     async def scenario(connection: Connection, _nursery: trio.Nursery) -> None:
         connection.on_request(cast(Any, JOIN))
-        connection.on_over(None)
+        connection.on_closed(None)
 
     assert run(scenario, wait_for_others) == []
     assert not begun
@@ -185,7 +185,7 @@ def test_a_client_that_leaves_does_not_end_work_that_was_begun_for_it() -> None:
     async def scenario(connection: Connection, _nursery: trio.Nursery) -> None:
         connection.on_request(REQUEST)
         await trio.testing.wait_all_tasks_blocked()
-        connection.on_over(None)
+        connection.on_closed(None)
         go_on.set()
 
     assert run(scenario, work) == []

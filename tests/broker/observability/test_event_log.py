@@ -60,4 +60,4 @@ def test_an_event_in_a_storm_is_cut_and_counted(stream: io.StringIO, monkeypatch
     assert len(stream.getvalue().splitlines()) == EVENTS_PER_SECOND_MAX
     now_s[0] += 1
     events.info("storm")
-    assert stream.getvalue().splitlines()[-1].endswith("storm left_out=7")
+    assert stream.getvalue().splitlines()[-1].endswith("storm suppressed=7")

@@ -66,8 +66,8 @@ def test_serve_ends_only_when_its_last_line_is_written() -> None:
 import sys, time
 from ottla.broker.observability import output
 from ottla.cli.entry import main
-write, output.FINISHING_S = output.Output._pass_on, 60
-output.Output._pass_on = lambda *arguments: time.sleep(0.2) or write(*arguments)
+write, output.FINISHING_S = output.Output._write_blocking, 60
+output.Output._write_blocking = lambda *arguments: time.sleep(0.2) or write(*arguments)
 sys.argv[1:] = ["serve", "--set", "num.partitions=many"]
 main()
 """

@@ -26,10 +26,10 @@ from ottla.broker.metadata.core.records import (
     TopicRecord,
 )
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
-from ottla.broker.replication.manager import PATIENCE_S, RETRY_S, ReplicaManager
+from ottla.broker.replication.manager import RETRY_S, STALL_TIMEOUT_S, ReplicaManager
 from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.storage.directories import OfflineReplicas
-from ottla.broker.storage.held_partitions import HeldPartitions
+from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.errors import ErrorCode
 
 NODE = 1
@@ -112,14 +112,14 @@ def partition_record(index: int, topic_id: uuid.UUID = TOPIC, *, leader: int = N
 def run(
     scenario: Callable[[MetadataPublisher, NotedPlane, Callable[..., Awaitable[None]]], Awaitable[None]],
     *,
-    patience_s: float = math.inf,
+    stall_timeout_s: float = math.inf,
     clock: trio.testing.MockClock | None = None,
     offline: OfflineReplicas | None = None,
 ) -> None:
     async def main() -> None:
         plane: Any = NotedPlane()
         publisher = MetadataPublisher(node_id=NODE, config=BrokerConfig.load({}), incarnation_id=INCARNATION)
-        manager = ReplicaManager(plane, publisher, patience_s=patience_s, offline=offline)
+        manager = ReplicaManager(plane, publisher, stall_timeout_s=stall_timeout_s, offline=offline)
         offset = 0
 
         async def commit(*records: MetadataRecord) -> None:
@@ -274,7 +274,7 @@ def test_what_may_be_in_a_directory_out_of_reach_is_not_made_anew_when_its_leade
 
     directory = uuid.UUID(int=9)
     dirs = DataDirs(cluster_id="c", node_id=NODE, directory_ids={"a": directory}, offline={"b": "its disk is dead"})
-    run(scenario, offline=OfflineReplicas(NODE, dirs, held=HeldPartitions({})))
+    run(scenario, offline=OfflineReplicas(NODE, dirs, inventory=PartitionInventory({})))
 
 
 def test_what_could_not_be_opened_is_forgotten_with_its_topic() -> None:
@@ -336,7 +336,7 @@ def test_a_disk_that_stalls_while_it_opens_a_partition_holds_up_nobody_else() ->
         assert plane.unavailable == []
         assert late[-1].image is publisher.image
 
-    run(scenario, patience_s=PATIENCE_S)
+    run(scenario, stall_timeout_s=STALL_TIMEOUT_S)
 
 
 def test_a_topic_that_is_deleted_and_made_again_while_its_disk_stalls() -> None:
@@ -360,7 +360,7 @@ def test_a_topic_that_is_deleted_and_made_again_while_its_disk_stalls() -> None:
         assert plane.served["t", 0].topic_id == NAMESAKE.bytes
         assert plane.unavailable == []
 
-    run(scenario, patience_s=PATIENCE_S)
+    run(scenario, stall_timeout_s=STALL_TIMEOUT_S)
 
 
 def test_a_disk_that_stalls_while_it_deletes_holds_up_its_namesake_only() -> None:
@@ -380,7 +380,7 @@ def test_a_disk_that_stalls_while_it_deletes_holds_up_its_namesake_only() -> Non
             disk.set()
         assert plane.served["t", 0].topic_id == NAMESAKE.bytes
 
-    run(scenario, patience_s=PATIENCE_S)
+    run(scenario, stall_timeout_s=STALL_TIMEOUT_S)
 
 
 @pytest.mark.parametrize("stalls_at", ["opening", "deleting"])
@@ -408,7 +408,7 @@ def test_a_topic_waits_for_every_partition_of_its_namesake(stalls_at: str) -> No
         assert plane.served.keys() == {("before", 0), ("t", 0)}
         assert plane.calls[-1][:3] == ("create", "t", 0)
 
-    run(scenario, patience_s=PATIENCE_S)
+    run(scenario, stall_timeout_s=STALL_TIMEOUT_S)
 
 
 @pytest.mark.parametrize("moves", [(2, NODE), (2, 3), (2, 3, NODE)])
@@ -426,7 +426,7 @@ def test_a_replica_that_moves_before_a_stalled_disk_has_deleted_it_follows_the_l
             disk.set()
         assert plane.served.keys() == {("t", index) for index in range(3) if moves[-1] == NODE}
 
-    run(scenario, patience_s=PATIENCE_S)
+    run(scenario, stall_timeout_s=STALL_TIMEOUT_S)
 
 
 def test_many_partitions_may_take_their_time_as_long_as_they_come() -> None:
@@ -437,7 +437,7 @@ def test_many_partitions_may_take_their_time_as_long_as_they_come() -> None:
         open_one = plane.create_partition
 
         def slowly(*args: Any, **kwargs: Any) -> None:
-            trio.from_thread.run_sync(clock.jump, PATIENCE_S / 2)
+            trio.from_thread.run_sync(clock.jump, STALL_TIMEOUT_S / 2)
             open_one(*args, **kwargs)
 
         plane.create_partition = slowly  # type: ignore[method-assign]
@@ -445,4 +445,4 @@ def test_many_partitions_may_take_their_time_as_long_as_they_come() -> None:
         assert seen == [21]
 
     clock = trio.testing.MockClock()
-    run(scenario, patience_s=PATIENCE_S, clock=clock)
+    run(scenario, stall_timeout_s=STALL_TIMEOUT_S, clock=clock)

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from ottla.broker.observability import event_log
-from ottla.broker.storage.runtime import RECOVERY_TOLD_S, log_recovery_progress
+from ottla.broker.storage.runtime import RECOVERY_PROGRESS_S, log_recovery_progress
 
 
 class Plane:
@@ -22,7 +22,7 @@ class Plane:
     def recovering(self) -> list[tuple[str, int, int, int]]:
         second = round(trio.current_time() - self.started_s)
         slow = [("slow", 3, second, 9)] if second < 9 else []
-        return slow + ([("quick", 0, 1, 2)] if second == 2 * RECOVERY_TOLD_S else [])
+        return slow + ([("quick", 0, 1, 2)] if second == 2 * RECOVERY_PROGRESS_S else [])
 
 
 def test_a_recovery_that_takes_long_says_how_far_it_is(caplog: pytest.LogCaptureFixture) -> None:

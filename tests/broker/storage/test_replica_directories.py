@@ -29,7 +29,7 @@ from ottla.broker.metadata.core.records import (
 from ottla.broker.metadata.runtime import Published
 from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.storage.directories import ASSIGNMENTS_MAX, RETRY_S, DirectoryAssignments, OfflineReplicas
-from ottla.broker.storage.held_partitions import HeldPartitions
+from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.errors import ErrorCode, KafkaError
 from tests.broker.replication.test_replica_manager import NODE, TOPIC, partition_record
 
@@ -65,7 +65,9 @@ def dirs(*, offline: bool) -> DataDirs:
 def test_what_was_assigned_elsewhere_is_offline_unless_it_is_here() -> None:
     image, topic = topic_in(GONE, GONE, B)
     for offline in (True, False):
-        replicas = OfflineReplicas(NODE, dirs(offline=offline), held=HeldPartitions({("t", 1): {"a": TOPIC.bytes}}))
+        replicas = OfflineReplicas(
+            NODE, dirs(offline=offline), inventory=PartitionInventory({("t", 1): {"a": TOPIC.bytes}})
+        )
         for _ in range(2):
             assert [replicas.is_offline(topic, index) for index in range(3)] == [True, False, False]
             replicas.on_start(image)
@@ -78,7 +80,7 @@ def test_what_was_never_assigned_may_be_in_a_directory_that_is_offline_if_it_is_
     is_any_offline: bool,
 ) -> None:
     image, _ = topic_in(DIRECTORY_UNASSIGNED)
-    replicas = OfflineReplicas(NODE, dirs(offline=is_any_offline), held=HeldPartitions({}))
+    replicas = OfflineReplicas(NODE, dirs(offline=is_any_offline), inventory=PartitionInventory({}))
     replicas.on_start(image)
     new = TopicRecord(name="new", topic_id=GONE)
     later = image_of(new, replace(placed(0), topic_id=GONE), before=image)
@@ -91,35 +93,35 @@ def test_what_was_never_assigned_may_be_in_a_directory_that_is_offline_if_it_is_
 def test_a_directory_that_was_registered_and_is_not_here_is_away() -> None:
     """An unmounted or no longer configured directory cannot be detected otherwise."""
     image, topic = topic_in(DIRECTORY_UNASSIGNED)
-    for had, is_away in (((A,), False), ((A, B), False), ((B, GONE), True)):
+    for had, is_dir_offline in (((A,), False), ((A, B), False), ((B, GONE), True)):
         registered = image_of(
             RegisterBrokerRecord(
                 broker_id=NODE, incarnation_id=GONE, broker_epoch=1, end_points=(), features=(), rack=None, log_dirs=had
             ),
             before=image,
         )
-        replicas = OfflineReplicas(NODE, dirs(offline=False), held=HeldPartitions({}))
+        replicas = OfflineReplicas(NODE, dirs(offline=False), inventory=PartitionInventory({}))
         replicas.on_start(registered)
-        assert replicas.is_offline(topic, 0) is is_away, had
+        assert replicas.is_offline(topic, 0) is is_dir_offline, had
 
 
 def test_what_is_lost_is_offline_until_it_is_found() -> None:
     _, topic = topic_in(DIRECTORY_LOST, DIRECTORY_LOST)
-    replicas = OfflineReplicas(NODE, dirs(offline=False), held=HeldPartitions({("t", 1): {"a": TOPIC.bytes}}))
+    replicas = OfflineReplicas(NODE, dirs(offline=False), inventory=PartitionInventory({("t", 1): {"a": TOPIC.bytes}}))
     assert [replicas.is_offline(topic, index) for index in range(2)] == [True, False]
 
 
 def test_what_is_held_of_an_earlier_topic_is_not_the_partition() -> None:
     image, topic = topic_in(GONE)
     for held, is_offline in ((GONE.bytes, True), (TOPIC.bytes, False), (None, False)):
-        replicas = OfflineReplicas(NODE, dirs(offline=False), held=HeldPartitions({("t", 0): {"a": held}}))
+        replicas = OfflineReplicas(NODE, dirs(offline=False), inventory=PartitionInventory({("t", 0): {"a": held}}))
         replicas.on_start(image)
         assert replicas.is_offline(topic, 0) is is_offline, held
 
 
 def test_the_name_of_what_may_be_out_of_reach_can_be_used_again() -> None:
     image, _ = topic_in(DIRECTORY_UNASSIGNED)
-    replicas = OfflineReplicas(NODE, dirs(offline=True), held=HeldPartitions({}))
+    replicas = OfflineReplicas(NODE, dirs(offline=True), inventory=PartitionInventory({}))
     replicas.on_start(image)
     again = image_of(TopicRecord(name="t", topic_id=GONE), replace(placed(0), topic_id=GONE))
     topic = again.topic("t")
@@ -209,9 +211,9 @@ def test_many_are_told_in_parts() -> None:
 
 
 def test_a_failed_log_may_come_back_shorter_once_the_controller_knows_of_the_loss() -> None:
-    def is_counted_on(**change: Any) -> bool:
+    def must_recover_fully(**change: Any) -> bool:
         broker.publish(PartitionChangeRecord(partition_id=0, topic_id=TOPIC, **change))
-        return broker.assignments.is_counted_on("t", 0, TOPIC.bytes)
+        return broker.assignments.must_recover_fully("t", 0, TOPIC.bytes)
 
     def report(how: uuid.UUID | None) -> None:
         broker.assignments.set_failed("t", 0, TOPIC.bytes, how)
@@ -219,17 +221,17 @@ def test_a_failed_log_may_come_back_shorter_once_the_controller_knows_of_the_los
     broker = Assigning()
     broker.log_dirs["t", 0] = 0
     broker.publish(TopicRecord(name="t", topic_id=TOPIC), placed(0, A))
-    assert not is_counted_on(), "a lone replica has the most that is left"
-    assert is_counted_on(replicas=(NODE, 2), directories=(A, B))
+    assert not must_recover_fully(), "a lone replica has the most that is left"
+    assert must_recover_fully(replicas=(NODE, 2), directories=(A, B))
     report(DIRECTORY_FAILED)
     broker.run()
-    assert is_counted_on(leader=2, isr=(2,), directories=(DIRECTORY_FAILED, B)), "it may be eligible"
+    assert must_recover_fully(leader=2, isr=(2,), directories=(DIRECTORY_FAILED, B)), "it may be eligible"
     report(DIRECTORY_LOST)
     report(DIRECTORY_FAILED)
     broker.run()
-    assert is_counted_on(), "the metadata here does not have the loss yet"
-    assert not is_counted_on(directories=(DIRECTORY_LOST, B))
+    assert must_recover_fully(), "the metadata here does not have the loss yet"
+    assert not must_recover_fully(directories=(DIRECTORY_LOST, B))
     assert [told[TOPIC, 0] for told in broker.told] == [DIRECTORY_FAILED, DIRECTORY_LOST]
     report(None)
     report(DIRECTORY_LOST)
-    assert is_counted_on(), "the metadata shows an earlier loss"
+    assert must_recover_fully(), "the metadata shows an earlier loss"

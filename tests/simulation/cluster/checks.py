@@ -56,7 +56,7 @@ class Checks:
         """The open replicas of each process, with the offset below which they were compared."""
         before(ControllerRuntime, "on_claimed", lambda _, epoch: self._on_leader("metadata", 0, epoch))
         before(ClusterNode, "on_committed", lambda _, batches: self._on_metadata(batches))
-        before(ReplicaManager, "_enter", lambda _, *arguments: self._on_role(*arguments))
+        before(ReplicaManager, "_set_role", lambda _, *arguments: self._on_role(*arguments))
 
     def expect(self, holds: bool, broken: str) -> None:
         """As `assert`, but no handler in the server can swallow it."""

@@ -104,8 +104,8 @@ class ServerProcess(Process):
                 self.is_ready = True
         except BaseException as error:
             if not (self.node.may_fail and _is_of_the_disk(error) and explain(error)):
-                self.node.world.fail(server.the_error(error))
-            self.node.world.tell("failed", self.host, repr(server.the_error(error)))
+                self.node.world.fail(server.unwrap_error(error))
+            self.node.world.tell("failed", self.host, repr(server.unwrap_error(error)))
         if not self.is_dead:
             self.node.drops_pages = False
             self.node.kill()

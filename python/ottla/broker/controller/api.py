@@ -35,7 +35,7 @@ from ottla.broker.security.client_quotas import ClientQuotas
 from ottla.errors import ErrorCode, KafkaError
 
 _DELETION_DISABLED_FROM_VERSION: Final = 3
-_NO_SENSE: Final = (ErrorCode.INVALID_REQUEST, "Specify either a topic name or a topic id.")
+_INVALID_ENTRY: Final = (ErrorCode.INVALID_REQUEST, "Specify either a topic name or a topic id.")
 TIMED_OUT: Final = KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The request timed out. The change may still complete.")
 
 
@@ -97,7 +97,7 @@ class TopicApi:
             except KafkaError as error:
                 failed = error
         named = ((name, None) for name in request.topic_names)
-        asked = dict.fromkeys([*((topic.name, topic.topic_id) for topic in request.topics), *named])
+        requested = dict.fromkeys([*((topic.name, topic.topic_id) for topic in request.topics), *named])
         return DeleteTopicsResponse(
             responses=tuple(
                 DeletableTopicResult(name=name, topic_id=topic_id, error_code=code, error_message=message)
@@ -106,9 +106,9 @@ class TopicApi:
                     (
                         name,
                         topic_id,
-                        _NO_SENSE if (name is None) == (topic_id is None) else (failed.code, failed.message),
+                        _INVALID_ENTRY if (name is None) == (topic_id is None) else (failed.code, failed.message),
                     )
-                    for name, topic_id in asked
+                    for name, topic_id in requested
                 )
             )
         )

@@ -84,7 +84,7 @@ class MetadataRelay:
         self._last_offset = -1
         self._moved = trio.Event()
         self._publisher: MetadataFollower | None = None
-        self._kept: list[tuple[Sequence[MetadataRecord], int, int]] = []
+        self._buffered: list[tuple[Sequence[MetadataRecord], int, int]] = []
 
     def on_committed(self, records: Iterable[MetadataRecord], *, last_offset: int, epoch: int) -> None:
         records = tuple(records)
@@ -95,7 +95,7 @@ class MetadataRelay:
         if self._publisher is not None:
             self._publisher.on_committed(records, last_offset=last_offset, epoch=epoch)
         elif self._is_broker:
-            self._kept.append((records, last_offset, epoch))
+            self._buffered.append((records, last_offset, epoch))
         self._last_offset = last_offset
         self._moved.set()
         self._moved = trio.Event()
@@ -107,7 +107,7 @@ class MetadataRelay:
 
     def attach(self, publisher: MetadataFollower) -> None:
         """Pass the buffered records to the publisher, and forward later ones as they arrive."""
-        kept, self._kept = self._kept, []
+        kept, self._buffered = self._buffered, []
         self._publisher = publisher
         for records, last_offset, epoch in kept:
             publisher.on_committed(records, last_offset=last_offset, epoch=epoch)
@@ -147,7 +147,7 @@ class ClusterNode:
         self._relay = MetadataRelay(is_broker=membership.is_broker)
         self._nursery: trio.Nursery | None = None
         self._is_seeking = False
-        self._refusals: dict[int, str] = {}
+        self._rejections: dict[int, str] = {}
         """The reason for each controller's rejection of this node, by node id."""
         self._directory_id = directory_id
         self._listener_name = next(iter(config.names("controller.listener.names")), "CONTROLLER").upper()
@@ -287,18 +287,18 @@ class ClusterNode:
         """Request a controlled shutdown, which moves leadership away. Skip it if no controller is active."""
         async with trio.open_nursery() as nursery:
 
-            async def give_up_without_leader() -> None:
+            async def cancel_without_leader() -> None:
                 while True:
                     changed = self._leader.changed
-                    patience_s = math.inf if self._leader.node_id >= 0 else LEADERLESS_S
-                    with trio.move_on_after(patience_s):
+                    timeout_s = math.inf if self._leader.node_id >= 0 else LEADERLESS_S
+                    with trio.move_on_after(timeout_s):
                         await changed.wait()
                         continue
-                    log.warning("nobody_takes_over", reason="there is no controller")
+                    log.warning("controlled_shutdown_skipped", reason="there is no controller")
                     nursery.cancel_scope.cancel()
                     return
 
-            nursery.start_soon(give_up_without_leader)
+            nursery.start_soon(cancel_without_leader)
             await lifecycle.leave()
             nursery.cancel_scope.cancel()
 
@@ -387,17 +387,17 @@ class ClusterNode:
         )
         welcome = decode_value(Welcome, await connection.call(messages.HELLO, encode_value(hello)))
         if welcome.refusal is not None:
-            if welcome.refusal != self._refusals.get(voter):
-                log.error("refused_by_controller", controller=voter, reason=welcome.refusal)
-            self._refusals[voter] = welcome.refusal
+            if welcome.refusal != self._rejections.get(voter):
+                log.error("rejected_by_controller", controller=voter, reason=welcome.refusal)
+            self._rejections[voter] = welcome.refusal
             if welcome.may_pass:
                 if welcome.node_id >= 0 and trio.current_time() > self._duplicate_until_s:
                     raise InvalidDataDirectory(f"the controllers rejected this node: {welcome.refusal}")
                 raise KafkaError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, welcome.refusal)
-            if len(self._refusals) > len(self._membership.voters) // 2 and not self._relay.has_cluster_id.is_set():
+            if len(self._rejections) > len(self._membership.voters) // 2 and not self._relay.has_cluster_id.is_set():
                 raise InvalidDataDirectory(f"the controllers rejected this node: {welcome.refusal}")
             raise KafkaError(ErrorCode.INVALID_REQUEST, welcome.refusal)
-        self._refusals.pop(voter, None)
+        self._rejections.pop(voter, None)
         self._duplicate_until_s = math.inf
         if self._runtime is None:
             self._leader.set(welcome.leader_id)
@@ -439,9 +439,9 @@ class ClusterNode:
         self._is_seeking = True
         try:
             before_this = [v for v in self._runtime.quorum.voters() if lost != v.node_id < self._membership.node_id]
-            turn_s = len(before_this) * CAMPAIGN_PAUSE_S
+            stagger_s = len(before_this) * CAMPAIGN_PAUSE_S
             epoch = self._runtime.quorum_status().epoch
-            pause_s += turn_s
+            pause_s += stagger_s
             for _ in range(CAMPAIGNS_MAX):
                 with trio.move_on_after(pause_s):
                     await self._leader.changed.wait()
@@ -450,7 +450,7 @@ class ClusterNode:
                 before, epoch = epoch, self._runtime.quorum_status().epoch
                 if epoch == before:  # else an election is in progress, and another candidate would split the vote
                     self._runtime.quorum.campaign()
-                pause_s = ELECTION_PAUSE_S + turn_s
+                pause_s = ELECTION_PAUSE_S + stagger_s
         except QuorumNotLeaderError:
             return  # this node is stopping, and has closed the connection itself
         finally:

@@ -62,9 +62,9 @@ class ConfigApi:
         self, context: RequestContext, request: alter_configs.AlterConfigsRequest
     ) -> alter_configs.AlterConfigsResponse:
         try:
-            refused = await self._preflight(request.resources)
+            rejected = await self._preflight(request.resources)
             rest = tuple(
-                resource for resource in request.resources if not refused or not self._is_this_broker(resource)
+                resource for resource in request.resources if not rejected or not self._is_this_broker(resource)
             )
             response: alter_configs.AlterConfigsResponse = await self.controller.handle(
                 replace(request, resources=rest)
@@ -81,7 +81,7 @@ class ConfigApi:
                     for resource in request.resources
                 )
             )
-        failures = (alter_configs.AlterConfigsResourceResponse(**asdict(each)) for each in refused)
+        failures = (alter_configs.AlterConfigsResourceResponse(**asdict(each)) for each in rejected)
         return replace(response, responses=(*response.responses, *failures))
 
     def _is_this_broker(self, resource: Any) -> bool:
@@ -128,7 +128,7 @@ class ConfigApi:
                 *responses,
                 *(
                     self._alter_log_levels(
-                        resource, once=counts[resource.resource_name] == 1, really=not request.validate_only
+                        resource, once=counts[resource.resource_name] == 1, applies=not request.validate_only
                     )
                     for resource in loggers
                 ),
@@ -136,7 +136,7 @@ class ConfigApi:
         )
 
     def _alter_log_levels(
-        self, resource: AlterConfigsResource, *, once: bool, really: bool
+        self, resource: AlterConfigsResource, *, once: bool, applies: bool
     ) -> AlterConfigsResourceResponse:
         try:
             if not once:
@@ -156,7 +156,7 @@ class ConfigApi:
                 check_log_level(config.name, levels[config.name])
         except KafkaError as error:
             return _response(resource, error)
-        if really:
+        if applies:
             for name, level in levels.items():
                 set_log_level(name, level)
         return _response(resource, None)

@@ -11,7 +11,7 @@ import trio
 from ottla._protocol.errors import MalformedMessage
 from ottla.broker.controller import messages
 from ottla.broker.controller.leader import KnownLeader
-from ottla.broker.controller.messages import Refusal, decode_outcome
+from ottla.broker.controller.messages import ControllerError, decode_outcome
 from ottla.broker.controller.runtime import ControllerRuntime
 from ottla.broker.network.forwarding import requester_of
 from ottla.broker.rpc.peer import Peer
@@ -20,10 +20,10 @@ from ottla.errors import ErrorCode, KafkaError
 
 T = TypeVar("T")
 
-PATIENCE_S: Final = 30.0
+REQUEST_TIMEOUT_S: Final = 30.0
 """How long a request is retried across controllers. Most callers have a shorter timeout and cancel first."""
 RETRY_S: Final = 0.02
-_TRIED_AGAIN: Final = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.NETWORK_EXCEPTION, ErrorCode.REQUEST_TIMED_OUT})
+_RETRIABLE: Final = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.NETWORK_EXCEPTION, ErrorCode.REQUEST_TIMED_OUT})
 
 
 class ControllerLink:
@@ -54,16 +54,16 @@ class ControllerLink:
             body += b"\n" + encode_value(requester)
         response_class = getattr(sys.modules[type(request).__module__], name.replace("Request", "Response"))
 
-        async def here() -> tuple[Any, int]:
+        async def local() -> tuple[Any, int]:
             assert runtime is not None
             return await runtime.decide(request)
 
-        async def there(peer: Peer) -> tuple[Any, int]:
-            answer = await peer.call(messages.CONTROLLER, body, timeout_s=PATIENCE_S)
+        async def remote(peer: Peer) -> tuple[Any, int]:
+            answer = await peer.call(messages.CONTROLLER, body, timeout_s=REQUEST_TIMEOUT_S)
             offset, response = decode_outcome(answer)
             return decode_value(response_class, response), offset
 
-        return await self._wherever(here, there)
+        return await self._with_retries(local, remote)
 
     async def committed_offset(self) -> int:
         """Return the last committed offset of the metadata log.
@@ -73,43 +73,49 @@ class ControllerLink:
         """
         runtime = self._runtime
 
-        async def here() -> int:
+        async def local() -> int:
             assert runtime is not None
             return await runtime.committed_offset()
 
-        async def there(peer: Peer) -> int:
-            return decode_outcome(await peer.call(messages.COMMITTED, b"", timeout_s=PATIENCE_S))[0]
+        async def remote(peer: Peer) -> int:
+            return decode_outcome(await peer.call(messages.COMMITTED, b"", timeout_s=REQUEST_TIMEOUT_S))[0]
 
-        return await self._wherever(here, there)
+        return await self._with_retries(local, remote)
 
-    async def _wherever(self, here: Callable[[], Awaitable[T]], there: Callable[[Peer], Awaitable[T]]) -> T:
-        deadline_s = trio.current_time() + PATIENCE_S
+    async def _with_retries(self, local: Callable[[], Awaitable[T]], remote: Callable[[Peer], Awaitable[T]]) -> T:
+        deadline_s = trio.current_time() + REQUEST_TIMEOUT_S
         while True:
             changed = self._leader.changed
-            found = await self._attempt(here, there)
+            found = await self._attempt(local, remote)
             if not isinstance(found, KafkaError):
                 return found
-            if found.code not in _TRIED_AGAIN or trio.current_time() > deadline_s:
+            if found.code not in _RETRIABLE or trio.current_time() > deadline_s:
                 raise found
             with trio.move_on_after(RETRY_S):
                 await changed.wait()
 
-    async def _attempt(self, here: Callable[[], Awaitable[T]], there: Callable[[Peer], Awaitable[T]]) -> T | KafkaError:
+    async def _attempt(
+        self, local: Callable[[], Awaitable[T]], remote: Callable[[Peer], Awaitable[T]]
+    ) -> T | KafkaError:
         """Try one controller until it responds or another one is known to be active."""
         found: T | KafkaError = KafkaError(ErrorCode.NOT_CONTROLLER, "There is no active controller.")
         async with trio.open_nursery() as nursery:
             try:
                 if self._leader.node_id == self._node_id:
                     nursery.start_soon(self._cancel_when_replaced, self._node_id, nursery.cancel_scope)
-                    found = await here()
+                    found = await local()
                 elif (peer := self._peer()) is not None:
                     nursery.start_soon(self._cancel_when_replaced, peer.node_id, nursery.cancel_scope)
-                    found = await there(peer)
+                    found = await remote(peer)
             except MalformedMessage as error:
                 found = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(error))
             except KafkaError as error:
                 found = error
-                if isinstance(error, Refusal) and error.code is ErrorCode.NOT_CONTROLLER and self._runtime is None:
+                if (
+                    isinstance(error, ControllerError)
+                    and error.code is ErrorCode.NOT_CONTROLLER
+                    and self._runtime is None
+                ):
                     self._leader.set(error.leader_id)
             nursery.cancel_scope.cancel()
         return found
@@ -122,8 +128,8 @@ class ControllerLink:
         self._next += 1
         return list(self._peers.values())[self._next % len(self._peers)]
 
-    async def _cancel_when_replaced(self, asked_id: int, scope: trio.CancelScope) -> None:
+    async def _cancel_when_replaced(self, target_id: int, scope: trio.CancelScope) -> None:
         """Cancel only when a different controller is active, because a retry may execute the request twice."""
-        while self._leader.node_id in (-1, asked_id):
+        while self._leader.node_id in (-1, target_id):
             await self._leader.changed.wait()
         scope.cancel()

@@ -86,7 +86,7 @@ def encode_failure(error: KafkaError, *, leader_id: int) -> bytes:
     return _HEAD.pack(error.code, leader_id) + (error.message or "").encode()
 
 
-class Refusal(KafkaError):
+class ControllerError(KafkaError):
     """An error response from a controller. `leader_id` is the active controller that it knows, or -1."""
 
     def __init__(self, code: ErrorCode, message: str | None, leader_id: int) -> None:
@@ -98,7 +98,7 @@ def decode_outcome(data: bytes) -> tuple[int, bytes]:
     """Return the offset and the response.
 
     Raises:
-        Refusal: The controller returned an error.
+        ControllerError: The controller returned an error.
         MalformedMessage: The data is truncated.
     """
     if len(data) < _HEAD.size:
@@ -106,7 +106,7 @@ def decode_outcome(data: bytes) -> tuple[int, bytes]:
     code, number = _HEAD.unpack_from(data)
     body = data[_HEAD.size :]
     if code:
-        raise Refusal(ErrorCode(code), body.decode(errors="replace") or None, number)
+        raise ControllerError(ErrorCode(code), body.decode(errors="replace") or None, number)
     return number, body
 
 

@@ -26,7 +26,7 @@ from ottla.errors import ErrorCode, KafkaError
 log = EventLog("metadata_puller")
 
 WAIT_MS: Final = 500
-ANSWER_TIMEOUT_S: Final = 1.5
+REQUEST_TIMEOUT_S: Final = 1.5
 RETRY_S: Final = 0.05
 
 
@@ -54,7 +54,7 @@ class MetadataPuller:
             MalformedRecord: A record cannot be decoded.
         """
         turns = itertools.count()
-        is_lost, timeout_s = False, ANSWER_TIMEOUT_S
+        is_lost, timeout_s = False, REQUEST_TIMEOUT_S
         while True:
             peer = self._peers.get(self._leader.node_id) or list(self._peers.values())[next(turns) % len(self._peers)]
             request = MetadataRequest(offset=self._image.offset, wait_max_ms=WAIT_MS)
@@ -68,21 +68,21 @@ class MetadataPuller:
                 if isinstance(error, KafkaError) and error.code is ErrorCode.REQUEST_TIMED_OUT:
                     timeout_s = min(2 * timeout_s, 30.0)  # a large snapshot takes longer
                 if not is_lost:
-                    log.warning("metadata_not_pulled", controller=peer.node_id, reason=str(error))
+                    log.warning("metadata_fetch_failed", controller=peer.node_id, reason=str(error))
                 is_lost = True
                 if self._leader.node_id == peer.node_id:
                     self._leader.set(-1)
                 await trio.sleep(RETRY_S)
                 continue
-            timeout_s = ANSWER_TIMEOUT_S
+            timeout_s = REQUEST_TIMEOUT_S
             if is_lost:
-                log.info("metadata_pulled_again", controller=peer.node_id)
+                log.info("metadata_fetch_resumed", controller=peer.node_id)
                 is_lost = False
             self._leader.set(part.leader_id)
             if part.last_offset > self._image.offset:
-                self._take_in(part)
+                self._apply(part)
 
-    def _take_in(self, part: messages.MetadataPart) -> None:
+    def _apply(self, part: messages.MetadataPart) -> None:
         records = [decode_record(value) for value in part.records]
         if part.is_snapshot:
             after = MetadataDelta().replay_all(records).image(offset=part.last_offset, epoch=part.epoch)

@@ -257,9 +257,9 @@ class QuorumRuntime:
         except ValueError as error:
             raise InvalidConfig(str(error)) from error
         if torn_bytes:
-            log.warning("metadata_log_tail_cut", bytes=torn_bytes)
+            log.warning("metadata_log_tail_truncated", bytes=torn_bytes)
         for reason in damaged_snapshots:
-            log.warning("metadata_snapshot_damaged", reason=reason)
+            log.warning("metadata_snapshot_corrupt", reason=reason)
         log.info("metadata_log_opened", batches=batches, directory=settings.directory)
         return quorum, writer
 
@@ -463,7 +463,7 @@ class QuorumRuntime:
             _, end_offset, epoch, timestamp_ms, records = event
             self._last_timestamp_ms = timestamp_ms
             self._bytes_since_snapshot = 0
-            self._weigh(records)
+            self._set_snapshot_threshold(records)
             self._listener.on_snapshot(
                 Snapshot(end_offset=end_offset, epoch=epoch, timestamp_ms=timestamp_ms, records=records)
             )
@@ -480,7 +480,7 @@ class QuorumRuntime:
             self._fail_waiters(f"leadership of epoch {event[1]} was lost")
             self._listener.on_resigned(event[1])
 
-    def _weigh(self, snapshot: Sequence[bytes]) -> None:
+    def _set_snapshot_threshold(self, snapshot: Sequence[bytes]) -> None:
         """Schedule the next snapshot for when the log after this one has grown to twice its size."""
         replayed_bytes = max(REPLAYED_BYTES_MIN, 2 * sum(map(len, snapshot)))
         self._bytes_between_snapshots = min(self.settings.snapshot_bytes, replayed_bytes)
@@ -556,7 +556,7 @@ class QuorumRuntime:
             records.append(record)
             if len(records) % SNAPSHOT_RECORDS_PER_SLICE == 0:
                 await trio.lowlevel.checkpoint()
-        self._weigh(records)
+        self._set_snapshot_threshold(records)
         quorum = self._running()
         if end_offset > quorum.status()[5]:  # no newer snapshot arrived from another voter meanwhile
             started = quorum.create_snapshot(end_offset, timestamp_ms, records)

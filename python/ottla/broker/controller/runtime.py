@@ -52,7 +52,7 @@ from ottla.errors import ErrorCode, KafkaError
 log = EventLog("controller")
 
 
-HELD_UP_MS: Final = 1_000
+STALL_THRESHOLD_MS: Final = 1_000
 """If a session expiry is noticed later than this, the controller itself probably stalled, not the broker."""
 RESIGNING_S: Final = 0.25
 """Retry delay for a deposed controller. A stalled disk can delay its resignation for a long time."""
@@ -254,7 +254,7 @@ class ControllerRuntime:
     async def _watch_sessions(self) -> None:
         """Fence brokers whose sessions expire, unless this node was itself unable to serve their heartbeats."""
         session_ms = self._config.integer("broker.session.timeout.ms")
-        patient_until_ms = 0
+        grace_until_ms = 0
         while True:
             await self._claimed.wait()
             controller = self._controller
@@ -266,15 +266,15 @@ class ControllerRuntime:
             if deadline_ms is None:
                 await trio.sleep(session_ms / 1000)
                 continue
-            if (wait_ms := max(deadline_ms, patient_until_ms) - now) > 0:
+            if (wait_ms := max(deadline_ms, grace_until_ms) - now) > 0:
                 await trio.sleep(min(wait_ms, session_ms) / 1000)
                 continue
             try:
                 await self._wait_decided()
-                if self._monotonic_ms() - max(deadline_ms, patient_until_ms) > HELD_UP_MS:
+                if self._monotonic_ms() - max(deadline_ms, grace_until_ms) > STALL_THRESHOLD_MS:
                     # The process was suspended, or a stalled disk delayed responses, so missed heartbeats prove
                     # nothing.
-                    patient_until_ms = self._monotonic_ms() + session_ms
+                    grace_until_ms = self._monotonic_ms() + session_ms
                     log.info("fencing_postponed", late_ms=self._monotonic_ms() - deadline_ms)
                 elif self._controller is controller:
                     self._decide(controller, controller.on_tick(self._monotonic_ms()))
@@ -334,13 +334,13 @@ class ControllerRuntime:
         if not snapshot.end_offset:
             self._bootstrap = records
             return
-        self._take_in(records, last_offset=snapshot.end_offset - 1, epoch=snapshot.epoch)
+        self._apply(records, last_offset=snapshot.end_offset - 1, epoch=snapshot.epoch)
         if self._observer is not None:
             self._observer.on_snapshot(self._offset, self._epoch)
 
     def on_committed(self, batches: Sequence[CommittedBatch]) -> None:
         records = itertools.chain.from_iterable(map(self._records_of, batches))
-        self._take_in(list(records), last_offset=batches[-1].last_offset, epoch=batches[-1].epoch)
+        self._apply(list(records), last_offset=batches[-1].last_offset, epoch=batches[-1].epoch)
         if self._observer is not None:
             self._observer.on_committed(batches)
 
@@ -351,7 +351,7 @@ class ControllerRuntime:
                 return records
         return map(decode_record, batch.records)
 
-    def _take_in(self, records: Sequence[MetadataRecord], *, last_offset: int, epoch: int) -> None:
+    def _apply(self, records: Sequence[MetadataRecord], *, last_offset: int, epoch: int) -> None:
         self._committed.replay_all(records)
         _check_feature_levels(self._committed)
         self._offset, self._epoch = last_offset, epoch
@@ -392,7 +392,7 @@ class ControllerRuntime:
             records.append(NoOpRecord(cluster_id=cluster_id))
         self._decide(controller, records)
         log.info("controller_active", epoch=epoch, offset=self._offset)
-        _say_what_is_kept(controller.metadata)
+        _log_unimplemented_features(controller.metadata)
         if self._observer is not None:
             self._observer.on_active()
 
@@ -424,7 +424,9 @@ def _check_feature_levels(metadata: MetadataDelta) -> None:
             )
 
 
-def _say_what_is_kept(metadata: MetadataDelta) -> None:
+def _log_unimplemented_features(metadata: MetadataDelta) -> None:
     """Log the finalized features that Ottla does not fully implement, so that operators do not rely on them."""
     for name, level in unimplemented_features(metadata.features).items():
-        log.info("feature_kept", feature=name, level=level, reason="this feature level is not fully implemented")
+        log.info(
+            "feature_not_implemented", feature=name, level=level, reason="this feature level is not fully implemented"
+        )

@@ -28,7 +28,7 @@ from ottla.broker.controller.voters import VOTER_REQUESTS
 from ottla.broker.metadata.core.image import BrokerRegistration
 from ottla.broker.network.forwarding import Requester
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.rpc.broker_peers import refuses
+from ottla.broker.rpc.broker_peers import refuses_connections
 from ottla.broker.rpc.frames import RequestFrame, response_frame
 from ottla.broker.rpc.server import Caller
 from ottla.broker.rpc.values import decode_value, encode_value
@@ -92,21 +92,21 @@ class ControllerService:
             self._runtime.on_heard(caller.node_id)
             return None
         if request.key < messages.HELLO:
-            before, caller.answered = caller.answered, trio.Event()
-            return self._answer_in_order(caller, request, before, caller.answered)
-        return self._answer(caller, request)
+            before, caller.responded = caller.responded, trio.Event()
+            return self._respond_in_order(caller, request, before, caller.responded)
+        return self._respond(caller, request)
 
-    async def _answer_in_order(
-        self, caller: Caller, request: RequestFrame, before: trio.Event | None, answered: trio.Event
+    async def _respond_in_order(
+        self, caller: Caller, request: RequestFrame, before: trio.Event | None, responded: trio.Event
     ) -> bytes | None:
         """Respond after the previous request, because Kafka clients expect responses in request order."""
         if before is not None:
             await before.wait()
-        response = await self._answer(caller, request)
-        answered.set()
+        response = await self._respond(caller, request)
+        responded.set()
         return response
 
-    async def _answer(self, caller: Caller, request: RequestFrame) -> bytes | None:
+    async def _respond(self, caller: Caller, request: RequestFrame) -> bytes | None:
         try:
             if request.key < messages.HELLO:
                 return await self._serve_admin(caller, request)
@@ -179,7 +179,7 @@ class ControllerService:
             refusal = f"another node with id {hello.node_id} is running: give each node a unique node.id"
             may_pass = hello.node_id != self._node_id  # it may have been killed a moment ago
         if refusal is not None:
-            log.warning("node_refused", peer=caller.peer, node=hello.node_id, reason=refusal)
+            log.warning("node_rejected", peer=caller.peer, node=hello.node_id, reason=refusal)
         else:
             caller.node_id = hello.node_id
             others.add(caller)
@@ -228,7 +228,9 @@ class ControllerService:
                 return
             if self._is_connected(broker.broker_id):
                 return  # `_on_closed` probes again
-            if await refuses(broker, self._broker_listener_name) and not self._is_connected(broker.broker_id):
+            if await refuses_connections(broker, self._broker_listener_name) and not self._is_connected(
+                broker.broker_id
+            ):
                 self._runtime.on_broker_lost(broker.broker_id)
                 return
 

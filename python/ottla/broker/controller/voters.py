@@ -144,8 +144,8 @@ class VoterControl:
                 text = "This node runs alone. Start it with --controller-port and --quorum-voters first."
                 raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, text)
             await (self._add(request) if is_adding else self._remove(request))
-        except KafkaError as refused:
-            return response(error_code=refused.code, error_message=refused.message)
+        except KafkaError as error:
+            return response(error_code=error.code, error_message=error.message)
         return response()
 
     async def _add(self, request: AddRaftVoterRequest) -> None:

@@ -64,7 +64,7 @@ class FindCoordinatorApi:
         except KafkaError as error:
             return nobody(error.code, "the coordinator's topic cannot be created now")
         address = self.endpoints.of(leader, context.connection)
-        if address is None or (coordinator.topic.name, partition) in self.metadata.out_of_reach:
+        if address is None or (coordinator.topic.name, partition) in self.metadata.in_offline_dirs:
             return nobody(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the key's partition has no leader")
         host, port = address
         return Coordinator(key=key, node_id=leader, host=host, port=port, error_message="")

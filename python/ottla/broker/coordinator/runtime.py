@@ -355,7 +355,7 @@ class CoordinatorRuntime(Generic[M]):
         outcome = decide(served.shard.machine, token, now)
         parked = self._parked[token] = _Parked(partition, partial(self._parked.pop, token, None))
         self._carry_out(served, partial(served.shard.submit, outcome, now))
-        return parked if parked.came is None else parked.came()
+        return parked if parked.outcome is None else parked.outcome()
 
     async def end_transaction(self, partition: int, end: TransactionEnd) -> None:
         """Write a transaction's marker into the partition; returns once the machine has it and it is committed.

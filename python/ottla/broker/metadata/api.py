@@ -77,13 +77,13 @@ class MetadataApi:
             await self._confirm_leaders(self.metadata.image.topics.values())
             topics = tuple(self._topic(topic, operations) for topic in self.metadata.image.topics.values())
         else:
-            complaint = _complaint(context, request.topics)
-            if complaint is not None:
-                return _refused(request.topics, complaint)
+            request_error = _request_error(context, request.topics)
+            if request_error is not None:
+                return _error_response(request.topics, request_error)
             if request.allow_auto_topic_creation and self.metadata.config.boolean("auto.create.topics.enable"):
                 await self._create_missing(context, request.topics)
             await self._confirm_leaders(filter(None, (self._find(wanted) for wanted in request.topics)))
-            topics = tuple(self._asked(request.topics, operations))
+            topics = tuple(self._requested_topics(request.topics, operations))
             if topics and needs_fenced_brokers(*context.connection.software):
                 fenced = self.liveness.just_fenced()
         return MetadataResponse(
@@ -110,7 +110,7 @@ class MetadataApi:
         image = self.metadata.image
         return image.topic(wanted.name or "") if wanted.topic_id is None else image.topics.get(wanted.topic_id)
 
-    async def _create_missing(self, context: RequestContext, asked: Iterable[MetadataRequestTopic]) -> None:
+    async def _create_missing(self, context: RequestContext, requested: Iterable[MetadataRequestTopic]) -> None:
         """Create missing topics that were requested by name, and wait until they are served.
 
         Kafka first returns UNKNOWN_TOPIC_OR_PARTITION so that the client retries. Ottla's first response already
@@ -119,7 +119,7 @@ class MetadataApi:
         image = self.metadata.image
         names = {
             wanted.name: None
-            for wanted in asked
+            for wanted in requested
             if wanted.topic_id is None
             and wanted.name
             and is_valid_name(wanted.name)
@@ -143,8 +143,10 @@ class MetadataApi:
             elif topic.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 log.warning("topic_not_created", topic=topic.name, reason=topic.error_message or topic.error_code.name)
 
-    def _asked(self, asked: Iterable[MetadataRequestTopic], operations: int) -> Iterable[MetadataResponseTopic]:
-        for wanted in dict.fromkeys(asked):
+    def _requested_topics(
+        self, requested: Iterable[MetadataRequestTopic], operations: int
+    ) -> Iterable[MetadataResponseTopic]:
+        for wanted in dict.fromkeys(requested):
             topic = self._find(wanted)
             if wanted.topic_id is not None:
                 missing = MetadataResponseTopic(
@@ -159,20 +161,22 @@ class MetadataApi:
             yield missing if topic is None else self._topic(topic, operations)
 
     def _topic(self, topic: TopicImage, operations: int) -> MetadataResponseTopic:
-        away = self.metadata.out_of_reach
+        away = self.metadata.in_offline_dirs
         return MetadataResponseTopic(
             name=topic.name,
             topic_id=topic.topic_id,
             is_internal=is_internal(topic.name),
             partitions=tuple(
-                self._partition(index, partition, is_away=(topic.name, index) in away)
+                self._partition(index, partition, is_dir_offline=(topic.name, index) in away)
                 for index, partition in topic.partitions.items()
             ),
             topic_authorized_operations=operations,
         )
 
-    def _partition(self, index: int, partition: PartitionRegistration, *, is_away: bool) -> MetadataResponsePartition:
-        offline = self.metadata.offline_replicas(partition, is_away=is_away)
+    def _partition(
+        self, index: int, partition: PartitionRegistration, *, is_dir_offline: bool
+    ) -> MetadataResponsePartition:
+        offline = self.metadata.offline_replicas(partition, is_dir_offline=is_dir_offline)
         is_led = partition.leader >= 0 and partition.leader not in offline
         return MetadataResponsePartition(
             error_code=ErrorCode.NONE if is_led else ErrorCode.LEADER_NOT_AVAILABLE,
@@ -208,9 +212,9 @@ class MetadataApi:
         )
 
 
-def _complaint(context: RequestContext, asked: Iterable[MetadataRequestTopic]) -> ErrorCode | None:
+def _request_error(context: RequestContext, requested: Iterable[MetadataRequestTopic]) -> ErrorCode | None:
     """Return the error code that applies to the whole request, or None if it is valid."""
-    for wanted in asked:
+    for wanted in requested:
         if context.version < _IDS_FROM_VERSION and (wanted.topic_id is not None or wanted.name is None):
             return ErrorCode.INVALID_REQUEST
         if wanted.topic_id is None and wanted.name is None:
@@ -218,6 +222,6 @@ def _complaint(context: RequestContext, asked: Iterable[MetadataRequestTopic]) -
     return None
 
 
-def _refused(asked: Iterable[MetadataRequestTopic], code: ErrorCode) -> MetadataResponse:
-    topics = tuple(MetadataResponseTopic(error_code=code, name=t.name or "", topic_id=t.topic_id) for t in asked)
+def _error_response(requested: Iterable[MetadataRequestTopic], code: ErrorCode) -> MetadataResponse:
+    topics = tuple(MetadataResponseTopic(error_code=code, name=t.name or "", topic_id=t.topic_id) for t in requested)
     return MetadataResponse(topics=topics, error_code=code)

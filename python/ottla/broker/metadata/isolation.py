@@ -15,7 +15,7 @@ import trio
 from ottla._protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from ottla._protocol.versions import ApiKey
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.rpc.broker_peers import refuses
+from ottla.broker.rpc.broker_peers import refuses_connections
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 
 log = EventLog("isolation")
 
-ANSWER_S: Final = 0.5
+PROBE_TIMEOUT_S: Final = 0.5
 PAUSE_S_MIN: Final = 0.5
 PAUSE_S_MAX: Final = 30.0
-PAUSE_SHARE: Final = 0.125
+PAUSE_FRACTION: Final = 0.125
 """Delay between disconnections, as a fraction of the outage so far. A client may have refreshed before failover."""
 
 
@@ -39,15 +39,15 @@ async def watch_isolation(
     """Call `disconnect_all` repeatedly while heartbeats fail and other brokers may lead. Runs until cancelled."""
     session_s = metadata.config.integer("broker.session.timeout.ms") / 1000
     while True:
-        answered_s = lifecycle.answered_s
-        await trio.sleep_until(max(answered_s + session_s, trio.current_time() + PAUSE_S_MIN))
-        while lifecycle.answered_s == answered_s:
+        last_response_s = lifecycle.last_response_s
+        await trio.sleep_until(max(last_response_s + session_s, trio.current_time() + PAUSE_S_MIN))
+        while lifecycle.last_response_s == last_response_s:
             others = [b for b in metadata.image.brokers.values() if b.broker_id != lifecycle.node_id]
-            if await may_be_replaced(lifecycle.node_id, others, peers) and lifecycle.answered_s == answered_s:
-                log.warning("cut_off", silent_s=round(trio.current_time() - answered_s, 1))
+            if await may_be_replaced(lifecycle.node_id, others, peers) and lifecycle.last_response_s == last_response_s:
+                log.warning("broker_isolated", silent_s=round(trio.current_time() - last_response_s, 1))
                 disconnect_all()
-            with trio.move_on_after(min(PAUSE_SHARE * (trio.current_time() - answered_s), PAUSE_S_MAX)):
-                await lifecycle.wait_answered()
+            with trio.move_on_after(min(PAUSE_FRACTION * (trio.current_time() - last_response_s), PAUSE_S_MAX)):
+                await lifecycle.wait_response()
 
 
 async def may_be_replaced(node_id: int, others: list[BrokerRegistration], peers: BrokerPeers) -> bool:
@@ -58,20 +58,20 @@ async def may_be_replaced(node_id: int, others: list[BrokerRegistration], peers:
     lists_this: list[bool] = []
     silent = {broker.broker_id for broker in others}
 
-    async def ask(broker: BrokerRegistration) -> None:
-        if await refuses(broker, peers.listener_name):
+    async def probe(broker: BrokerRegistration) -> None:
+        if await refuses_connections(broker, peers.listener_name):
             silent.remove(broker.broker_id)
             return
         with contextlib.suppress(KafkaError):
             request = DescribeClusterRequest()
-            answer: DescribeClusterResponse = await peers.request(broker.broker_id, ApiKey.DESCRIBE_CLUSTER, request)
-            if answer.error_code is ErrorCode.NONE:
-                lists_this.append(any(listed.broker_id == node_id for listed in answer.brokers))
+            response: DescribeClusterResponse = await peers.request(broker.broker_id, ApiKey.DESCRIBE_CLUSTER, request)
+            if response.error_code is ErrorCode.NONE:
+                lists_this.append(any(listed.broker_id == node_id for listed in response.brokers))
                 if not lists_this[-1]:
                     nursery.cancel_scope.cancel()
 
-    with trio.move_on_after(ANSWER_S):
+    with trio.move_on_after(PROBE_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
             for broker in others:
-                nursery.start_soon(ask, broker)
+                nursery.start_soon(probe, broker)
     return not all(lists_this) if lists_this else bool(silent)

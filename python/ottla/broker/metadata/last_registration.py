@@ -48,7 +48,7 @@ class LastRegistration:
             log_dirs: The log directories at startup. One that hung during shutdown has no clean shutdown marker.
         """
         self._incarnation_ids, previous_epoch = [str(incarnation_id)], -1
-        if registered is not None and self._has_all_of(registered, log_dirs):
+        if registered is not None and self._is_intact(registered, log_dirs):
             self._incarnation_ids.append(str(registered.incarnation_id))  # this run may never register
             previous_epoch = registered.broker_epoch
         self._write(is_clean=False)
@@ -59,7 +59,7 @@ class LastRegistration:
         if self.has_opened_logs:
             self._write(is_clean=True)
 
-    def _has_all_of(self, registered: BrokerRegistration, log_dirs: Sequence[LogDirInfo]) -> bool:
+    def _is_intact(self, registered: BrokerRegistration, log_dirs: Sequence[LogDirInfo]) -> bool:
         if self._path is None or any(log_dir["had_failed_logs"] for log_dir in log_dirs):
             return False
         were_logs_closed = all(log_dir["was_clean"] for log_dir in log_dirs)
@@ -77,13 +77,13 @@ class LastRegistration:
         if self._path is None:
             return
         text = json.dumps({"incarnation_ids": self._incarnation_ids, "is_clean": is_clean, "boot_id": _boot_id()})
-        beside = self._path.with_suffix(".tmp")
+        temporary = self._path.with_suffix(".tmp")
         with contextlib.suppress(OSError):  # without the file, the broker only has more to fetch after a restart
-            with beside.open("w") as file:
+            with temporary.open("w") as file:
                 file.write(text)
                 file.flush()
                 os.fsync(file.fileno())
-            beside.replace(self._path)
+            temporary.replace(self._path)
 
 
 def _boot_id() -> str:

@@ -40,7 +40,7 @@ LEAVING_S: Final = 0.05
 """Heartbeat interval during a controlled shutdown."""
 
 
-_REFUSALS: Final = {
+_REJECTION_REASONS: Final = {
     ErrorCode.DUPLICATE_BROKER_REGISTRATION: "another broker with this node.id is running, or has just ended",
     ErrorCode.INCONSISTENT_CLUSTER_ID: "the log directories or the controllers belong to another cluster",
     ErrorCode.INVALID_REGISTRATION: "see the controller's log; a log directory may belong to another broker",
@@ -66,9 +66,9 @@ class BrokerLifecycle:
         heartbeat_interval_ms: int,
     ) -> None:
         self.broker_epoch = -1
-        self.answered_s = 0.0
+        self.last_response_s = 0.0
         """The time of the last heartbeat response, on Trio's clock."""
-        self._answered = trio.Event()
+        self._responded = trio.Event()
         self._wants_shut_down = False
         self._controller = controller
         self._metadata = metadata
@@ -124,13 +124,13 @@ class BrokerLifecycle:
         while True:
             response = await self._heartbeat()
             if response is not None and (response.should_shut_down or response.error_code is not ErrorCode.NONE):
-                log.info("let_go", broker_epoch=self.broker_epoch)
+                log.info("controlled_shutdown_complete", broker_epoch=self.broker_epoch)
                 return
             await trio.sleep(LEAVING_S)
 
-    async def wait_answered(self) -> None:
+    async def wait_response(self) -> None:
         """Wait for the next heartbeat response."""
-        await self._answered.wait()
+        await self._responded.wait()
 
     async def allocate_producer_ids(self) -> range:
         """Get a block of producer ids from the controller, or raise `KafkaError`."""
@@ -171,20 +171,20 @@ class BrokerLifecycle:
             raise KafkaError(response.error_code)
 
     async def _register(self) -> None:
-        said = None
+        logged = None
         while True:
             try:
                 response: BrokerRegistrationResponse = await self._controller.handle(self._registration)
                 if response.error_code is ErrorCode.NONE:
                     self.broker_epoch = response.broker_epoch
                     return
-                raise KafkaError(response.error_code, _REFUSALS.get(response.error_code))
-            except KafkaError as refused:
-                if not _may_pass(refused.code):
+                raise KafkaError(response.error_code, _REJECTION_REASONS.get(response.error_code))
+            except KafkaError as rejected:
+                if not _is_retriable(rejected.code):
                     raise
-                if str(refused) != said:
-                    said = str(refused)
-                    log.warning("registration_refused", reason=said, retry_s=RETRY_S)
+                if str(rejected) != logged:
+                    logged = str(rejected)
+                    log.warning("registration_rejected", reason=logged, retry_s=RETRY_S)
             await trio.sleep(RETRY_S)
 
     async def _heartbeat(self, *, is_starting: bool = False) -> BrokerHeartbeatResponse | None:
@@ -198,13 +198,13 @@ class BrokerLifecycle:
         try:
             response: BrokerHeartbeatResponse = await self._controller.handle(request)
         except KafkaError as error:
-            if is_starting and not _may_pass(error.code):
+            if is_starting and not _is_retriable(error.code):
                 raise
             log.warning("heartbeat_failed", reason=str(error))
             return None
-        self.answered_s = trio.current_time()
-        self._answered.set()
-        self._answered = trio.Event()
+        self.last_response_s = trio.current_time()
+        self._responded.set()
+        self._responded = trio.Event()
         if response.error_code in (ErrorCode.STALE_BROKER_EPOCH, ErrorCode.BROKER_ID_NOT_REGISTERED):
             log.warning("registration_lost", reason=response.error_code.name)
             await self._register()
@@ -215,6 +215,6 @@ def _partition(index: int) -> AssignReplicasToDirsRequestPartitionData:
     return AssignReplicasToDirsRequestPartitionData(partition_index=index)
 
 
-def _may_pass(refusal: ErrorCode) -> bool:
+def _is_retriable(code: ErrorCode) -> bool:
     """Return whether a retry may succeed, because a duplicate broker may exit or another controller take over."""
-    return refusal.retriable or refusal is ErrorCode.DUPLICATE_BROKER_REGISTRATION
+    return code.retriable or code is ErrorCode.DUPLICATE_BROKER_REGISTRATION

@@ -62,7 +62,7 @@ class Liveness:
         self._unfenced: set[int] = set()
         self._fenced_s: dict[int, float] = {}
         self._silent: set[int] = set()
-        self._asking: set[int] = set()
+        self._pinging: set[int] = set()
         self._next: dict[int, trio.Event] = {}
         """By broker, an event that the next ping sets. A ping already in flight may have succeeded before a crash."""
         self._nursery: trio.Nursery | None = None
@@ -91,24 +91,24 @@ class Liveness:
             settled = self._next.setdefault(broker_id, trio.Event())
             if broker_id not in self._silent:
                 waits.append(settled)
-            if broker_id not in self._asking:
-                self._asking.add(broker_id)
-                start_unless_stopped(self._nursery, self._ask, broker_id)
+            if broker_id not in self._pinging:
+                self._pinging.add(broker_id)
+                start_unless_stopped(self._nursery, self._check, broker_id)
         with trio.move_on_after(HOLD_S):
             for settled in waits:
                 await settled.wait()
 
-    async def _ask(self, broker_id: int) -> None:
+    async def _check(self, broker_id: int) -> None:
         while (settled := self._next.pop(broker_id, None)) is not None:
-            with trio.move_on_after(HOLD_S) as patience:
+            with trio.move_on_after(HOLD_S) as timeout:
                 await self._ping(broker_id)
             settled.set()
-            if not patience.cancelled_caught:
+            if not timeout.cancelled_caught:
                 self._silent.discard(broker_id)
                 continue
             self._silent.add(broker_id)
             self._next.pop(broker_id, settled).set()
-        self._asking.remove(broker_id)
+        self._pinging.remove(broker_id)
 
     async def _ping(self, broker_id: int) -> None:
         while broker_id in self._unfenced:

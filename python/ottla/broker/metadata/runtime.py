@@ -60,14 +60,14 @@ class MetadataPublisher:
         """The configuration with the dynamic settings of the newest image, which may not be published yet."""
         self.unavailable: Mapping[tuple[str, int], bytes] = {}
         """Topic ids of this broker's partitions that are not open although they should be."""
-        self.out_of_reach: Mapping[tuple[str, int], bytes] = {}
+        self.in_offline_dirs: Mapping[tuple[str, int], bytes] = {}
         """The subset of `unavailable` that is in an offline log directory."""
         self._delta = MetadataDelta(EMPTY_IMAGE)
         self._offset = -1
         self._epoch = -1
-        self._has_gathered = False
+        self._has_changes = False
         self._woken = trio.Event()
-        self._held_up: list[tuple[int, int, Sequence[trio.Event]]] = []
+        self._delayed: list[tuple[int, int, Sequence[trio.Event]]] = []
         """First and last offset of each publication with delayed disk work, and that work's completion events."""
         self._published_offset = -1
         self._waiters: list[tuple[int, int, trio.Event]] = []
@@ -82,7 +82,7 @@ class MetadataPublisher:
         """Replay committed records that end at `last_offset`. May raise `InconsistentMetadata`."""
         self._delta.replay_all(records)
         self._offset, self._epoch = last_offset, epoch
-        self._has_gathered = True
+        self._has_changes = True
         self._woken.set()
 
     def topic(self, name: str) -> TopicImage | None:
@@ -101,7 +101,7 @@ class MetadataPublisher:
             self._waiter_count += 1
             heapq.heappush(self._waiters, (offset, self._waiter_count, event))
             await event.wait()
-        for first, last, late in list(self._held_up):
+        for first, last, late in list(self._delayed):
             if first <= offset <= last:
                 for settled in late:
                     await settled.wait()
@@ -124,10 +124,12 @@ class MetadataPublisher:
             return ErrorCode.NOT_LEADER_OR_FOLLOWER
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
-    def offline_replicas(self, partition: PartitionRegistration, *, is_away: bool) -> tuple[int, ...]:
-        """Return the offline replicas. `is_away` means that this broker's replica is in an offline log directory."""
+    def offline_replicas(self, partition: PartitionRegistration, *, is_dir_offline: bool) -> tuple[int, ...]:
+        """Return the offline replicas. `is_dir_offline` tells whether the local replica's directory is offline."""
         own, image = self.node_id, self.image
-        return tuple(r for r in partition.replicas if (is_away if r == own else not image.is_online(partition, r)))
+        return tuple(
+            r for r in partition.replicas if (is_dir_offline if r == own else not image.is_online(partition, r))
+        )
 
     def is_registered(self, image: MetadataImage) -> bool:
         """Return whether an image has the registration of this run of the broker."""
@@ -148,9 +150,9 @@ class MetadataPublisher:
 
     def take_change(self) -> tuple[MetadataImage, MetadataDelta, bool] | None:
         """Return the next image, its delta, and whether it changes `config`; None if there is no complete change."""
-        if not self._has_gathered or self._delta.is_in_transaction:
+        if not self._has_changes or self._delta.is_in_transaction:
             return None
-        self._has_gathered = False
+        self._has_changes = False
         delta, before = self._delta, self.config
         image = delta.image(offset=self._offset, epoch=self._epoch)
         self._delta, self.config = MetadataDelta(image), self._config_of(image)
@@ -167,9 +169,9 @@ class MetadataPublisher:
 
     def on_applied(self, late: Sequence[trio.Event]) -> None:
         """Release the callers of `wait_published` up to the published image, each after the `late` disk work."""
-        self._held_up = [held for held in self._held_up if not all(settled.is_set() for settled in held[2])]
+        self._delayed = [held for held in self._delayed if not all(settled.is_set() for settled in held[2])]
         if late:
-            self._held_up.append((self._published_offset + 1, self.image.offset, late))
+            self._delayed.append((self._published_offset + 1, self.image.offset, late))
         self._published_offset = self.image.offset
         while self._waiters and self._waiters[0][0] <= self.image.offset:
             heapq.heappop(self._waiters)[2].set()

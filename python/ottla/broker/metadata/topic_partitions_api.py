@@ -37,12 +37,12 @@ class TopicPartitionsApi:
         cursor = request.cursor
         if cursor is not None:
             if cursor.partition_index < 0 or (request.topics and cursor.topic_name not in names):
-                return _refused(request, ErrorCode.INVALID_REQUEST)
+                return _error_response(request, ErrorCode.INVALID_REQUEST)
             names = [name for name in names if name >= cursor.topic_name]
             if names and names[0] == cursor.topic_name:
                 first_index = cursor.partition_index
         if cursor is None and any(not topic.name for topic in request.topics):
-            return _refused(request, ErrorCode.UNKNOWN_SERVER_ERROR)  # as returned by Apache Kafka 4.3.1
+            return _error_response(request, ErrorCode.UNKNOWN_SERVER_ERROR)  # as returned by Apache Kafka 4.3.1
         found: list[DescribeTopicPartitionsResponseTopic] = []
         left = max(1, min(request.response_partition_limit, PARTITIONS_MAX))
         for name in names:
@@ -74,7 +74,9 @@ class TopicPartitionsApi:
             topic_id=topic.topic_id,
             is_internal=is_internal(name),
             partitions=tuple(
-                self._partition(index, topic.partitions[index], is_away=(name, index) in metadata.out_of_reach)
+                self._partition(
+                    index, topic.partitions[index], is_dir_offline=(name, index) in metadata.in_offline_dirs
+                )
                 for index in range(first_index, end_index)
             ),
             topic_authorized_operations=TOPIC_OPERATIONS,
@@ -82,9 +84,9 @@ class TopicPartitionsApi:
         return described, end_index if end_index < len(topic.partitions) else None
 
     def _partition(
-        self, index: int, partition: PartitionRegistration, *, is_away: bool
+        self, index: int, partition: PartitionRegistration, *, is_dir_offline: bool
     ) -> DescribeTopicPartitionsResponsePartition:
-        offline = self.metadata.offline_replicas(partition, is_away=is_away)
+        offline = self.metadata.offline_replicas(partition, is_dir_offline=is_dir_offline)
         is_led = partition.leader >= 0 and partition.leader not in offline
         return DescribeTopicPartitionsResponsePartition(
             error_code=ErrorCode.NONE if is_led else ErrorCode.LEADER_NOT_AVAILABLE,
@@ -99,7 +101,7 @@ class TopicPartitionsApi:
         )
 
 
-def _refused(request: DescribeTopicPartitionsRequest, code: ErrorCode) -> DescribeTopicPartitionsResponse:
+def _error_response(request: DescribeTopicPartitionsRequest, code: ErrorCode) -> DescribeTopicPartitionsResponse:
     return DescribeTopicPartitionsResponse(
         topics=tuple(DescribeTopicPartitionsResponseTopic(error_code=code, name=topic.name) for topic in request.topics)
     )

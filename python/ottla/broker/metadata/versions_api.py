@@ -29,7 +29,7 @@ _ZERO_MINIMUM_FROM_VERSION: Final = 4
 """Older clients fail on features whose minimum level is 0, so those features are omitted (KAFKA-17011)."""
 
 _NO_NODE: Final = -1
-_ANYBODY: Final = (None, _NO_NODE)
+_UNSPECIFIED: Final = (None, _NO_NODE)
 
 
 @dataclass(slots=True)
@@ -52,7 +52,7 @@ class VersionsApi:
     def _address_error(self, request: ApiVersionsRequest) -> ErrorCode:
         """Check the cluster id and node id that the client expects. Requests before version 5 have neither."""
         meant = (request.cluster_id, request.node_id)
-        if meant in (_ANYBODY, (self.cluster_id, self.metadata.node_id)):
+        if meant in (_UNSPECIFIED, (self.cluster_id, self.metadata.node_id)):
             return ErrorCode.NONE
         is_whole = request.cluster_id is not None and request.node_id != _NO_NODE
         return ErrorCode.REBOOTSTRAP_REQUIRED if is_whole else ErrorCode.INVALID_REQUEST

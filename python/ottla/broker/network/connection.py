@@ -30,8 +30,8 @@ TOKENS: Final = -2
 UNIDENTIFIED: Final = -3
 """Admission levels of a connection (`DataPlane.admit`). Other values identify principals."""
 
-QUESTION: Final = -2
-"""A pseudo API key with which the data plane queries permissions (`DataPlane.permit`)."""
+PERMISSIONS_QUERY: Final = -2
+"""A pseudo API key with which the data plane queries permissions (`DataPlane.permit`; `QUESTION` in Rust)."""
 
 
 class Dispatch(Protocol):
@@ -150,7 +150,7 @@ class Connection:
     __slots__ = (
         "_dispatch",
         "_is_attached",
-        "_is_over",
+        "_is_closed",
         "_is_unidentified",
         "_listener",
         "_parked",
@@ -190,7 +190,7 @@ class Connection:
         self._plane = plane
         self._dispatch = dispatch
         self._start = start
-        self._is_over = False
+        self._is_closed = False
         self._parked: PendingReply | None = None
         """The pending response of a handler that runs without a task."""
         self._work: trio.CancelScope | None = None
@@ -220,14 +220,14 @@ class Connection:
         try:
             if self._is_unidentified:
                 self._identify()
-            if request[1] == QUESTION:
+            if request[1] == PERMISSIONS_QUERY:
                 self._permit(request)
                 return
             answer = self._dispatch.begin(self, request)
             if isinstance(answer, PendingReply):
-                self._parked = answer.then(partial(self._answer_parked, request))
+                self._parked = answer.then(partial(self._send_parked, request))
             elif isinstance(answer, NeedsTask):
-                self._start(self._answer, request)
+                self._start(self._serve, request)
             else:
                 self._send(request, answer)
         except InvalidRules as error:
@@ -235,13 +235,13 @@ class Connection:
         except Exception as error:
             self._fail(error)
 
-    def on_over(self, reason: str | None) -> None:
+    def on_closed(self, reason: str | None) -> None:
         """Clean up after the connection has closed. A running handler continues, unless it waits for other clients.
 
         Args:
             reason: Why the broker closed the connection, or None if there is nothing to log.
         """
-        self._is_over = True
+        self._is_closed = True
         if self._work is not None:
             self._work.cancel()
         if self._parked is not None:
@@ -289,7 +289,7 @@ class Connection:
     def _attach(self, principal: str) -> None:
         self._detach()
         self.principal = principal
-        if self._listener is not None and not self._is_over:
+        if self._listener is not None and not self._is_closed:
             self._is_attached = True
             self.admit(self._listener.attach(principal, self.peer[0]))
 
@@ -298,9 +298,9 @@ class Connection:
             self._listener.detach(self.principal, self.peer[0])
         self._is_attached = False
 
-    def _permit(self, question: Request) -> None:
+    def _permit(self, query: Request) -> None:
         """Respond to the data plane's query for this principal's permissions."""
-        decided = [] if self._listener is None else self._listener.permissions(self, question[5])
+        decided = [] if self._listener is None else self._listener.permissions(self, query[5])
         self._plane.permit(self.session_id, decided)
 
     def evict_cached_response(self) -> None:
@@ -309,18 +309,18 @@ class Connection:
         if withdraw is not None:
             withdraw()
 
-    def _answer_parked(self, request: Request, get: Callable[[], Response]) -> None:
+    def _send_parked(self, request: Request, get: Callable[[], Response]) -> None:
         self._parked = None
         try:
             self._send(request, get())
         except Exception as error:
             self._fail(error)
 
-    async def _answer(self, request: Request) -> None:
+    async def _serve(self, request: Request) -> None:
         try:
             answer: Response = None
             if request[1] in PARKING:
-                if self._is_over:
+                if self._is_closed:
                     return  # the client has disconnected already, so the handler would wait and acquire records in vain
                 with trio.CancelScope() as self._work:
                     answer = await self._dispatch(self, request)
@@ -336,7 +336,7 @@ class Connection:
         self._plane.refuse(self.session_id, "internal error")
 
     def _send(self, request: Request, answer: Response) -> None:
-        if self._is_over:
+        if self._is_closed:
             return
         if isinstance(answer, FinalResponse):
             self._plane.reply(self.session_id, request[0], answer.answer)

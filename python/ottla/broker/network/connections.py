@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from ottla.broker.clock import tell
+from ottla.broker.clock import subscribe_to_clock
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.network.connection import Connection, Dispatch, Listener, Start
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 log = EventLog("network")
 
 BACKLOG_MAX: Final = 1024
-REQUESTS_A_TURN: Final = 100
+REQUESTS_PER_ITERATION: Final = 100
 """Maximum number of requests to start before yielding to other tasks."""
 
 HighWatermarkMoved = Callable[[str, int, int], None]
@@ -72,13 +72,13 @@ class Network:
     async def run(self) -> None:
         """Start the I/O thread and dispatch its events until cancelled. Errors from callbacks propagate."""
         self._plane.start(monotonic_ns())
-        tell(self._plane.set_ahead)
+        subscribe_to_clock(self._plane.set_ahead)
         try:
             while True:
                 await trio.lowlevel.wait_readable(self._plane.fileno())
-                self._hand_on()
+                self._dispatch_events()
         finally:
-            tell(lambda _advances: None)
+            subscribe_to_clock(lambda _advances: None)
 
     def serve(
         self,
@@ -110,8 +110,8 @@ class Network:
             self._plane.close_session(session_id)
             self._close(session_id, None)
 
-    def _hand_on(self) -> None:
-        moved, opened, requests, unverified, closed, refused = self._plane.take(REQUESTS_A_TURN)
+    def _dispatch_events(self) -> None:
+        moved, opened, requests, unverified, closed, refused = self._plane.take(REQUESTS_PER_ITERATION)
         with self._request_batch:
             # The order matters: a request must see state at least as new as its client has seen, and must not be lost.
             for topic, partition, high_watermark in moved:
@@ -148,7 +148,7 @@ class Network:
     def _close(self, session_id: int, reason: str | None) -> None:
         connection = self._connections.pop(session_id, None)
         if connection is not None:
-            connection.on_over(reason)
+            connection.on_closed(reason)
             self._on_closed(session_id)
 
 

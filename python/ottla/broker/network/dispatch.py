@@ -44,7 +44,7 @@ class RequestQuotas(Protocol):
         """Record the time that a request took. Returns the client's throttle time in ms."""
 
 
-class _Quick(NamedTuple):
+class _SyncRoute(NamedTuple):
     """One version of an API whose handler is a plain function."""
 
     api: ApiKey
@@ -61,7 +61,7 @@ class Dispatcher:
         self._quotas = quotas
         self._metrics = metrics
         self._routes = {int(api): (api, *span) for api, span in handlers.versions().items() if api not in NATIVE}
-        self._quick: dict[tuple[int, int], _Quick] = {}
+        self._sync_routes: dict[tuple[int, int], _SyncRoute] = {}
         """The routes that need no task, by API key and version. Each is added on its first request."""
         self._threads = trio.CapacityLimiter(LARGE_REQUESTS_MAX)
 
@@ -71,10 +71,10 @@ class Dispatcher:
         Starting a task costs more than handling a whole heartbeat.
         """
         _, key, version, correlation_id, client_id, body = request
-        quick = self._quick.get((key, version))
-        if quick is None or len(body) >= LARGE_BYTES_MIN or connection.authenticator is not None:
+        route = self._sync_routes.get((key, version))
+        if route is None or len(body) >= LARGE_BYTES_MIN or connection.authenticator is not None:
             return NEEDS_TASK
-        api, decode, handler = quick
+        api, decode, handler = route
         try:
             message = decode(body)
         except MalformedMessage as error:
@@ -89,7 +89,7 @@ class Dispatcher:
         if isinstance(response, PendingReply):
             return response.then(partial(self._finish, context, request, started_ns))
         self._count(context, started_ns)
-        return self._answer(context, request, response)
+        return self._encode_and_notify(context, request, response)
 
     async def __call__(self, connection: Connection, request: Request) -> Response:
         """Handle any request in a task."""
@@ -109,12 +109,12 @@ class Dispatcher:
         if not low <= version <= high:
             return unsupported(api, version, correlation_id)
         try:
-            message = await self._aside(body, partial(decode_request, api, version, body))
+            message = await self._offload_if_large(body, partial(decode_request, api, version, body))
         except MalformedMessage as error:
             return self._malformed(error)
         handler = self._handlers[api]
         if not iscoroutinefunction(handler) and api is not ApiKey.SASL_HANDSHAKE:  # `__call__` must see each
-            self._quick[key, version] = _Quick(api, request_decoder(api, version), handler)
+            self._sync_routes[key, version] = _SyncRoute(api, request_decoder(api, version), handler)
         context = RequestContext(self._access, connection, api, version, client_id, instant())
         started_ns = monotonic_ns()
         try:
@@ -124,7 +124,7 @@ class Dispatcher:
             self._count(context, started_ns)
         except Exception as error:
             response = self._failed(context, error, started_ns)
-        answer: Response = await self._aside(body, partial(self._encode, context, correlation_id, response))
+        answer: Response = await self._offload_if_large(body, partial(self._encode, context, correlation_id, response))
         return answer
 
     def _handle(self, handler: Handler, context: RequestContext, message: Any) -> Any:
@@ -150,7 +150,7 @@ class Dispatcher:
             return verdict.finish(None)
         return _finished(verdict, await respond(handler, context, verdict.request))
 
-    def _answer(self, context: RequestContext, request: Request, response: Any) -> Response:
+    def _encode_and_notify(self, context: RequestContext, request: Request, response: Any) -> Response:
         """Encode the response, and pass it to the handler's callback."""
         answer = self._encode(context, request[3], response)
         if context.on_response is not None and isinstance(answer, bytes):
@@ -164,7 +164,7 @@ class Dispatcher:
             self._count(context, started_ns)
         except Exception as error:
             response = self._failed(context, error, started_ns)
-        return self._answer(context, request, response)
+        return self._encode_and_notify(context, request, response)
 
     def _throttle(self, context: RequestContext, worked_ns: int) -> None:
         """Charge the request's processing time to the client's quota."""
@@ -206,7 +206,7 @@ class Dispatcher:
             log.error("response_not_encoded", api=api.name, version=version, client_id=context.client_id, error=error)
             return CloseConnection(f"the response to {api.name} cannot be encoded")
 
-    async def _aside(self, body: bytes, work: Callable[[], Any]) -> Any:
+    async def _offload_if_large(self, body: bytes, work: Callable[[], Any]) -> Any:
         """Run `work` inline for a small request, or in a worker thread for a large one."""
         if len(body) < LARGE_BYTES_MIN:
             return work()

@@ -22,7 +22,7 @@ Get: TypeAlias = Callable[[], Any]
 class PendingReply:
     """A reply that is completed once, or cancelled."""
 
-    __slots__ = ("_on_cancelled", "_steps", "came")
+    __slots__ = ("_on_cancelled", "_steps", "outcome")
 
     def __init__(self, on_cancelled: Callable[[], object]) -> None:
         """Create a pending reply.
@@ -32,7 +32,7 @@ class PendingReply:
         """
         self._on_cancelled = on_cancelled
         self._steps: list[Callable[[Get], Any]] = []
-        self.came: Get | None = None
+        self.outcome: Get | None = None
         """The result before any step is applied, or None while the reply is pending."""
 
     def then(self, step: Callable[[Get], Any]) -> PendingReply:
@@ -42,7 +42,7 @@ class PendingReply:
 
     def complete(self, get: Get) -> None:
         """Set the result and run the steps. Only an error from the last step propagates."""
-        self.came = get
+        self.outcome = get
         if self._steps:
             for step in self._steps:
                 get = partial(step, get)
@@ -54,22 +54,22 @@ class PendingReply:
 
     async def wait(self) -> Any:
         """Wait for the result, and return or raise it. Cancelling the task cancels the reply."""
-        if self.came is not None:
-            return self.came()
-        came: list[Get] = []
-        is_there = trio.Event()
+        if self.outcome is not None:
+            return self.outcome()
+        outcome: list[Get] = []
+        done = trio.Event()
 
         def keep(get: Get) -> None:
-            came.append(get)
-            is_there.set()
+            outcome.append(get)
+            done.set()
 
         self.then(keep)
         try:
-            await is_there.wait()
+            await done.wait()
         finally:
-            if not came:
+            if not outcome:
                 self.cancel()
-        return came[0]()
+        return outcome[0]()
 
 
 def finished(begin: Get, finish: Callable[[Get], R]) -> R | PendingReply:

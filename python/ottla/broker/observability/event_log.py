@@ -57,7 +57,7 @@ class EventLog:
             window[2] += 1
             return
         if window[2]:
-            fields["left_out"] = window[2]
+            fields["suppressed"] = window[2]
             window[2] = 0
         if error is not None:
             fields["error"] = f"{type(error).__name__}: {error}"

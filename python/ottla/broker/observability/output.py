@@ -88,7 +88,7 @@ class Output(io.TextIOBase):
                 data = self._queue.popleft()
                 while self._queue and len(data) + len(self._queue[0]) <= WRITE_BYTES_MAX:
                     data += self._queue.popleft()
-            is_written = self._pass_on(data)
+            is_written = self._write_blocking(data)
             with self._changed:
                 self._queued_bytes -= len(data)
                 if not is_written:
@@ -100,9 +100,9 @@ class Output(io.TextIOBase):
                 self._dropped -= dropped
                 self._changed.notify_all()
             if dropped:
-                log.warning("output_left_out", lines=dropped, descriptor=self._descriptor)
+                log.warning("output_dropped", lines=dropped, descriptor=self._descriptor)
 
-    def _pass_on(self, data: bytes) -> bool:
+    def _write_blocking(self, data: bytes) -> bool:
         """Write all data, blocking as needed. Return False on failure, such as a closed pipe or a full disk."""
         while data:
             try:
@@ -118,7 +118,7 @@ class Output(io.TextIOBase):
 _outputs: Final[list[Output]] = []
 
 
-def speak_without_waiting() -> None:
+def make_output_nonblocking() -> None:
     """Replace `sys.stdout` and `sys.stderr` with non-blocking streams. Call this once per process."""
     for descriptor in (0, 1, 2):
         try:

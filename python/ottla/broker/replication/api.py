@@ -63,13 +63,13 @@ class OffsetApi:
         counts = Counter((topic.name, p.partition_index) for topic in request.topics for p in topic.partitions)
         topics: dict[str, list[ListOffsetsPartitionResponse]] = {}
         for topic in request.topics:
-            answers = topics.setdefault(topic.name, [])
+            responses = topics.setdefault(topic.name, [])
             for wanted in topic.partitions:
                 if counts[topic.name, wanted.partition_index] > 1:
-                    if not any(answer.partition_index == wanted.partition_index for answer in answers):
-                        answers.append(_failed(wanted, ErrorCode.INVALID_REQUEST))
+                    if not any(response.partition_index == wanted.partition_index for response in responses):
+                        responses.append(_failed(wanted, ErrorCode.INVALID_REQUEST))
                     continue
-                answers.append(await self._list_offset(context, topic.name, wanted, request.isolation_level))
+                responses.append(await self._list_offset(context, topic.name, wanted, request.isolation_level))
         return ListOffsetsResponse(
             topics=tuple(
                 ListOffsetsTopicResponse(name=name, partitions=tuple(found)) for name, found in topics.items() if found

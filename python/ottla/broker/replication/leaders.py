@@ -45,10 +45,10 @@ class PartitionLeaders:
             return self._local(topic, index).offsets().high_watermark
         wanted = ListOffsetsPartition(partition_index=index, timestamp=LATEST_TIMESTAMP)
         request = ListOffsetsRequest(replica_id=-1, topics=(ListOffsetsTopic(name=topic, partitions=(wanted,)),))
-        answer = (await self._peers.request(leader, ApiKey.LIST_OFFSETS, request)).topics[0].partitions[0]
-        if answer.error_code is not ErrorCode.NONE:
-            raise KafkaError(answer.error_code)
-        return int(answer.offset)
+        response = (await self._peers.request(leader, ApiKey.LIST_OFFSETS, request)).topics[0].partitions[0]
+        if response.error_code is not ErrorCode.NONE:
+            raise KafkaError(response.error_code)
+        return int(response.offset)
 
     async def produce(self, topic: str, index: int, batch: bytes) -> None:
         """Append a record batch and wait until all in-sync replicas have it, or raise `KafkaError`."""
@@ -64,9 +64,9 @@ class PartitionLeaders:
             partition_data=(PartitionProduceData(index=index, records=batch),),
         )
         request = ProduceRequest(acks=-1, timeout_ms=COMMIT_TIMEOUT_MS, topic_data=(data,))
-        answer = (await self._peers.request(leader, ApiKey.PRODUCE, request)).responses[0].partition_responses[0]
-        if answer.error_code is not ErrorCode.NONE:
-            raise KafkaError(answer.error_code, answer.error_message)
+        response = (await self._peers.request(leader, ApiKey.PRODUCE, request)).responses[0].partition_responses[0]
+        if response.error_code is not ErrorCode.NONE:
+            raise KafkaError(response.error_code, response.error_message)
 
     async def _produce_here(self, topic: str, index: int, batch: bytes) -> None:
         partition = self._local(topic, index)

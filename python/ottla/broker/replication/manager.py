@@ -35,8 +35,8 @@ from ottla.broker.observability.event_log import EventLog
 from ottla.broker.replication.core.roles import Leader, Role, role_of
 from ottla.broker.security.listener_security import inter_broker_security
 from ottla.broker.storage.directories import OfflineReplicas
-from ottla.broker.storage.held_partitions import HeldPartitions
-from ottla.broker.storage.strays import make_way
+from ottla.broker.storage.partition_inventory import PartitionInventory
+from ottla.broker.storage.strays import rename_conflicting_partition
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError
 
@@ -47,7 +47,7 @@ log = EventLog("metadata")
 
 PRODUCER_KEYS: Final = ("producer.id.expiration.ms", "producer.id.expiration.check.interval.ms")
 """Broker-level settings that every log needs."""
-PATIENCE_S: Final = 2.0
+STALL_TIMEOUT_S: Final = 2.0
 """How long disk work may make no progress before the disk counts as stalled."""
 RETRY_S: Final = 10.0
 """Delay between attempts to open partitions that failed to open."""
@@ -75,7 +75,7 @@ class _Opening(Struct, frozen=True, kw_only=True):
 class _Work:
     """The disk work of one publication: delete partitions, then open others."""
 
-    doomed: list[tuple[str, int]] = field(default_factory=list)
+    deletions: list[tuple[str, int]] = field(default_factory=list)
     """Partitions to delete. The worker pops from the end, and an entry can be removed if it is needed again."""
     openings: Sequence[_Opening] = ()
     topics: set[tuple[str, bytes]] = field(default_factory=set)
@@ -98,27 +98,27 @@ class ReplicaManager:
         plane: DataPlane,
         metadata: MetadataPublisher,
         *,
-        held: HeldPartitions | None = None,
+        inventory: PartitionInventory | None = None,
         offline: OfflineReplicas | None = None,
         was_clean: bool = False,
-        patience_s: float = PATIENCE_S,
+        stall_timeout_s: float = STALL_TIMEOUT_S,
     ) -> None:
         """Create the manager.
 
         Args:
-            held: The partitions found in the log directories at startup. None means that there were none.
+            inventory: The partitions found in the log directories at startup. None means that there were none.
             offline: Tracks the replicas in offline log directories.
             was_clean: Whether the last shutdown was clean, so that every partition ever created should exist.
-            patience_s: How long a publication waits for a disk that makes no progress.
+            stall_timeout_s: How long a publication waits for a disk that makes no progress.
         """
         self._metadata = metadata
         self._image = EMPTY_IMAGE
         self._plane = plane
         self._node_id = metadata.node_id
-        self._held = held or HeldPartitions({})
+        self._inventory = inventory or PartitionInventory({})
         self._offline = offline
         self._was_clean = was_clean
-        self._patience_s = patience_s
+        self._stall_timeout_s = stall_timeout_s
         self._is_started = False
         self._is_alone = True
         """Whether the cluster has never had another broker."""
@@ -135,7 +135,7 @@ class ReplicaManager:
         async with trio.open_nursery() as self._nursery:
             while True:
                 is_woken = await self._metadata.wait_woken(RETRY_S if self._unopened else math.inf)
-                settled = await self._take_in_late()
+                settled = await self._apply_late_work()
                 if settled or not is_woken:
                     await self._retry()
                 for work in settled:
@@ -147,70 +147,70 @@ class ReplicaManager:
         """Retry partitions that failed to open, for example because of a full disk or other work in progress."""
         unopened, self._unopened = self._unopened, []
         wanted = [o for o in unopened if self._is_wanted(o)]
-        self._unopened = [o for o in wanted if self._is_in_the_way(o)]
-        await self._carry_out(_Work(openings=[o for o in wanted if not self._is_in_the_way(o)]))
-        self._tell_unavailable()
-        self._tell_of_late([o for o in wanted if self._is_served(o)])
+        self._unopened = [o for o in wanted if self._is_blocked(o)]
+        await self._execute(_Work(openings=[o for o in wanted if not self._is_blocked(o)]))
+        self._update_unavailable()
+        self._publish_late([o for o in wanted if self._is_served(o)])
 
-    def _tell_of_late(self, opened: Sequence[_Opening]) -> None:
+    def _publish_late(self, opened: Sequence[_Opening]) -> None:
         if opened:
             log.info("partitions_opened_late", count=len(opened))
             self._metadata.publish(self._image, MetadataDelta(self._image), is_retry=True)
 
-    async def _carry_out(self, work: _Work) -> bool:
+    async def _execute(self, work: _Work) -> bool:
         """Run the work. Return False if a disk stalls, in which case the outcome is applied later."""
         # There is no timeout at startup: clients are not served until all logs are recovered.
-        patience_s = self._patience_s if self._is_started else math.inf
-        left_to_others = {at for late in self._late for at in tuple(late.doomed)}
-        work.doomed = [at for at in work.doomed if at not in left_to_others]
-        if not work.doomed and not work.openings:
+        stall_timeout_s = self._stall_timeout_s if self._is_started else math.inf
+        left_to_others = {at for late in self._late for at in tuple(late.deletions)}
+        work.deletions = [at for at in work.deletions if at not in left_to_others]
+        if not work.deletions and not work.openings:
             return True
         assert self._nursery is not None
-        for partition in (*work.doomed, *((o.topic, o.partition) for o in work.openings)):
+        for partition in (*work.deletions, *((o.topic, o.partition) for o in work.openings)):
             self._busy[partition] = work
         self._nursery.start_soon(self._do, work)
         steps = -1
         while not work.done.is_set() and steps < work.steps:
             steps = work.steps
-            with trio.move_on_after(patience_s):
+            with trio.move_on_after(stall_timeout_s):
                 await work.done.wait()
         if work.done.is_set():
-            self._leave(work)
+            self._release(work)
             return True
         partitions = [f"{topic}-{index}" for topic, index in self._busy if self._busy[topic, index] is work]
-        log.error("disk_stalls", waiting_for=partitions[:10], count=len(partitions))
-        served = filter(None, (self._plane.partition(*at) for at in tuple(work.doomed)))
+        log.error("disk_stalled", waiting_for=partitions[:10], count=len(partitions))
+        served = filter(None, (self._plane.partition(*at) for at in tuple(work.deletions)))
         work.topics = {(p.topic, p.topic_id) for p in served} | {(o.topic, o.topic_id) for o in work.openings}
         self._late.append(work)
         return False
 
     async def _do(self, work: _Work) -> None:
-        if work.doomed:
+        if work.deletions:
             await in_thread(partial(self._delete_all, work), limiter=self._threads)
         await self._open(work)
         work.done.set()
         if work in self._late:
             self._metadata.wake()
 
-    def _leave(self, work: _Work) -> None:
+    def _release(self, work: _Work) -> None:
         self._busy = {partition: other for partition, other in self._busy.items() if other is not work}
         self._unopened += work.failed
 
-    async def _take_in_late(self) -> list[_Work]:
+    async def _apply_late_work(self) -> list[_Work]:
         """Reconcile finished late work with the current metadata, and return the work that is now complete."""
         settled: list[_Work] = []
         for work in [work for work in self._late if work.done.is_set()]:
             self._late.remove(work)
-            self._leave(work)
+            self._release(work)
             opened = [o for o in work.openings if self._is_served(o)]
             wanted = [o for o in opened if self._has_replica(o)]
             unwanted = [(o.topic, o.partition) for o in opened if o not in wanted]
             unwanted = [at for at in unwanted if at not in self._busy]  # else other work deletes it
             for opening in wanted:
                 self._catch_up(opening)
-            self._tell_unavailable()
-            self._tell_of_late(wanted)
-            if await self._carry_out(_Work(doomed=unwanted, settles=[work, *work.settles])):
+            self._update_unavailable()
+            self._publish_late(wanted)
+            if await self._execute(_Work(deletions=unwanted, settles=[work, *work.settles])):
                 settled += [work, *work.settles]
         return settled
 
@@ -232,7 +232,7 @@ class ReplicaManager:
         """Apply changes of role and configuration that happened while the partition was being opened."""
         role = self._role(opening)
         if role is not None and role != opening.role:
-            self._enter(opening.topic, opening.partition, role)
+            self._set_role(opening.topic, opening.partition, role)
         config = self._log_config(self._image, opening.topic)
         if config != opening.config:
             self._plane.update_config(opening.topic, opening.partition, config)
@@ -244,7 +244,7 @@ class ReplicaManager:
         partition = self._plane.partition(opening.topic, opening.partition)
         return partition is not None and partition.topic_id == opening.topic_id
 
-    def _is_in_the_way(self, opening: _Opening) -> bool:
+    def _is_blocked(self, opening: _Opening) -> bool:
         """Return whether this partition, or an earlier one of the same name, is still being opened or removed."""
         return bool(self._awaited_by(opening)) or self._plane.partition(opening.topic, opening.partition) is not None
 
@@ -263,26 +263,28 @@ class ReplicaManager:
             self._offline.on_start(image)
         removed = list(delta.removed_topics.values())
         # A recreated topic cannot be served until the old topic of that name is deleted.
-        doomed = self._doomed(topic for topic in removed if topic.name in image.topic_ids)
-        doomed += self._moved_away(image, delta)
-        self._tell_peers(image, delta)
+        deletions = self._open_partitions_of(topic for topic in removed if topic.name in image.topic_ids)
+        deletions += self._moved_away(image, delta)
+        self._update_peers(image, delta)
         openings = list(self._to_open(image, delta))
-        under_way = [o for o in openings if self._awaited_by(o)]
-        self._unopened += under_way
-        work = _Work(doomed=doomed, openings=[o for o in openings if o not in under_way])
-        is_late = not await self._carry_out(work)
+        blocked = [o for o in openings if self._awaited_by(o)]
+        self._unopened += blocked
+        work = _Work(deletions=deletions, openings=[o for o in openings if o not in blocked])
+        is_late = not await self._execute(work)
         self._is_started = True
         for topic in reconfigured:
             self._configure(image, topic)
         self._image = image
-        self._tell_partition_counts(delta)
-        self._tell_unavailable()
+        self._update_partition_counts(delta)
+        self._update_unavailable()
         self._metadata.publish(image, delta)
-        deleting = _Work(doomed=self._doomed(topic for topic in removed if topic.name not in image.topic_ids))
-        is_late_too = not await self._carry_out(deleting)
-        self._tell_unavailable()
+        deleting = _Work(
+            deletions=self._open_partitions_of(topic for topic in removed if topic.name not in image.topic_ids)
+        )
+        is_late_too = not await self._execute(deleting)
+        self._update_unavailable()
         late = [work] * is_late + [deleting] * is_late_too
-        late += dict.fromkeys(awaited for o in under_way for awaited in self._awaited_by(o))
+        late += dict.fromkeys(awaited for o in blocked for awaited in self._awaited_by(o))
         self._metadata.on_applied([work.settled for work in late])
 
     def _reconfigured(self, image: MetadataImage, delta: MetadataDelta, *, changed: bool) -> list[TopicImage]:
@@ -308,8 +310,8 @@ class ReplicaManager:
                 partition = self._plane.partition(topic.name, index)
                 if partition is not None and partition.topic_id == topic_id.bytes:
                     with contextlib.suppress(KeyError, ValueError):  # it may have been queued for deletion
-                        self._busy[topic.name, index].doomed.remove((topic.name, index))
-                    self._enter(topic.name, index, role)
+                        self._busy[topic.name, index].deletions.remove((topic.name, index))
+                    self._set_role(topic.name, index, role)
                     continue
                 if self._offline is not None and self._offline.is_offline(topic, index):
                     continue
@@ -321,11 +323,11 @@ class ReplicaManager:
                     role=role,
                     config=config,
                 )
-        if self._offline is not None and (out_of_reach := self._offline.take_news()):
+        if self._offline is not None and (in_offline_dirs := self._offline.take_newly_offline()):
             reason = "their log directory is offline"
-            log.error("partitions_offline", partitions=out_of_reach[:10], count=len(out_of_reach), reason=reason)
+            log.error("partitions_offline", partitions=in_offline_dirs[:10], count=len(in_offline_dirs), reason=reason)
 
-    def _enter(self, topic: str, index: int, role: Role) -> None:
+    def _set_role(self, topic: str, index: int, role: Role) -> None:
         """Make an open partition a leader or a follower. Repeating its current role has no effect."""
         now, wall = now_ms(), wall_ms()
         if self._is_alone:
@@ -339,7 +341,7 @@ class ReplicaManager:
         else:
             self._plane.follow(topic, index, **epochs, leader_id=role.leader_id, now_ms=now, wall_ms=wall)
 
-    def _tell_peers(self, image: MetadataImage, delta: MetadataDelta) -> None:
+    def _update_peers(self, image: MetadataImage, delta: MetadataDelta) -> None:
         """Pass the brokers' addresses to the data plane. A single broker needs none."""
         self._is_alone = self._is_alone and set(image.brokers) <= {self._node_id}
         if not delta.changed_brokers or self._is_alone:
@@ -352,7 +354,7 @@ class ReplicaManager:
                 peers[broker_id] = (endpoint.host, endpoint.port, epoch)
         self._plane.set_peers(peers)
 
-    def _tell_partition_counts(self, delta: MetadataDelta) -> None:
+    def _update_partition_counts(self, delta: MetadataDelta) -> None:
         """Pass partition counts to the data plane, so that it can distinguish remote partitions from unknown ones."""
         if self._is_alone:
             return
@@ -374,14 +376,14 @@ class ReplicaManager:
             and partition.topic_id == topic_id.bytes
         ]
 
-    def _tell_unavailable(self) -> None:
+    def _update_unavailable(self) -> None:
         """Mark partitions that are assigned here but not open as unavailable, so that requests get a storage error."""
         self._unopened = [o for o in self._unopened if self._is_wanted(o)]
         late = [o for work in self._late for o in work.openings if self._is_wanted(o)]
         unavailable = {(o.topic, o.partition): o.topic_id for o in (*late, *self._unopened)}
         if self._offline is not None:
-            self._metadata.out_of_reach = dict(self._offline.left(self._image))
-            unavailable |= self._metadata.out_of_reach
+            self._metadata.in_offline_dirs = dict(self._offline.left(self._image))
+            unavailable |= self._metadata.in_offline_dirs
         if unavailable != self._metadata.unavailable:
             self._metadata.unavailable = unavailable
             self._plane.set_unavailable([(*at, topic_id) for at, topic_id in unavailable.items()])
@@ -396,7 +398,7 @@ class ReplicaManager:
                 followed += [opening for opening in chunk if not isinstance(opening.role, Leader)]
             # Add followers together: each addition to a fetcher makes the leader scan all partitions of the fetch.
             for opening in filter(self._is_served, followed):
-                self._enter(opening.topic, opening.partition, opening.role)
+                self._set_role(opening.topic, opening.partition, opening.role)
 
         async with trio.open_nursery() as nursery:
             for _ in range(min(WORKERS, len(work.openings) // PARTITIONS_PER_CALL + 1)):
@@ -408,14 +410,14 @@ class ReplicaManager:
             work.steps += 1
             try:
                 self._open_one(opening)
-                self._tell_of_loss(opening)
+                self._log_if_lost(opening)
             except (KafkaError, OSError) as error:
                 work.failed.append(opening)
                 log.error("partition_not_opened", topic=opening.topic, partition=opening.partition, reason=str(error))
 
-    def _tell_of_loss(self, opening: _Opening) -> None:
+    def _log_if_lost(self, opening: _Opening) -> None:
         """Log possible data loss if a partition that should have existed was created empty."""
-        if self._held.holds(opening.topic, opening.partition, opening.topic_id):
+        if self._inventory.holds(opening.topic, opening.partition, opening.topic_id):
             return
         if not isinstance(opening.role, Leader):
             return  # a new replica, which fetches from its leader
@@ -423,7 +425,7 @@ class ReplicaManager:
         # Every startup bumps the epoch. An epoch above 0 means an earlier leader, so a directory should have existed.
         if opening.leader_epoch > 0 or (self._was_clean and not self._is_started):
             reason = "not found in any log directory: any records that it had are lost"
-            log.error("partition_made_anew", **at, reason=reason)
+            log.error("partition_recreated_empty", **at, reason=reason)
         elif not self._is_started:
             reason = "not found in any log directory: either the broker stopped before creating it, or it was lost"
             log.warning("partition_not_found", **at, reason=reason)
@@ -445,10 +447,10 @@ class ReplicaManager:
         except KafkaError as error:
             if error.code is not ErrorCode.INCONSISTENT_TOPIC_ID:
                 raise
-            make_way(self._plane, opening.topic, opening.partition)
+            rename_conflicting_partition(self._plane, opening.topic, opening.partition)
             create()
         if isinstance(role, Leader) and not is_alone:
-            self._enter(opening.topic, opening.partition, role)
+            self._set_role(opening.topic, opening.partition, role)
 
     def _configure(self, image: MetadataImage, topic: TopicImage) -> None:
         config = self._log_config(image, topic.name)
@@ -456,7 +458,7 @@ class ReplicaManager:
             if self._plane.partition(topic.name, index) is not None:
                 self._plane.update_config(topic.name, index, config)
 
-    def _doomed(self, topics: Iterable[TopicImage]) -> list[tuple[str, int]]:
+    def _open_partitions_of(self, topics: Iterable[TopicImage]) -> list[tuple[str, int]]:
         """Return the open partitions of removed topics."""
         return [
             (topic.name, index)
@@ -468,8 +470,8 @@ class ReplicaManager:
 
     def _delete_all(self, work: _Work) -> None:
         """Delete partitions, in a worker thread."""
-        while work.doomed:
-            topic, index = work.doomed.pop()
+        while work.deletions:
+            topic, index = work.deletions.pop()
             work.steps += 1
             try:
                 with contextlib.suppress(KeyError):  # late work has deleted it already

@@ -38,7 +38,7 @@ Proposal: TypeAlias = tuple[str, int, int, int, list[tuple[int, int]]]
 RETRY_S: Final = 0.05
 PROPOSALS_MAX: Final = 250
 """Maximum proposals per request. The controller processes them in one step, and sends no heartbeat meanwhile."""
-_TRIED_AGAIN: Final = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.STALE_BROKER_EPOCH})
+_RETRIABLE: Final = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.STALE_BROKER_EPOCH})
 """Retriable errors: the controller's state is older than this leader's, or this broker is about to re-register."""
 _NOT_DONE: Final = frozenset({ErrorCode.INELIGIBLE_REPLICA, ErrorCode.OPERATION_NOT_ATTEMPTED})
 """Errors that guarantee that the ISR is unchanged."""
@@ -100,44 +100,44 @@ class IsrChanges:
         try:
             response: AlterPartitionResponse = await self._controller.handle(request)
         except KafkaError as error:
-            log.warning("isr_changes_not_answered", reason=str(error), count=len(proposals))
+            log.warning("isr_changes_failed", reason=str(error), count=len(proposals))
             return list(proposals)
         if response.error_code is not ErrorCode.NONE:
-            log.warning("isr_changes_refused", reason=response.error_code.name, count=len(proposals))
+            log.warning("isr_changes_rejected", reason=response.error_code.name, count=len(proposals))
             return list(proposals)
         again: list[Proposal] = []
         for topic in response.topics:
             partitions: dict[int, Proposal] = {} if topic.topic_id is None else by_topic.get(topic.topic_id, {})
-            for answer in topic.partitions:
-                proposed = partitions.get(answer.partition_index)
+            for result in topic.partitions:
+                proposed = partitions.get(result.partition_index)
                 if proposed is None or self._image().topic_ids.get(proposed[0]) != topic.topic_id:
                     continue  # the epochs of a deleted topic would outrank those of a new one with its name
-                if not self._take_answer(proposed, answer):
+                if not self._apply_response(proposed, result):
                     again.append(proposed)
         return again
 
-    def _take_answer(self, proposal: Proposal, answer: AlterPartitionResponsePartitionData) -> bool:
+    def _apply_response(self, proposal: Proposal, result: AlterPartitionResponsePartitionData) -> bool:
         """Apply the controller's response to a proposal. Return False if it must be retried."""
         topic, index, _, partition_epoch, _ = proposal
-        if answer.error_code in _TRIED_AGAIN:
+        if result.error_code in _RETRIABLE:
             return False
         partition = self._image().partition(topic, index)
-        if answer.error_code is not ErrorCode.NONE or partition is None:
-            log.info("isr_change_refused", topic=topic, partition=index, reason=answer.error_code.name)
-            if answer.error_code in _NOT_DONE:
+        if result.error_code is not ErrorCode.NONE or partition is None:
+            log.info("isr_change_rejected", topic=topic, partition=index, reason=result.error_code.name)
+            if result.error_code in _NOT_DONE:
                 self._plane.reject_isr_change(topic, index, partition_epoch)
             # Otherwise an earlier attempt may have succeeded, and the metadata log will deliver the actual ISR.
             return True
         self.changes += 1
-        log.info("isr_changed", topic=topic, partition=index, isr=",".join(map(str, answer.isr)))
+        log.info("isr_changed", topic=topic, partition=index, isr=",".join(map(str, result.isr)))
         try:
             self._plane.lead(
                 topic,
                 index,
-                leader_epoch=answer.leader_epoch,
-                partition_epoch=answer.partition_epoch,
+                leader_epoch=result.leader_epoch,
+                partition_epoch=result.partition_epoch,
                 replicas=partition.replicas,
-                isr=answer.isr,
+                isr=result.isr,
                 now_ms=now_ms(),
                 wall_ms=wall_ms(),
             )

@@ -29,10 +29,10 @@ def configure_replication(plane: DataPlane, node_id: int, published: Published) 
     if delta.changed_brokers and config.text("replica.selector.class") == RACK_AWARE_SELECTOR:
         plane.set_racks({i: broker.rack for i, broker in image.brokers.items() if broker.rack and broker.is_live})
     if node_id in delta.changed_brokers and published.is_registered and image.brokers[node_id].is_live:
-        given, in_force = config.static.get(_MIN_ISR, "").strip(), config.text(_MIN_ISR)
-        if given and given != in_force:
+        given, effective = config.static.get(_MIN_ISR, "").strip(), config.text(_MIN_ISR)
+        if given and given != effective:
             remedy = f"this setting is cluster-wide: ottla configs set broker '' {_MIN_ISR}={given}"
-            log.warning("configuration_overridden", key=_MIN_ISR, given=given, in_force=in_force, remedy=remedy)
+            log.warning("configuration_overridden", key=_MIN_ISR, given=given, effective=effective, remedy=remedy)
     for is_leader, rate_key, replicas_key in _THROTTLES:
         rate = config.throttle(rate_key)
         replicas = [] if rate is None else list(throttled_replicas(image, replicas_key, node_id))

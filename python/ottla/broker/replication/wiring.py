@@ -19,7 +19,7 @@ from ottla.broker.replication.runtime import IsrChanges
 from ottla.broker.rpc.broker_peers import BrokerPeers
 from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.storage.directories import OfflineReplicas
-from ottla.broker.storage.held_partitions import HeldPartitions
+from ottla.broker.storage.partition_inventory import PartitionInventory
 
 if TYPE_CHECKING:
     from ottla.broker.security.node_credentials import NodeCredentials
@@ -37,13 +37,13 @@ class Replication:
         broker_epoch: Callable[[], int],
         credentials: NodeCredentials | None,
         dirs: DataDirs,
-        held: HeldPartitions,
+        inventory: PartitionInventory,
         disk_threads: Sequence[trio.CapacityLimiter],
     ) -> None:
         node_id = metadata.node_id
         was_clean = all(log_dir["was_clean"] for log_dir in plane.log_dirs())
-        offline = OfflineReplicas(node_id, dirs, held)
-        self.manager = ReplicaManager(plane, metadata, held=held, offline=offline, was_clean=was_clean)
+        offline = OfflineReplicas(node_id, dirs, inventory)
+        self.manager = ReplicaManager(plane, metadata, inventory=inventory, offline=offline, was_clean=was_clean)
         self.leaders = PartitionLeaders(plane, peers, node_id=node_id, image=lambda: metadata.image)
         isr_changes = IsrChanges(
             plane, controller, node_id=node_id, broker_epoch=broker_epoch, image=lambda: metadata.image

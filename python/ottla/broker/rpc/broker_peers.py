@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ottla.broker.rpc.dialer import Credentials
     from ottla.broker.rpc.peer import Address, Peer
 
-ANSWER_TIMEOUT_S: Final = 30.0
+REQUEST_TIMEOUT_S: Final = 30.0
 CONNECTIONS_MAX: Final = 16
 """Maximum connections per broker. Further requests wait."""
 FENCED_CHECK_S: Final = 0.5
@@ -65,26 +65,26 @@ class BrokerPeers:
         endpoint = None if broker is None else broker.endpoint(self.listener_name)
         return None if endpoint is None else (endpoint.host, endpoint.port)
 
-    async def request(self, broker_id: int, api: ApiKey, message: Any, *, timeout_s: float = ANSWER_TIMEOUT_S) -> Any:
+    async def request(self, broker_id: int, api: ApiKey, message: Any, *, timeout_s: float = REQUEST_TIMEOUT_S) -> Any:
         """Send a request to a broker, and return its response.
 
         Raises:
             KafkaError: For example NETWORK_EXCEPTION or REQUEST_TIMED_OUT.
         """
-        answer: Any = KafkaError(ErrorCode.NETWORK_EXCEPTION, f"Broker {broker_id} is fenced.")
+        result: Any = KafkaError(ErrorCode.NETWORK_EXCEPTION, f"Broker {broker_id} is fenced.")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cancel_when_fenced, broker_id, nursery.cancel_scope)
             try:
                 async with self._limits[broker_id]:
-                    answer = await self._request(broker_id, api, message, timeout_s)
+                    result = await self._request(broker_id, api, message, timeout_s)
             except MalformedMessage as error:
-                answer = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, f"broker {broker_id}: {error}")
+                result = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, f"broker {broker_id}: {error}")
             except KafkaError as error:
-                answer = error
+                result = error
             nursery.cancel_scope.cancel()
-        if isinstance(answer, KafkaError):
-            raise answer
-        return answer
+        if isinstance(result, KafkaError):
+            raise result
+        return result
 
     async def _cancel_when_fenced(self, broker_id: int, scope: trio.CancelScope) -> None:
         """Cancel `scope` once the broker is fenced. A frozen broker keeps its connections open long after failover."""
@@ -117,7 +117,7 @@ class BrokerPeers:
         return peer
 
 
-async def refuses(broker: BrokerRegistration, listener_name: str) -> bool:
+async def refuses_connections(broker: BrokerRegistration, listener_name: str) -> bool:
     """Return whether the broker's host refuses connections to its port, which means that no process listens."""
     if (endpoint := broker.endpoint(listener_name)) is None:
         return False

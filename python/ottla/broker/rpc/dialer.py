@@ -25,7 +25,7 @@ SESSION_SHARE: Final = 0.7
 """The fraction of a SASL session's lifetime after which a node re-authenticates."""
 SASL_VERSION: Final = 1
 """The version of SaslHandshake and SaslAuthenticate."""
-_ANSWER_BYTES_MAX: Final = 512 << 10
+_RESPONSE_BYTES_MAX: Final = 512 << 10
 
 
 class Credentials(Protocol):
@@ -62,7 +62,7 @@ async def dial(address: Address, credentials: Credentials | None) -> tuple[Strea
         with trio.fail_after(LOGIN_TIMEOUT_S):
             stream = await credentials.encrypt(plain, address[0])
             login = await credentials.begin_login(address[0])
-            lifetime_ms = 0 if login is None else await sasl.log_in("the node", *login, partial(_ask, stream))
+            lifetime_ms = 0 if login is None else await sasl.log_in("the node", *login, partial(_request, stream))
     except (OSError, ValueError, KafkaError, MalformedMessage, trio.BrokenResourceError, trio.TooSlowError) as error:
         plain.socket.close()
         reason = str(error) or "the handshake or the login took too long"
@@ -75,10 +75,10 @@ async def dial(address: Address, credentials: Credentials | None) -> tuple[Strea
     return stream, lifetime_ms
 
 
-async def _ask(stream: Stream, api: ApiKey, message: Any) -> Any:
+async def _request(stream: Stream, api: ApiKey, message: Any) -> Any:
     await stream.send_all(framed(encode_request_frame(api, SASL_VERSION, message, correlation_id=0, client_id="ottla")))
-    frames = FrameBuffer(_ANSWER_BYTES_MAX)
-    while data := await stream.receive_some(_ANSWER_BYTES_MAX):
+    frames = FrameBuffer(_RESPONSE_BYTES_MAX)
+    while data := await stream.receive_some(_RESPONSE_BYTES_MAX):
         for frame in frames.feed(data):
             return decode_response_frame(api, SASL_VERSION, frame).message
     raise ConnectionLost("the node closed the connection during the login")

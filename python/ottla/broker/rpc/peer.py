@@ -25,7 +25,7 @@ from ottla.errors import ErrorCode, KafkaError
 BACKOFF_S_MIN: Final = 0.02
 BACKOFF_S_MAX: Final = 0.5
 """Bounds of the exponential backoff between connection attempts."""
-UNANSWERED_MS_MAX: Final = 4_000
+TCP_USER_TIMEOUT_MS: Final = 4_000
 """TCP_USER_TIMEOUT: how long data may stay unacknowledged before the host or network counts as down."""
 
 
@@ -36,7 +36,7 @@ class Connection:
         self.closed = trio.Event()
         self._name = name
         self._frames = FrameStream(stream, self._on_frame)
-        self._answers: dict[int, tuple[trio.Event, list[bytes]]] = {}
+        self._in_flight: dict[int, tuple[trio.Event, list[bytes]]] = {}
         self._next_correlation_id = 0
         self._held: list[bytes] | None = None
         """Frames held back during re-authentication."""
@@ -48,8 +48,8 @@ class Connection:
             await self._frames.run()
         finally:
             self.closed.set()
-            for answered, _ in self._answers.values():
-                answered.set()
+            for done, _ in self._in_flight.values():
+                done.set()
 
     def close(self, reason: str) -> None:
         self._frames.close(reason)
@@ -60,7 +60,7 @@ class Connection:
         return self._frames.reason
 
     def _on_frame(self, frame: bytes) -> None:
-        waiting = self._answers.get(correlation_id_of(frame))
+        waiting = self._in_flight.get(correlation_id_of(frame))
         if waiting is not None:  # else the caller was cancelled
             waiting[1].append(frame)
             waiting[0].set()
@@ -108,15 +108,15 @@ class Connection:
             ConnectionLost: The connection closed before the response arrived.
         """
         correlation_id = self._next_correlation_id = (self._next_correlation_id + 1) & 0x7FFFFFFF
-        answered, frames = trio.Event(), list[bytes]()
-        self._answers[correlation_id] = answered, frames
+        done, frames = trio.Event(), list[bytes]()
+        self._in_flight[correlation_id] = done, frames
         try:
             send = self._frames.send_nowait if is_login else self._send
             if self.closed.is_set() or not send(build(correlation_id)):
                 raise ConnectionLost(f"{self._name}: {self.reason}")
-            await answered.wait()
+            await done.wait()
         finally:
-            del self._answers[correlation_id]
+            del self._in_flight[correlation_id]
         if not frames:
             raise ConnectionLost(f"{self._name}: {self.reason}")
         return frames[0]
@@ -193,7 +193,7 @@ class Peer:
                 self._wanted = trio.Event()
             was_up = await self._connect_and_serve()
             self._failures += not was_up
-            self._tell()
+            self._notify()
             if was_up:
                 delays_s = backoff(BACKOFF_S_MIN, BACKOFF_S_MAX)
             await trio.sleep(next(delays_s))
@@ -211,7 +211,7 @@ class Peer:
             self.refusal = f"{name}: {error.message}"
             return False
         if hasattr(socket, "TCP_USER_TIMEOUT"):  # only Linux has it
-            stream.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS_MAX)
+            stream.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)
         connection = Connection(stream, name)
         try:
             async with trio.open_nursery() as nursery:
@@ -226,7 +226,7 @@ class Peer:
                     return False
                 self.refusal = None
                 self.connection = connection
-                self._tell()
+                self._notify()
                 if self._credentials is not None:
                     nursery.start_soon(connection.renew_session, self._credentials, address[0], lifetime_ms)
                 await connection.closed.wait()
@@ -238,7 +238,7 @@ class Peer:
                 if self._on_lost is not None:
                     self._on_lost()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
@@ -258,14 +258,14 @@ class Peer:
 
     async def call(self, key: int, body: bytes, *, timeout_s: float) -> bytes:
         """Like `Connection.call`, but raise `KafkaError` (REQUEST_TIMED_OUT) after `timeout_s`."""
-        answer: bytes = await self._in_time(lambda connection: connection.call(key, body), timeout_s)
-        return answer
+        response: bytes = await self._with_timeout(lambda connection: connection.call(key, body), timeout_s)
+        return response
 
     async def request(self, api: ApiKey, message: Any, *, version: int | None = None, timeout_s: float) -> Any:
         """Like `Connection.request`, but raise `KafkaError` (REQUEST_TIMED_OUT) after `timeout_s`."""
-        return await self._in_time(lambda connection: connection.request(api, message, version=version), timeout_s)
+        return await self._with_timeout(lambda connection: connection.request(api, message, version=version), timeout_s)
 
-    async def _in_time(self, ask: Callable[[Connection], Awaitable[Any]], timeout_s: float) -> Any:
+    async def _with_timeout(self, ask: Callable[[Connection], Awaitable[Any]], timeout_s: float) -> Any:
         with trio.move_on_after(timeout_s):
             return await ask(await self.connected())
         raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"node {self.node_id} did not respond within {timeout_s:g} s")

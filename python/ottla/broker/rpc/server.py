@@ -12,7 +12,7 @@ import trio
 from ottla._auth.principals import ANONYMOUS
 from ottla.broker.rpc.connection import FrameStream
 from ottla.broker.rpc.frames import RequestFrame, parse_request
-from ottla.broker.rpc.peer import UNANSWERED_MS_MAX
+from ottla.broker.rpc.peer import TCP_USER_TIMEOUT_MS
 from ottla.broker.rpc.tls import Stream
 
 REQUESTS_MAX: Final = 1_000
@@ -30,7 +30,7 @@ class Caller:
         self.principal = ANONYMOUS
         self.node_id = -1
         """The node id from the handshake, or -1 before it."""
-        self.answered: trio.Event | None = None
+        self.responded: trio.Event | None = None
         """Set when the response to its latest Kafka protocol request is ready."""
         self.close: Callable[[str], None] = frames.close
 
@@ -73,7 +73,7 @@ def _keep_alive(stream: trio.SocketStream) -> None:
     The listener only sends responses, so it would never notice, and would reject the restarted node as a duplicate.
     """
     stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in {"TCP_KEEPIDLE": 2, "TCP_KEEPINTVL": 1, "TCP_USER_TIMEOUT": UNANSWERED_MS_MAX}.items():
+    for name, value in {"TCP_KEEPIDLE": 2, "TCP_KEEPINTVL": 1, "TCP_USER_TIMEOUT": TCP_USER_TIMEOUT_MS}.items():
         if hasattr(socket, name):
             stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
@@ -82,15 +82,15 @@ async def _serve_one(
     stream: Stream, serve: Serve, on_opened: Callable[[Caller], None], on_closed: Callable[[Caller], None]
 ) -> None:
     async with trio.open_nursery() as nursery:
-        answering = 0
+        in_flight = 0
 
-        async def answer(work: Awaitable[bytes | None]) -> None:
-            nonlocal answering
-            answering += 1
+        async def respond(work: Awaitable[bytes | None]) -> None:
+            nonlocal in_flight
+            in_flight += 1
             try:
                 response = await work
             finally:
-                answering -= 1
+                in_flight -= 1
             if response is not None and not frames.send_nowait(response):
                 frames.close("the peer is not reading its responses")
 
@@ -98,9 +98,9 @@ async def _serve_one(
             work = serve(caller, parse_request(frame))
             if work is None:
                 return
-            if answering >= REQUESTS_MAX:
+            if in_flight >= REQUESTS_MAX:
                 frames.close(f"the peer has more than {REQUESTS_MAX} requests in flight")
-            nursery.start_soon(functools.partial(answer, work))
+            nursery.start_soon(functools.partial(respond, work))
 
         frames = FrameStream(stream, on_frame)
         try:

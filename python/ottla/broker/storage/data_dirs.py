@@ -187,7 +187,7 @@ def open_data_dirs(
     if failed and not read:
         raise next(iter(failed.values()))
     if metadata_dir is not None:
-        _check_place_of_metadata(metadata_dir, read)
+        _check_metadata_location(metadata_dir, read)
     cluster_id = _agreed(read, "cluster.id") or cluster_id or kafka_uuid(_new_uuid())
     node_id = _node_id(_agreed(read, "node.id", "broker.id"), node_id, node_id_default)
     ids: dict[str, uuid.UUID] = {}
@@ -218,7 +218,7 @@ def open_data_dirs(
     return DataDirs(cluster_id=cluster_id, node_id=node_id, directory_ids=log_dirs, offline=offline)
 
 
-def _check_place_of_metadata(metadata_dir: str, read: Mapping[str, Mapping[str, str]]) -> None:
+def _check_metadata_location(metadata_dir: str, read: Mapping[str, Mapping[str, str]]) -> None:
     """Raise `InvalidDataDirectory` unless the metadata log is in `metadata_dir`.
 
     A broker that started without its metadata would know no topics, and treat all partitions as strays. Source: Kafka's
@@ -226,8 +226,8 @@ def _check_place_of_metadata(metadata_dir: str, read: Mapping[str, Mapping[str, 
     """
     for text in read:
         if text != metadata_dir and os.path.exists(Path(text) / METADATA_PARTITION):
-            said = f"{text} holds metadata ({METADATA_PARTITION}), which should be in {metadata_dir}"
-            raise InvalidDataDirectory(f"{said}: check the order of log.dirs, and metadata.log.dir")
+            problem = f"{text} holds metadata ({METADATA_PARTITION}), which should be in {metadata_dir}"
+            raise InvalidDataDirectory(f"{problem}: check the order of log.dirs, and metadata.log.dir")
     if read and metadata_dir not in read:
         raise InvalidDataDirectory(f"{metadata_dir} should hold the metadata but is empty: is its disk mounted?")
 
@@ -238,8 +238,8 @@ def _node_id(stored: str | None, configured: int | None, default: int) -> int:
     if not stored.isdecimal():
         raise InvalidDataDirectory(f"the data directories' node.id {stored!r} is not a number")
     if configured is not None and int(stored) != configured:
-        said = f"the data belongs to node {stored}, the configuration says node {configured}"
-        raise InvalidDataDirectory(f"{said}: correct node.id or log.dirs")
+        problem = f"the data belongs to node {stored}, the configuration says node {configured}"
+        raise InvalidDataDirectory(f"{problem}: correct node.id or log.dirs")
     return int(stored)
 
 
@@ -266,7 +266,7 @@ def _read(path: Path, *, others: Sequence[str] = ()) -> dict[str, str] | None:
         if found.get("version") not in VERSIONS:
             raise InvalidDataDirectory(f"{path} is corrupt: its version is {found.get('version')!r}, not 0 or 1")
         return found
-    left_over = {LOCK, SECURITY, _beside(path).name, *others}
+    left_over = {LOCK, SECURITY, _temporary_path(path).name, *others}
     if any(entry.name not in left_over and not entry.name.startswith("lost+") for entry in path.parent.iterdir()):
         raise InvalidDataDirectory(f"{path.parent} is not empty and has no {META_PROPERTIES}")
     return None
@@ -280,13 +280,13 @@ def _agreed(read: Mapping[str, Mapping[str, str]], *keys: str) -> str | None:
     return next(iter(found), None)
 
 
-def _beside(path: Path) -> Path:
+def _temporary_path(path: Path) -> Path:
     return path.with_suffix(".properties.tmp")
 
 
 def _replace(path: Path, text: str) -> None:
     """Replace a file atomically: write, sync, rename."""
-    temporary = _beside(path)
+    temporary = _temporary_path(path)
     with temporary.open("w") as file:
         file.write(text)
         file.flush()

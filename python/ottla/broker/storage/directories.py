@@ -19,7 +19,7 @@ from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, Partiti
 from ottla.broker.metadata.core.records import DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.storage.data_dirs import DataDirs
-from ottla.broker.storage.held_partitions import HeldPartitions
+from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.errors import KafkaError
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 log = EventLog("directories")
 
-_NOT_TOLD: Final = frozenset({DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING})
+_UNASSIGNED: Final = frozenset({DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING})
 ASSIGNMENTS_MAX: Final = 2000
 """Maximum replicas per request to the controller."""
 RETRY_S: Final = 0.5
@@ -37,15 +37,15 @@ RETRY_S: Final = 0.5
 class OfflineReplicas:
     """The partitions that should exist on this broker but are not in any online log directory."""
 
-    def __init__(self, node_id: int, dirs: DataDirs, held: HeldPartitions) -> None:
-        """Create the tracker. `held` lists the partitions found in the online directories at startup."""
+    def __init__(self, node_id: int, dirs: DataDirs, inventory: PartitionInventory) -> None:
+        """Create the tracker. `inventory` lists the partitions found in the online directories at startup."""
         self._node_id = node_id
         self._online = frozenset(dirs.directory_ids.values())
         self._is_any_offline = bool(dirs.offline)
-        self._held = held
+        self._inventory = inventory
         self._uncertain: dict[tuple[str, int], bytes] = {}
         self._found: dict[tuple[str, int], bytes] = {}
-        self._news: list[str] = []
+        self._newly_offline: list[str] = []
 
     def on_start(self, image: MetadataImage) -> None:
         """Record the replicas whose directory is uncertain. Call this at startup, before the broker registers.
@@ -61,34 +61,34 @@ class OfflineReplicas:
                 (topic.name, index): topic.topic_id.bytes
                 for topic in image.topics.values()
                 for index, partition in topic.partitions.items()
-                if self._node_id in partition.replicas and partition.directory_of(self._node_id) in _NOT_TOLD
+                if self._node_id in partition.replicas and partition.directory_of(self._node_id) in _UNASSIGNED
             }
 
     def is_offline(self, topic: TopicImage, index: int) -> bool:
         """Return whether a replica is offline and must not be recreated on this broker. If so, record it."""
         at, topic_id = (topic.name, index), topic.topic_id.bytes
         directory = topic.partitions[index].directory_of(self._node_id)
-        if directory in self._online or self._held.holds(*at, topic_id):
+        if directory in self._online or self._inventory.holds(*at, topic_id):
             return False
-        if directory in _NOT_TOLD and self._uncertain.get(at) != topic_id:
+        if directory in _UNASSIGNED and self._uncertain.get(at) != topic_id:
             return False
         if self._can_be_copied(topic.partitions[index]):
             self._found.pop(at, None)
             return False
         if self._found.get(at) != topic_id:
             self._found[at] = topic_id
-            self._news.append(f"{topic.name}-{index}")
+            self._newly_offline.append(f"{topic.name}-{index}")
         return True
 
     def _can_be_copied(self, partition: PartitionRegistration) -> bool:
         """Return whether recreating the log empty is safe. An offline directory may come back with the replica."""
-        counted_on = (partition.leader, *partition.isr, *partition.eligible_leader_replicas)
-        return not self._is_any_offline and partition.leader >= 0 and self._node_id not in counted_on
+        relied_on = (partition.leader, *partition.isr, *partition.eligible_leader_replicas)
+        return not self._is_any_offline and partition.leader >= 0 and self._node_id not in relied_on
 
-    def take_news(self) -> list[str]:
+    def take_newly_offline(self) -> list[str]:
         """Return the partitions found offline since the last call."""
-        news, self._news = self._news, []
-        return news
+        found, self._newly_offline = self._newly_offline, []
+        return found
 
     def left(self, image: MetadataImage) -> Mapping[tuple[str, int], bytes]:
         """Return the topic ids of the offline partitions that still exist in the metadata."""
@@ -160,7 +160,7 @@ class DirectoryAssignments:
         if how != before:
             self.on_moved(topic, index)
 
-    def is_counted_on(self, topic: str, index: int, topic_id: bytes) -> bool:
+    def must_recover_fully(self, topic: str, index: int, topic_id: bytes) -> bool:
         """Return whether a failed log must recover completely, because it could lead and truncate other replicas.
 
         This holds until the controller has committed the report of the loss and this broker no longer leads.
@@ -168,9 +168,11 @@ class DirectoryAssignments:
         replica, partition = (uuid.UUID(bytes=topic_id), index), self._image.partition(topic, index)
         if partition is None or len(partition.replicas) == 1:
             return False
-        is_told = self._failed.get(replica) == DIRECTORY_LOST and replica not in self._pending
+        is_reported = self._failed.get(replica) == DIRECTORY_LOST and replica not in self._pending
         return (
-            not is_told or partition.directory_of(self._node_id) != DIRECTORY_LOST or partition.leader == self._node_id
+            not is_reported
+            or partition.directory_of(self._node_id) != DIRECTORY_LOST
+            or partition.leader == self._node_id
         )
 
     def _moved_to(self, topic: TopicImage, index: int, registration: PartitionRegistration) -> uuid.UUID | None:
@@ -195,7 +197,7 @@ class DirectoryAssignments:
                 try:
                     await self._assign(batch)
                 except KafkaError as error:
-                    log.info("assignments_put_off", count=len(self._pending), reason=str(error))
+                    log.info("assignments_postponed", count=len(self._pending), reason=str(error))
                     await trio.sleep(RETRY_S)
                 else:
                     self._pending = {at: to for at, to in self._pending.items() if batch.get(at) != to}

@@ -45,7 +45,7 @@ async def close_plane(plane: DataPlane, log_dirs: Sequence[str]) -> None:
     async def close(index: int) -> None:
         try:
             closing = partial(plane.close, now_ms(), wall_ms(), index)
-            await close_in_thread(log_dirs[index], closing, patience_s=CLOSING_S)
+            await close_in_thread(log_dirs[index], closing, grace_s=CLOSING_S)
         except Exception as error:
             errors.append(error)
 

@@ -26,7 +26,7 @@ TICK_S: Final = 1.0
 CHECKPOINT_S: Final = 60.0
 """Kafka: log.flush.offset.checkpoint.interval.ms."""
 RECOVERY_RETRY_S: Final = 5.0
-RECOVERY_TOLD_S: Final = 2.0
+RECOVERY_PROGRESS_S: Final = 2.0
 """Interval between progress messages during a long log recovery."""
 CLEAN_STEP_BYTES: Final = 2 << 20
 """Bytes that compaction reads and writes per step, which takes a few milliseconds."""
@@ -56,7 +56,7 @@ async def maintain_logs(
     plane: DataPlane,
     settings: Callable[[], MaintenanceSettings],
     on_log_start: Callable[[str, int], None],
-    on_log_back: Callable[[str, int, int], None],
+    on_log_recovered: Callable[[str, int, int], None],
     assignments: DirectoryAssignments,
 ) -> None:
     """Maintain the logs of all partitions, until cancelled.
@@ -66,13 +66,13 @@ async def maintain_logs(
     Args:
         settings: Returns the current settings. It is called on every iteration.
         on_log_start: Called for partitions whose log start offset was advanced by retention.
-        on_log_back: Called with the high watermark for partitions that were offline and may have been truncated.
+        on_log_recovered: Called with the high watermark for partitions that were offline and may have been truncated.
         assignments: Notified when logs go offline and when they recover.
     """
     from ottla._native import LogMaintenance
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_tick, plane, nursery, partial(_bring_back, plane, on_log_back, assignments))
+        nursery.start_soon(_tick, plane, nursery, partial(_recover_log, plane, on_log_recovered, assignments))
         for log_dir in range(len(plane.log_dirs())):
             maintenance = LogMaintenance(plane, log_dir, dedupe_buffer_bytes=settings().cleaner_dedupe_buffer_bytes)
             nursery.start_soon(_write_checkpoints, plane, log_dir)
@@ -83,15 +83,15 @@ async def maintain_logs(
 
 def log_warnings(plane: DataPlane) -> None:
     """Log the data plane's warnings: problems that did not take a partition offline."""
-    for complaint in plane.warnings():
-        log.warning("log_complaint", reason=complaint)
+    for warning in plane.warnings():
+        log.warning("log_warning", reason=warning)
 
 
 async def log_recovery_progress(plane: DataPlane) -> None:
     """Periodically log the progress of long log recoveries, until cancelled."""
     known: set[tuple[str, int]] = set()
     while True:
-        await trio.sleep(RECOVERY_TOLD_S)
+        await trio.sleep(RECOVERY_PROGRESS_S)
         recovering = plane.recovering()
         for topic, partition, done_bytes, total_bytes in recovering:
             if (topic, partition) in known:
@@ -101,7 +101,7 @@ async def log_recovery_progress(plane: DataPlane) -> None:
         known = {(topic, partition) for topic, partition, _, _ in recovering}
 
 
-async def _tick(plane: DataPlane, nursery: trio.Nursery, bring_back: Callable[[str, int], Awaitable[None]]) -> None:
+async def _tick(plane: DataPlane, nursery: trio.Nursery, recover_log: Callable[[str, int], Awaitable[None]]) -> None:
     full: set[str] = set()
     while True:
         await trio.sleep(TICK_S)
@@ -110,16 +110,16 @@ async def _tick(plane: DataPlane, nursery: trio.Nursery, bring_back: Callable[[s
         for path in sorted(full - full_before):
             log.error("log_dir_full", log_dir=path)
         for path in sorted(full_before - full):
-            log.info("log_dir_has_room", log_dir=path)
+            log.info("log_dir_has_space", log_dir=path)
         log_warnings(plane)
         for topic, partition, reason in plane.take_offline():
             log.error("log_offline", topic=topic, partition=partition, reason=reason)
-            nursery.start_soon(bring_back, topic, partition)
+            nursery.start_soon(recover_log, topic, partition)
 
 
-async def _bring_back(
+async def _recover_log(
     plane: DataPlane,
-    on_log_back: Callable[[str, int, int], None],
+    on_log_recovered: Callable[[str, int, int], None],
     assignments: DirectoryAssignments,
     topic: str,
     partition: int,
@@ -128,7 +128,7 @@ async def _bring_back(
     topic_id = bytes(16)
     while (offline := plane.partition(topic, partition)) is not None:
         topic_id = offline.topic_id
-        if must_be_whole := assignments.is_counted_on(topic, partition, topic_id):
+        if must_be_whole := assignments.must_recover_fully(topic, partition, topic_id):
             assignments.set_failed(topic, partition, topic_id, DIRECTORY_FAILED)  # first: recovery may hang
         try:
             await in_thread(partial(offline.reopen, wall_ms(), must_be_whole=must_be_whole))
@@ -138,8 +138,8 @@ async def _bring_back(
             assignments.set_failed(topic, partition, topic_id, DIRECTORY_LOST if is_lost else DIRECTORY_FAILED)
             await trio.sleep(RECOVERY_RETRY_S)
         else:
-            log.info("log_back", topic=topic, partition=partition)
-            on_log_back(topic, partition, offline.offsets().high_watermark)
+            log.info("log_recovered", topic=topic, partition=partition)
+            on_log_recovered(topic, partition, offline.offsets().high_watermark)
             break
     assignments.set_failed(topic, partition, topic_id, None)
 

@@ -14,7 +14,7 @@ from ottla._common.topics import METADATA_TOPIC
 from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.storage.data_dirs import InvalidDataDirectory
-from ottla.broker.storage.held_partitions import HeldPartitions
+from ottla.broker.storage.partition_inventory import PartitionInventory
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane
@@ -24,7 +24,7 @@ log = EventLog("logs")
 Find = Callable[[str], TopicImage | None]
 
 
-def set_strays_aside(plane: DataPlane, find: Find, held: HeldPartitions, node_id: int) -> None:
+def rename_strays(plane: DataPlane, find: Find, inventory: PartitionInventory, node_id: int) -> None:
     """Rename the partition directories that match no topic from `find`. Blocking; call it before serving.
 
     Replicas that were reassigned to other brokers while this one was down are deleted.
@@ -43,26 +43,26 @@ def set_strays_aside(plane: DataPlane, find: Find, held: HeldPartitions, node_id
             if (
                 topic is None
                 or index not in topic.partitions
-                or not held.is_of(topic.topic_id.bytes, path, name, index)
+                or not inventory.is_of(topic.topic_id.bytes, path, name, index)
             ):
-                _set_aside(plane, log_dir, name, index)
+                _rename_stray(plane, log_dir, name, index)
             elif node_id not in topic.partitions[index].replicas:
                 log.info("reassigned_partition_deleted", topic=name, partition=index)
                 plane.discard_partition(log_dir, name, index)
             elif other := holders.get((name, index)):
-                said = f"{name}-{index} is in two log directories, {other} and {path}: remove one of them"
-                raise InvalidDataDirectory(said)
+                problem = f"{name}-{index} is in two log directories, {other} and {path}: remove one of them"
+                raise InvalidDataDirectory(problem)
             else:
                 holders[name, index] = path
 
 
-def make_way(plane: DataPlane, topic: str, partition: int) -> None:
+def rename_conflicting_partition(plane: DataPlane, topic: str, partition: int) -> None:
     """Rename the directory of an earlier topic of this name. Blocking. May raise `OSError`."""
     for log_dir, info in enumerate(plane.log_dirs()):
         if (topic, partition) in info["partitions"]:
-            _set_aside(plane, log_dir, topic, partition)
+            _rename_stray(plane, log_dir, topic, partition)
 
 
-def _set_aside(plane: DataPlane, log_dir: int, topic: str, partition: int) -> None:
+def _rename_stray(plane: DataPlane, log_dir: int, topic: str, partition: int) -> None:
     path = plane.set_partition_aside(log_dir, topic, partition)
-    log.warning("stray_partition_set_aside", topic=topic, partition=partition, directory=str(path))
+    log.warning("stray_partition_renamed", topic=topic, partition=partition, directory=str(path))

@@ -64,13 +64,13 @@ class Storage:
                 on_log_start,
             )
 
-    def start_maintenance(self, services: trio.Nursery, on_log_back: Callable[[str, int, int], None]) -> None:
-        """Start retention, compaction, checkpoints and recovery. For `on_log_back` see `maintain_logs`."""
+    def start_maintenance(self, services: trio.Nursery, on_log_recovered: Callable[[str, int, int], None]) -> None:
+        """Start retention, compaction, checkpoints and recovery. For `on_log_recovered` see `maintain_logs`."""
         services.start_soon(
             maintain_logs,
             self._plane,
             lambda: MaintenanceSettings.of(self._metadata.broker_config),
             self._on_log_start,
-            on_log_back,
+            on_log_recovered,
             self.assignments,
         )

@@ -144,7 +144,7 @@ def test_brokers_that_are_stopped_one_after_the_other_hand_over_first(cluster: L
             for node in cluster.nodes.values():
                 await trio.sleep(0.5)
                 assert await trio.to_thread.run_sync(node.terminate) == 0
-                assert "let_go" in node.output_path.read_text()
+                assert "controlled_shutdown_complete" in node.output_path.read_text()
                 await trio.to_thread.run_sync(node.start)
                 await wait_in_sync(servers)
             nursery.cancel_scope.cancel()

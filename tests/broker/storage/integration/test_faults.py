@@ -249,11 +249,11 @@ def test_records_that_are_gone_are_told_of(whole: Path, tmp_path: Path) -> None:
     shutil.rmtree(data_dir / "topic-0")
     with broker, Wire(broker.port) as wire:
         assert wire.values("topic") == []
-    assert broker.output_path.read_text().count("partition_made_anew topic=topic partition=0") == 1
+    assert broker.output_path.read_text().count("partition_recreated_empty topic=topic partition=0") == 1
 
 
 @pytest.mark.parametrize(
-    ("end", "told"), [("terminate", "ERROR partition_made_anew"), ("kill", "WARNING partition_not_found")]
+    ("end", "told"), [("terminate", "ERROR partition_recreated_empty"), ("kill", "WARNING partition_not_found")]
 )
 def test_a_partition_that_is_gone_at_the_first_start_after_it_was_made_is_told_of(
     tmp_path: Path, end: str, told: str

@@ -68,7 +68,7 @@ def check_that_b_is_out_of_reach(disks: Disks, wire: Wire, placed: dict[str, lis
         (seen,) = wire.ask(ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, wanted).topics[0].partitions
         assert (seen.leader_id, seen.offline_replicas) == (-1, seen.replica_nodes)
     assert f"count={len(placed['b'])}" in disks.log()
-    assert "partition_made_anew" not in disks.log()
+    assert "partition_recreated_empty" not in disks.log()
 
 
 def check_that_all_is_there(wire: Wire, placed: dict[str, list[str]]) -> None:
@@ -109,7 +109,7 @@ def test_what_is_on_a_dead_disk_waits_for_it_and_all_else_is_served(disks: Disks
         with Wire(broker.port) as wire:
             check_that_all_is_there(wire, placed)
             assert [wire.values(f"new-{n}") for n in range(3)] == [[b"new"]] * 3
-        assert "stray_partition_set_aside" in disks.log()
+        assert "stray_partition_renamed" in disks.log()
 
 
 @pytest.mark.parametrize("is_clean", [True, False], ids=["stopped", "killed"])
@@ -236,7 +236,7 @@ def test_a_topic_that_was_made_again_while_its_disk_was_away_is_the_new_one(disk
                 for topic in others:
                     assert wire.values(topic) == [topic.encode()]
             broker.kill()
-        assert disks.log().count(f"stray_partition_set_aside topic={again} partition=0") == 1
+        assert disks.log().count(f"stray_partition_renamed topic={again} partition=0") == 1
 
 
 def test_a_partition_in_two_directories_is_told_of_at_the_start(disks: Disks) -> None:

@@ -37,7 +37,7 @@ STOP_S = 10.0
 GIVE_UP_S = 30.0
 CLEAN = ".kafka_cleanshutdown"
 HELD_UP_S = 6.0
-"""Longer than the metadata waits for a disk (`PATIENCE_S`, once more if it had begun)."""
+"""Longer than the metadata waits for a disk (`STALL_TIMEOUT_S`, once more if it had begun)."""
 
 
 class StallingDisk:
@@ -374,7 +374,7 @@ def test_a_start_beside_a_disk_that_stalls_can_be_stopped(tmp_path: Path, slow_d
     assert len(failures) == 1
     assert broker.terminate() == 1
     said = broker.output_path.read_text().removeprefix(before)
-    assert "start_given_up" in said
+    assert "startup_aborted" in said
     assert "Traceback" not in said
     with broker, Wire(broker.port) as wire:
         assert [wire.values(topic) for topic in topics.values()] == [[b"0"], [b"0"]]

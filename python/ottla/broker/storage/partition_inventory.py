@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 PARTITION_METADATA: Final = "partition.metadata"
 
 
-class HeldPartitions:
+class PartitionInventory:
     """The partitions found at startup. An unknown topic id is None, and matches any id."""
 
     def __init__(self, held: Mapping[tuple[str, int], Mapping[str, bytes | None]]) -> None:
@@ -26,7 +26,7 @@ class HeldPartitions:
         self._held = held
 
     @classmethod
-    def look(cls, log_dirs: Sequence[LogDirInfo]) -> HeldPartitions:
+    def scan(cls, log_dirs: Sequence[LogDirInfo]) -> PartitionInventory:
         """List the partitions, and read their topic ids if there are several directories. Blocking."""
         held: dict[tuple[str, int], dict[str, bytes | None]] = {}
         for log_dir in log_dirs:
