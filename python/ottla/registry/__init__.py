@@ -1,4 +1,4 @@
-"""A schema registry with Confluent's REST API, kept in a compacted topic in Confluent's format.
+"""A schema registry with Confluent's REST API, stored in a compacted topic in Confluent's format.
 
-`subjects` decides (pure), `formats` reads the schema languages (pure), `topic` keeps the records, `rest` answers HTTP.
+`subjects`, `changes` and `formats` are sans-I/O. `topic` stores the records, and `rest` serves HTTP.
 """

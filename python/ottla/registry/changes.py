@@ -1,4 +1,4 @@
-"""PURE. What a request changes: each function checks it and returns the records to write, and the answer."""
+"""Write operations. Each function validates a request and returns the records to write and the response."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ Records = list[tuple[bytes, bytes | None]]
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """`records` are to be written together and in this order; only then is `answer` true."""
+    """Records to write together and in order, and the response to send after they are written."""
 
     answer: Any
     records: Records = field(default_factory=list)
@@ -75,10 +75,10 @@ class SchemaRequest:
 
 
 def _int32(value: Any) -> int:
-    """A number of the protocol: serializers write ids in four bytes. Raises ValueError, TypeError."""
+    """Parse a 32-bit integer, the size of a schema id on the wire. Raise ValueError or TypeError if invalid."""
     number = int(value)
     if abs(number) > VERSION_MAX:
-        raise ValueError(f"{number} is past 2^31-1")
+        raise ValueError(f"{number} exceeds 2^31-1")
     return number
 
 
@@ -89,7 +89,7 @@ def _text(parsed: ParsedSchema, normalize: bool) -> str:
 def lookup(
     state: Subjects, subject: str, request: SchemaRequest, *, normalize: bool = False, deleted: bool = False
 ) -> SchemaRecord:
-    """The version of the subject that has this schema. Raises RegistryError."""
+    """Return the version of the subject that has this schema, or raise `RegistryError`."""
     versions = state.existing(subject, deleted=deleted)
     request = replace(request, references=state.dated(request.references))
     parsed = state.parsed(request.schema_type, request.schema, request.references)
@@ -114,7 +114,7 @@ def _same(
 def incompatibilities(
     state: Subjects, subject: str, request: SchemaRequest, versions: Sequence[SchemaRecord]
 ) -> list[str]:
-    """Why the schema may not follow these versions, by the subject's level. Raises RegistryError."""
+    """Return the reasons why the schema is incompatible with `versions` at the subject's compatibility level."""
     parsed = state.parsed(request.schema_type, request.schema, request.references)
     level = state.level(subject)
     if level == "NONE" or not versions:
@@ -133,7 +133,7 @@ def incompatibilities(
 
 
 def register(state: Subjects, subject: str, request: SchemaRequest, *, normalize: bool = False) -> Change:
-    """Give the schema a version in the subject, and an id, unless it has them. The answer is its record."""
+    """Register the schema under the subject, unless it is already registered. The response is its record."""
     mode = state.mode(subject)
     importing = mode in IMPORTING
     if mode.startswith("READONLY") or (request.id >= 0 and not importing):
@@ -174,7 +174,7 @@ def register(state: Subjects, subject: str, request: SchemaRequest, *, normalize
 
 
 def _id_of(state: Subjects, request: SchemaRequest, parsed: ParsedSchema, *, normalize: bool) -> int:
-    """A schema has one id, whatever subjects it is in."""
+    """Return the schema's existing id, which is the same in all subjects, or a new id."""
     wanted = _text(parsed, normalize), request.schema_type, request.references, request.extra
     for record in state.records(deleted=True):
         if (record.schema, record.schema_type, record.references, record.extra) == wanted:
@@ -188,7 +188,7 @@ def _may_write(state: Subjects, subject: str) -> None:
 
 
 def delete_version(state: Subjects, subject: str, version: int, *, permanent: bool = False) -> Change:
-    """Deleted versions stay readable by id; permanent deletion comes second. The answer is the version."""
+    """Delete a version. A soft delete keeps it readable by id, and must precede a permanent delete."""
     _may_write(state, subject)
     if not state.of(subject, deleted=True):
         raise subject_not_found(subject)
@@ -208,7 +208,7 @@ def delete_version(state: Subjects, subject: str, version: int, *, permanent: bo
 
 
 def delete_subject(state: Subjects, subject: str, *, permanent: bool = False) -> Change:
-    """The answer is the list of versions that went."""
+    """Delete a subject. The response lists the deleted versions."""
     _may_write(state, subject)
     everything = state.of(subject, deleted=True)
     if not everything:
@@ -245,7 +245,7 @@ def _forget_settings(state: Subjects, subject: str) -> Records:
 
 
 def set_config(state: Subjects, subject: str | None, body: object) -> Change:
-    """The answer is the request, as Confluent's registry gives it back."""
+    """Update a configuration. The response echoes the request, as in Confluent's registry."""
     if not isinstance(body, dict):
         raise RegistryError(422, "Invalid request: an object was expected")
     settings = {k: v for k, v in body.items() if v is not None}
@@ -273,7 +273,7 @@ def set_config(state: Subjects, subject: str | None, body: object) -> Change:
 
 
 def delete_config(state: Subjects, subject: str | None) -> Change:
-    """The answer is what was set."""
+    """Delete a configuration. The response is the previous value."""
     if subject not in state.configs:
         if subject is not None:
             raise subject_not_found(subject)
@@ -301,7 +301,7 @@ def delete_mode(state: Subjects, subject: str | None) -> Change:
 
 
 def test_compatibility(state: Subjects, subject: str, request: SchemaRequest, version: str | None) -> list[str]:
-    """Against one version, or by the level against those that count. Raises RegistryError."""
+    """Check compatibility with one version or, if `version` is None, with those that the level selects."""
     if version is None:
         return incompatibilities(state, subject, request, state.of(subject))
     wanted = parse_version(version)

@@ -1,10 +1,10 @@
-"""Errors of the registry, with the codes that clients look at."""
+"""Registry errors, with the error codes that clients expect."""
 
 from __future__ import annotations
 
 
 class RegistryError(Exception):
-    """A refused request. `code` has the HTTP status in its first three digits: 40401 is a 404."""
+    """A rejected request. The first three digits of `code` are the HTTP status: 40401 is a 404."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)

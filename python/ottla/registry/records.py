@@ -1,4 +1,4 @@
-"""PURE. Records of the schemas topic: JSON keys and values as Confluent's registry writes them."""
+"""Records of the schemas topic: JSON keys and values in Confluent's format."""
 
 from __future__ import annotations
 
@@ -12,18 +12,20 @@ SCHEMA: Final = "SCHEMA"
 CONFIG: Final = "CONFIG"
 MODE: Final = "MODE"
 MAGIC: Final = {SCHEMA: 1}
-"""The version of a key's format; 0 for the others."""
+"""The key format version by key type. The default is 0."""
 
 
 def to_json(value: object) -> str:
-    """Compact JSON with text as it is."""
+    """Serialize to compact JSON without escaping non-ASCII characters."""
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False)
 
 
 def from_json(text: str | bytes) -> Any:
-    """What JSON says that can be written again, here and elsewhere.
+    """Parse JSON, accepting only values that can be serialized again.
 
-    Raises: ValueError, also for numbers past the range of a double, half a surrogate pair, and too deep a nesting.
+    Raises:
+        ValueError: The JSON is invalid, has a number outside the range of a double or a lone surrogate, or is nested
+            too deeply.
     """
     try:
         value = json.loads(text)
@@ -34,7 +36,7 @@ def from_json(text: str | bytes) -> Any:
 
 
 def encode_key(keytype: str, subject: str | None = None, version: int | None = None) -> bytes:
-    """The fields stand in a fixed order: compaction compares bytes."""
+    """Encode a record key. The field order is fixed because compaction compares keys as bytes."""
     key: dict[str, object] = {"keytype": keytype}
     if subject is not None:
         key["subject"] = subject
@@ -45,7 +47,7 @@ def encode_key(keytype: str, subject: str | None = None, version: int | None = N
 
 @dataclass(frozen=True, slots=True)
 class SchemaReference:
-    """`name` is what the schema imports or refers to; subject and version say where it is registered."""
+    """A reference to a registered schema. `name` is the name under which the referring schema imports it."""
 
     name: str
     subject: str
@@ -67,7 +69,7 @@ class SchemaRecord:
     references: tuple[SchemaReference, ...] = ()
     deleted: bool = False
     extra: dict[str, Any] = field(default_factory=dict)
-    """What else the value had: metadata and rule sets are kept and handed out as they came."""
+    """Other fields of the value, such as metadata and rule sets. They are stored and returned unchanged."""
 
     @classmethod
     def from_dict(cls, value: dict[str, Any]) -> SchemaRecord:
@@ -98,7 +100,7 @@ class SchemaRecord:
         )
 
     def encode(self) -> tuple[bytes, bytes]:
-        """Key and value."""
+        """Return the record's key and value."""
         value: dict[str, object] = {"subject": self.subject, "version": self.version, "id": self.id}
         if self.schema_type != "AVRO":
             value["schemaType"] = self.schema_type

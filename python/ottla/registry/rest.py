@@ -1,4 +1,4 @@
-"""SHELL. The REST API of Confluent's schema registry."""
+"""The REST API, compatible with Confluent's schema registry."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def answer(content: object, status: int = 200) -> Response:
 
 
 def _whole(text: str) -> int:
-    """A number of an address. Raises RegistryError."""
+    """Parse an integer in a URL, or raise `RegistryError` (404)."""
     if not re.fullmatch(r"-?[0-9]{1,10}", text):
         raise RegistryError(404, "HTTP 404 Not Found")
     return int(text)
@@ -63,12 +63,12 @@ async def _body(request: Request) -> object:
 
 
 def _schema_type(record: SchemaRecord) -> dict[str, object]:
-    """Left out for Avro, which came first."""
+    """Return the `schemaType` field. It is omitted for Avro, the default."""
     return {} if record.schema_type == "AVRO" else {"schemaType": record.schema_type}
 
 
 class Pages:
-    """A method a resource. All raise RegistryError, which becomes the answer."""
+    """The request handlers, one for each resource. A `RegistryError` becomes the error response."""
 
     def __init__(self, topic: SchemasTopic) -> None:
         self._topic = topic
@@ -142,7 +142,8 @@ class Pages:
         subject, normalize = _subject(request), flag(request, "normalize")
         wanted = SchemaRequest.from_dict(await _body(request))
         record = await self._topic.change(lambda s: changes.register(s, subject, wanted, normalize=normalize))
-        # Without the text: confluent-kafka would keep it in place of the form in which it asks for Protobuf schemas.
+        # Omit the schema text: confluent-kafka would cache it instead of the serialized form that it needs for
+        # Protobuf.
         return answer({"id": record.id, "version": record.version, "guid": guid_of(record)} | _schema_type(record))
 
     def _version(self, request: Request) -> SchemaRecord:

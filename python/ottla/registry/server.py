@@ -1,4 +1,4 @@
-"""SHELL. Runs a registry: its topic, and HTTP in front of it."""
+"""The registry server: the schemas topic and the HTTP endpoint."""
 
 from __future__ import annotations
 
@@ -24,7 +24,11 @@ async def run(
     allowed_hosts: Sequence[str] = (),
     on_ready: Callable[[str], None],
 ) -> None:
-    """Serve until SIGTERM or SIGINT. `on_ready` is told the address once the topic was read. Raises KafkaError."""
+    """Serve until SIGTERM or SIGINT. Call `on_ready` with the address after the topic has been read.
+
+    Raises:
+        KafkaError: The schemas topic cannot be created or read.
+    """
     schemas = SchemasTopic(bootstrap_servers, topic, timeout_ms=timeout_ms)
     stop = trio.Event()
 

@@ -1,4 +1,4 @@
-"""PURE. What is registered: built by replaying the records of the schemas topic, asked by everybody else."""
+"""The registry's in-memory state, built by replaying the schemas topic."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ DEFAULT_MODE: Final = "READWRITE"
 
 
 def parse_version(text: str) -> int:
-    """A version in a path: a number from 1, or "latest" (-1). Raises RegistryError."""
+    """Parse a version in a URL path: a positive integer or "latest" (-1). Raise `RegistryError` if invalid."""
     wanted = text.strip()
     if wanted.lower() == "latest" or wanted == "-1":
         return LATEST
@@ -46,23 +46,23 @@ def _parse(schema_type: str, text: str, references: tuple[tuple[str, str], ...])
 
 @dataclass(slots=True)
 class Subjects:
-    """The versions of all subjects, and the settings of each. The subject None stands for all."""
+    """The versions and settings of all subjects. The subject None holds the global settings."""
 
     versions: dict[str, dict[int, SchemaRecord]] = field(default_factory=dict)
     configs: dict[str | None, dict[str, Any]] = field(default_factory=dict)
     modes: dict[str | None, str] = field(default_factory=dict)
     max_id: int = 0
     warnings: list[str] = field(default_factory=list)
-    """Records that were not understood, for the log."""
+    """Messages about records that could not be parsed, for the log."""
 
     def replay(self, key: bytes | None, value: bytes | None) -> None:
-        """Apply a record of the topic. One that is not understood is left out and named in `warnings`."""
+        """Apply a record of the topic. An invalid record is skipped and reported in `warnings`."""
         try:
             fields = json.loads(key or b"")
             content = None if value is None else json.loads(value)
             self._apply(fields["keytype"], fields, content)
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-            self.warnings.append(f"a record of the schemas topic was left out: {error!r}, key {key!r}")
+            self.warnings.append(f"skipped an invalid record of the schemas topic: {error!r}, key {key!r}")
 
     def _apply(self, keytype: str, key: dict[str, Any], value: dict[str, Any] | None) -> None:
         subject = key.get("subject")
@@ -93,25 +93,25 @@ class Subjects:
             for name in [n for n in self.versions if subject in (None, n)]:
                 del self.versions[name]
 
-    # Questions
+    # Queries
 
     def records(self, *, deleted: bool = False) -> Iterator[SchemaRecord]:
         for subject in sorted(self.versions):
             yield from self.of(subject, deleted=deleted)
 
     def of(self, subject: str, *, deleted: bool = False) -> list[SchemaRecord]:
-        """The versions of a subject, oldest first."""
+        """Return the versions of a subject, oldest first."""
         return [r for _, r in sorted(self.versions.get(subject, {}).items()) if deleted or not r.deleted]
 
     def existing(self, subject: str, *, deleted: bool = False) -> list[SchemaRecord]:
-        """As `of`; raises RegistryError where there is none."""
+        """Like `of`, but raise `RegistryError` if the subject has no versions."""
         found = self.of(subject, deleted=deleted)
         if not found:
             raise subject_not_found(subject)
         return found
 
     def version(self, subject: str, version: int, *, deleted: bool = False) -> SchemaRecord:
-        """Raises RegistryError: 40401 where the subject is missing, 40402 where only the version is."""
+        """Return one version, or raise `RegistryError`: 40401 for an unknown subject, 40402 for an unknown version."""
         found = self.existing(subject, deleted=deleted)
         if version == LATEST:
             return found[-1]
@@ -121,7 +121,7 @@ class Subjects:
         raise version_not_found(version)
 
     def with_id(self, schema_id: int) -> list[SchemaRecord]:
-        """All versions with that id, also deleted ones: their data is still to be read. Raises RegistryError."""
+        """Return all versions with this id, or raise `RegistryError`. Deleted ones count, to keep data readable."""
         found = [r for r in self.records(deleted=True) if r.id == schema_id]
         if not found:
             raise schema_not_found(schema_id)
@@ -157,9 +157,9 @@ class Subjects:
         return everywhere if everywhere == "READONLY_OVERRIDE" else self.modes.get(subject, everywhere)
 
     def parsed(self, schema_type: str, text: str, references: Iterable[SchemaReference]) -> ParsedSchema:
-        """Raises RegistryError 42201 for what is no schema, or refers to what is not registered."""
+        """Parse a schema. Raise `RegistryError` 42201 if it is invalid or has an unregistered reference."""
         if schema_type not in FORMATS:
-            raise invalid_schema(f"Invalid schema type {schema_type}: known are {', '.join(FORMATS)}")
+            raise invalid_schema(f"Invalid schema type {schema_type}: the supported types are {', '.join(FORMATS)}")
         texts: dict[str, str] = {}
         self._collect(references, texts, ())
         try:
@@ -168,7 +168,7 @@ class Subjects:
             raise invalid_schema(f"Invalid schema of type {schema_type}: {error}") from error
 
     def dated(self, references: Iterable[SchemaReference]) -> tuple[SchemaReference, ...]:
-        """With the version that "latest" (-1) is now: what is kept always means the same. Raises RegistryError."""
+        """Resolve "latest" (-1) to the current version, so that a stored reference never changes its meaning."""
         return tuple(replace(r, version=self._referred(r).version) if r.version == LATEST else r for r in references)
 
     def _referred(self, reference: SchemaReference) -> SchemaRecord:
@@ -190,7 +190,7 @@ class Subjects:
 
 
 def guid_of(record: SchemaRecord) -> str:
-    """The same in every registry: a digest of the text and of what it refers to."""
+    """Return the schema's GUID: a digest of its text and references, which is the same in every registry."""
     digest = hashlib.md5(record.schema.encode(), usedforsecurity=False)
     for reference in record.references:
         digest.update(

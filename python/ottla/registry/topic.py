@@ -1,4 +1,4 @@
-"""SHELL. Keeps `Subjects` equal to the schemas topic, and writes what requests change."""
+"""Storage in the schemas topic: replays the topic into `Subjects` and writes changes to it."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ log = logging.getLogger("ottla.registry")
 
 REPLICATION_FACTOR: Final = 3
 NOOP: Final[tuple[bytes, bytes | None]] = (encode_key("NOOP"), None)
-"""Changes nothing: whoever has read it has read all that was written before."""
+"""A barrier record. After reading it back, the registry has read all earlier writes."""
 
 
 class SchemasTopic:
-    """One registry writes to a topic at a time: ids are given by what has been read of it.
+    """The schemas topic. Only one registry may write to it at a time, because ids are assigned from the local state.
 
-    `run` has to run; `change` works once `ready` is set.
+    `change` requires that `run` is running and `ready` is set.
     """
 
     def __init__(self, servers: str, topic: str, *, timeout_ms: int) -> None:
@@ -39,11 +39,11 @@ class SchemasTopic:
         self._applied = anyio.Event()
         self._next_offset = 0
         self._is_behind = True
-        """Whether something was written of which nobody knows what became of it."""
+        """Whether there may be a write with an unknown outcome."""
         self._producer: Producer
 
     async def run(self) -> None:
-        """Make the topic if it is missing, read it, and follow it. Raises KafkaError where that cannot be."""
+        """Create the topic if it is missing, then consume it until cancelled. Raise `KafkaError` on failure."""
         await self._make_topic()
         partition = TopicPartition(self._topic, 0)
         async with (
@@ -93,7 +93,7 @@ class SchemasTopic:
                 log.warning("still reading %s: %s", self._topic, error.message)
 
     async def change(self, decide: Callable[[Subjects], Change]) -> Any:
-        """Decide on all that was written before, write, and return the answer when it is true. Raises RegistryError."""
+        """Run `decide` on the up-to-date state, write its records and return its response, or raise `RegistryError`."""
         async with self._lock:
             if self._is_behind:
                 await self._settle()
@@ -107,7 +107,7 @@ class SchemasTopic:
         self._is_behind = False
 
     async def _write(self, records: Records) -> None:
-        """Return when the records are written and replayed."""
+        """Write the records and wait until they have been replayed."""
         self._is_behind = True
         try:
             with anyio.fail_after(self._timeout_ms / 1000):
@@ -118,7 +118,7 @@ class SchemasTopic:
                 while self._next_offset <= offsets[-1]:
                     await self._applied.wait()
         except TimeoutError:
-            discard_cancelled_errors(self._producer)  # a later write must not fail for this one
+            discard_cancelled_errors(self._producer)  # a later write must not fail with this write's error
             raise RegistryError(50002, f"Write to {self._topic} timed out after {self._timeout_ms} ms") from None
         except KafkaError as error:
             code = 42209 if error.code in (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE) else 50001

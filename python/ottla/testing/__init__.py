@@ -1,1 +1,1 @@
-"""Helpers for tests of programs that use a broker, and of the broker itself."""
+"""Test helpers for Kafka applications and for the broker itself."""

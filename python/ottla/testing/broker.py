@@ -1,4 +1,4 @@
-"""A broker for a test in a process of its own, which may be killed. `EmbeddedBroker` is one in this process."""
+"""A test broker in a subprocess, which a test can kill. For an in-process broker, see `EmbeddedBroker`."""
 
 from __future__ import annotations
 
@@ -18,36 +18,58 @@ __all__ = ["BrokerFailed", "BrokerProcess", "EmbeddedBroker"]
 
 
 class BrokerProcess:
-    """A broker in a process of its own; `kill` ends it as a crash would."""
+    """A broker in a subprocess, for crash tests.
+
+    As a context manager, it starts the broker on entry and shuts it down gracefully on exit. The subprocess does not
+    inherit `OTTLA_*` environment variables.
+
+    Args:
+        data_dir: The data directory. It is kept after the broker stops.
+        port: The client port on 127.0.0.1; 0 picks a free one.
+        settings: Broker settings, with the keys of `server.properties`.
+
+    Attributes:
+        output_path: The file that receives the broker's log, `<data_dir>.log`.
+    """
 
     def __init__(self, data_dir: Path, *, port: int = 0, settings: Mapping[str, str] | None = None) -> None:
         self.data_dir = data_dir
         self.settings = dict(settings or {})
         self.port = port
-        """0 until `start` knows which one was picked; later starts use that one."""
+        """The client port. If 0, the first startup sets it, and restarts reuse it."""
         self.output_path = data_dir.parent / f"{data_dir.name}.log"
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
     def bootstrap_servers(self) -> str:
+        """The `host:port` address for any Kafka client."""
         return f"127.0.0.1:{self.port}"
 
     @property
     def pid(self) -> int:
+        """The process id of the most recently launched broker."""
         assert self._process is not None
         return self._process.pid
 
     @property
     def is_running(self) -> bool:
+        """Whether the process is running."""
         return self._process is not None and self._process.poll() is None
 
     def start(self) -> BrokerProcess:
-        """Start, and return when it serves."""
+        """Start the broker and wait until it accepts connections.
+
+        Returns:
+            This object.
+
+        Raises:
+            BrokerFailed: The broker exited, or did not start within 30 seconds.
+        """
         self.launch()
         return self.wait_started()
 
     def launch(self) -> None:
-        """Start, and do not wait."""
+        """Start the process without waiting for it. Call `wait_started` next."""
         log_dirs = self.settings.get("log.dirs", str(self.data_dir))
         command = [sys.executable, "-P", "-m", "ottla.broker", "--data-dir", log_dirs, "--port", str(self.port)]
         for key, value in self.settings.items():
@@ -57,7 +79,17 @@ class BrokerProcess:
             self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=output, env=environment)
 
     def wait_started(self, *, timeout_s: float = START_TIMEOUT_S) -> BrokerProcess:
-        """Return when it serves. Raises: BrokerFailed."""
+        """Wait until the launched broker accepts connections.
+
+        Args:
+            timeout_s: Maximum time to wait, in seconds.
+
+        Returns:
+            This object.
+
+        Raises:
+            BrokerFailed: The broker exited, or did not start in time and was killed. The message quotes its log.
+        """
         assert self._process is not None
         line = self._first_line(self._process, timeout_s)
         if not line.startswith("listening on "):
@@ -74,18 +106,26 @@ class BrokerProcess:
         return process.stdout.readline().decode().strip() if ready else ""
 
     def send_signal(self, number: signal.Signals) -> None:
+        """Send a signal to the process, such as `SIGSTOP` to simulate a long pause."""
         assert self._process is not None
         self._process.send_signal(number)
 
     def kill(self) -> None:
-        """End it at once, as a crash would."""
+        """Simulate a crash: send SIGKILL and wait for the process to exit."""
         assert self._process is not None
         self._process.kill()
         self._process.wait()
         self._close_pipe()
 
     def terminate(self) -> int:
-        """Ask for a clean stop and return the exit status."""
+        """Shut the broker down gracefully with SIGTERM.
+
+        Returns:
+            The exit status of the process.
+
+        Raises:
+            subprocess.TimeoutExpired: The process did not exit within 30 seconds.
+        """
         assert self._process is not None
         self._process.send_signal(signal.SIGTERM)
         status = self._process.wait(timeout=STOP_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""A cluster on this machine, for tests and for looking at one: each node a process of its own, which may be killed."""
+"""A local cluster for tests and experiments. Each node is a subprocess that can be killed."""
 
 from __future__ import annotations
 
@@ -13,11 +13,13 @@ from types import TracebackType
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.embedded_broker import START_TIMEOUT_S, STOP_TIMEOUT_S
 
+__all__ = ["LocalCluster", "free_ports"]
+
 
 def free_ports(count: int) -> list[int]:
-    """Free ports of loopback, for servers that set SO_REUSEADDR.
+    """Return free loopback ports for servers that set SO_REUSEADDR.
 
-    Each is left with a connection in TIME_WAIT, so for a minute the kernel gives it to no other socket by itself.
+    Each port is left with a connection in TIME_WAIT, so the kernel does not assign it to another socket for a minute.
     """
     with contextlib.ExitStack() as held:
         sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
@@ -28,12 +30,17 @@ def free_ports(count: int) -> list[int]:
 
 
 class LocalCluster:
-    """Nodes 1 to `controllers` are broker and controller, those behind them brokers only.
+    """A cluster of broker processes on this host.
+
+    Nodes 1 to `controllers` are both broker and controller. The remaining nodes are brokers only.
 
     ```
     with LocalCluster(tmp_path, brokers=3) as cluster:
         cluster.nodes[2].kill()
     ```
+
+    Attributes:
+        nodes: The `BrokerProcess` of each node, by node id.
     """
 
     def __init__(
@@ -45,10 +52,14 @@ class LocalCluster:
         port: int = 0,
         settings: Mapping[str, str] | None = None,
     ) -> None:
-        """
+        """Configure the nodes without starting them.
+
         Args:
-            controllers: All brokers, but no more than 5 and an odd number, if nothing is said.
-            port: Of the first broker, the others follow; 0 picks free ones.
+            data_dir: The parent of the nodes' data directories, `node-<id>`.
+            brokers: The number of nodes.
+            controllers: The size of the quorum. The default is the largest odd number up to `brokers`, at most 5.
+            port: The first of the brokers' consecutive client ports; 0 picks free ports.
+            settings: Settings for every node, with the keys of `server.properties`.
         """
         controllers = min(brokers - 1 | 1, 5) if controllers is None else controllers
         ports = free_ports(brokers + controllers)
@@ -75,18 +86,23 @@ class LocalCluster:
 
     @property
     def bootstrap_servers(self) -> str:
+        """The comma-separated `host:port` addresses of all brokers."""
         return ",".join(node.bootstrap_servers for node in self.nodes.values())
 
     def start(self) -> LocalCluster:
-        """Start all nodes, and return when all serve. Raises: BrokerFailed."""
+        """Start all nodes, wait until they accept connections, and return this object.
+
+        Raises:
+            BrokerFailed: A node did not start.
+        """
         for node in self.nodes.values():
             node.launch()
         for node in self.nodes.values():
-            node.wait_started(timeout_s=START_TIMEOUT_S * len(self.nodes))  # they share the processors
+            node.wait_started(timeout_s=START_TIMEOUT_S * len(self.nodes))  # the nodes compete for CPU
         return self
 
     def end(self) -> None:
-        """Stop all nodes in order, at once; whatever takes too long is killed."""
+        """Shut down all nodes gracefully and concurrently. Kill those that still run after 30 seconds."""
         running = [node for node in self.nodes.values() if node.is_running]
         for node in running:
             node.send_signal(signal.SIGTERM)
@@ -96,7 +112,7 @@ class LocalCluster:
         self.stop()
 
     def stop(self) -> None:
-        """End whatever still runs, without waiting for anybody to take over."""
+        """Kill all running nodes, without a controlled shutdown."""
         for node in self.nodes.values():
             if node.is_running:
                 node.kill()

@@ -27,7 +27,7 @@ SETTINGS: Final[Mapping[str, str]] = {
     "share.coordinator.state.topic.num.partitions": "1",
     "transaction.state.log.num.partitions": "1",
 }
-"""What `embedded` sets unless told otherwise: members hear of each other at once, and time may pass without traffic."""
+"""The defaults of `embedded`: groups rebalance immediately, and advancing the clock closes no idle connection."""
 
 
 @overload
@@ -56,22 +56,34 @@ def embedded(
     settings: Mapping[str, str] | None = None,
     faults: bool = False,
 ) -> EmbeddedBroker | EmbeddedCluster:
-    """A broker in this process: `with ottla.embedded() as broker: Producer(broker.bootstrap_servers)`.
+    """Create a broker or a cluster that runs in this process.
 
-    It is the one of `ottla serve`, on a free port, set for tests: groups do not wait for more members, internal topics
-    have one partition.
+    It is the same broker as in `ottla serve`, with defaults for tests (`SETTINGS`): groups have no initial rebalance
+    delay, and internal topics have one partition. Start it with `with` or `async with`:
+
+    ```
+    with ottla.embedded() as broker:
+        Producer(broker.bootstrap_servers)
+    ```
 
     Args:
-        data_dir: Kept after the end. None: in memory, and gone after it.
-        brokers: More than one make an `EmbeddedCluster`.
-        port: Of the first broker; 0 picks free ones.
-        settings: By Kafka's keys.
-        faults: Have `broker.faults` fail, delay or lose requests by script.
-    Raises: InvalidConfig, ValueError.
+        data_dir: A data directory, which is kept on exit. If None, a temporary directory is used, in memory where
+            possible, and deleted on exit.
+        brokers: The number of brokers.
+        port: The client port of the first broker; further brokers use the following ports. 0 picks free ports.
+        settings: Broker settings, with the keys of `server.properties`. They override `SETTINGS`.
+        faults: Enables `broker.faults`, which fails, delays or drops selected requests.
+
+    Returns:
+        An `EmbeddedBroker`, or an `EmbeddedCluster` if `brokers` is greater than 1. It is not started yet.
+
+    Raises:
+        InvalidConfig: A setting is invalid.
+        ValueError: `brokers` is less than 1.
     """
     settings = {**SETTINGS, **(settings or {})}
     if brokers < 1:
-        raise ValueError(f"brokers={brokers}: it is 1 or more")
+        raise ValueError(f"brokers={brokers}: must be 1 or more")
     if brokers == 1:
         return EmbeddedBroker(data_dir, port=port, settings=settings, faults=faults)
     from ottla.testing.embedded_cluster import EmbeddedCluster

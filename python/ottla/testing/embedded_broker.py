@@ -24,6 +24,8 @@ from ottla.testing.fork import Owner, is_file_in, is_socket_on
 from ottla.testing.inspector import Inspector
 from ottla.testing.memory import new_directory
 
+__all__ = ["BrokerFailed", "Clock", "EmbeddedBroker"]
+
 START_TIMEOUT_S: Final = 30.0
 STOP_TIMEOUT_S: Final = 30.0
 
@@ -31,50 +33,67 @@ T = TypeVar("T")
 
 
 class BrokerFailed(Exception):
-    """The broker did not start, or did not end as it should."""
+    """The broker failed to start, failed while running, or is in the wrong state for the call."""
 
 
 class Clock:
-    """The time of brokers. `broker.clock.advance(seconds=45)` ends what ends by then: sessions, transactions,
-    retention."""
+    """The clock of an embedded broker or cluster, available as `broker.clock`.
+
+    `broker.clock.advance(seconds=45)` triggers the session, transaction and retention timeouts of the next 45 seconds.
+    """
 
     def __init__(self, brokers: Sequence[EmbeddedBroker]) -> None:
         self._brokers = brokers
 
     @property
     def ahead_ms(self) -> int:
-        """How far the broker is ahead of real time."""
+        """The offset of the broker's clock from real time, in milliseconds."""
         return self._brokers[0]._movable_clock.ahead_ms
 
     def advance(self, *, seconds: float = 0, minutes: float = 0, hours: float = 0, days: float = 0) -> None:
-        """Let time pass for the broker at once; return when it has done what was due.
+        """Advance the broker's clock, and wait until the broker has handled the timeouts that became due.
 
-        The sessions of all members end that are longer ago than that, also of those that are alive: they join again.
+        Every group session with a shorter timeout expires, even if its member is alive. Such members rejoin.
 
-        Records that a producer of any client stamps with the current time from now on carry the broker's time. The
-        broker cannot tell them from an explicit timestamp of the last ten seconds, so it shifts that too. Other
-        timestamps are stored as they were sent.
+        Afterwards, records that any producer stamps with the current time get the broker's time. The broker cannot
+        distinguish them from records with an explicit timestamp in the last ten seconds, so it shifts those too. Other
+        timestamps are stored unchanged.
+
+        Args:
+            seconds: Seconds to advance. All arguments are added up and rounded to milliseconds.
+            minutes: Minutes to advance.
+            hours: Hours to advance.
+            days: Days to advance.
+
+        Raises:
+            ValueError: The total is negative.
+            ForkedBroker: Called in a forked child.
         """
         ms = round(1000 * (seconds + 60 * (minutes + 60 * (hours + 24 * days))))
         if ms < 0:
-            raise ValueError("time does not go back")
+            raise ValueError("the clock cannot go back: pass a duration of 0 or more")
         for broker in self._brokers:
             broker.check_process()
             if broker.is_serving:
                 broker._run_there(broker._movable_clock.advance, ms)
-            else:  # it finds the time passed when it is back
+            else:  # a stopped or frozen broker sees the new time when it resumes
                 broker._movable_clock.move(ms)
 
 
 class EmbeddedBroker(Owner, Inspector):
-    """A broker in a thread with an event loop of its own.
+    """A broker that runs in a thread of this process, on a dedicated event loop.
 
     ```
     with EmbeddedBroker(tmp_path) as broker:
         Producer(broker.bootstrap_servers)
     ```
 
-    `async with` does the same under asyncio and Trio. A forked child may connect to the broker, and not control it.
+    `async with` works under both asyncio and Trio. `ottla.embedded()` creates one with defaults for tests. A forked
+    child may connect to the broker, but the methods that control it raise `ForkedBroker` there.
+
+    Attributes:
+        data_dir: The data directory.
+        clock: The broker's clock, which a test can advance.
     """
 
     def __init__(
@@ -85,12 +104,17 @@ class EmbeddedBroker(Owner, Inspector):
         settings: Mapping[str, str] | None = None,
         faults: bool | Faults = False,
     ) -> None:
-        """Args:
-        data_dir: Kept after the end. None: in memory, and gone after it.
-        port: 0 picks one.
-        settings: By Kafka's keys.
-        faults: Have clients pass a front, where `broker.faults` fails, delays or loses requests.
-        Raises: InvalidConfig, OSError (the port of the front).
+        """Configure the broker without starting it.
+
+        Args:
+            data_dir: A data directory, which is kept on exit. If None, a temporary directory is used, in memory where
+                possible, and deleted on exit.
+            port: The client port on 127.0.0.1; 0 picks a free one.
+            settings: Broker settings, with the keys of `server.properties`.
+            faults: Routes clients through a proxy in which `broker.faults` fails, delays or drops requests.
+
+        Raises:
+            InvalidConfig: A setting is invalid.
         """
         super().__init__()
         self.data_dir: Path = new_directory() if data_dir is None else Path(data_dir)
@@ -113,22 +137,34 @@ class EmbeddedBroker(Owner, Inspector):
 
     @property
     def ready(self) -> Ready:
-        """The ids and listeners of the last startup. Raises: BrokerFailed, before the first one."""
+        """The ids and listeners of the most recent startup.
+
+        Raises:
+            BrokerFailed: The broker has never started.
+        """
         if self._ready is None:
             raise BrokerFailed("the broker has not started: use it inside `with ottla.embedded() as broker:`")
         return self._ready
 
     @property
     def port(self) -> int:
-        """The port for clients. Raises: BrokerFailed, before the first startup."""
+        """The port that clients connect to.
+
+        Raises:
+            BrokerFailed: The broker has never started.
+        """
         bound = self.ready.port
         return self._front_port if self._has_front else bound
 
     @property
     def faults(self) -> Faults:
-        """Scripted faults. Raises: ValueError, unless the broker was made with `faults=True`."""
+        """The fault injection API.
+
+        Raises:
+            ValueError: The broker was created without `faults=True`.
+        """
         if not self._has_front:
-            raise ValueError("faults need a broker that was made for them: ottla.embedded(faults=True)")
+            raise ValueError("fault injection is disabled: use ottla.embedded(faults=True)")
         return self._faults
 
     def _topic_id(self, topic: str) -> uuid.UUID | None:
@@ -136,23 +172,32 @@ class EmbeddedBroker(Owner, Inspector):
 
     @property
     def bootstrap_servers(self) -> str:
-        """`host:port` for any Kafka client. Raises: BrokerFailed, before the first startup."""
+        """The `host:port` address for any Kafka client.
+
+        Raises:
+            BrokerFailed: The broker has never started.
+        """
         return f"127.0.0.1:{self.port}"
 
     @property
     def is_serving(self) -> bool:
-        """Whether it runs and is not frozen."""
+        """Whether the broker is running and not frozen."""
         return self._thread is not None and self._thawed.is_set()
 
     def start(self) -> None:
-        """Start, and return when it serves: on the port that it had, if it ran before. Raises: BrokerFailed."""
+        """Start the broker and wait until it accepts connections. A restart reuses the previous port.
+
+        Raises:
+            BrokerFailed: The broker is already running, or failed to start.
+            OSError: With `faults=True`, the proxy cannot bind the port.
+        """
         self._launch()
         self._wait_started()
 
     def _launch(self) -> None:
         self.check_process()
         if self._thread is not None:
-            raise BrokerFailed("the broker runs already")
+            raise BrokerFailed("the broker is already running")
         if self._has_front:
             self._front = Front(self._faults, self._front_port)
             self._front_port = self._front.port
@@ -181,20 +226,31 @@ class EmbeddedBroker(Owner, Inspector):
         return {("127.0.0.1", self.port), ("localhost", self.port)}
 
     def stop(self) -> None:
-        """Stop as `ottla serve` does when it is asked to. Raises: BrokerFailed (also if it had failed before)."""
+        """Shut the broker down gracefully, as `ottla serve` does on SIGTERM. Do nothing if it is stopped.
+
+        Raises:
+            BrokerFailed: The broker failed during the shutdown or before it.
+        """
         self._end(self.server.stop)
 
     def kill(self) -> None:
-        """End it without a word to anybody: clients lose their connections, and the next start recovers the logs.
+        """Stop the broker abruptly. Clients lose their connections, and the next startup recovers the logs.
 
-        What had been written stays; to lose that, too, a broker needs a process of its own (`BrokerProcess.kill`).
+        Records that were already appended are kept. To simulate a process crash, use `BrokerProcess.kill`.
+
+        Raises:
+            BrokerFailed: The broker had failed before the call.
         """
         self._end(lambda: self._nursery.cancel_scope.cancel())  # noqa: PLW0108  # it may never have started
         for path in self.data_dir.glob("**/.kafka_cleanshutdown"):
             path.unlink()
 
     def freeze(self) -> None:
-        """Have it do nothing any more, with all connections open, until `thaw`."""
+        """Pause the broker until `thaw`. Its connections stay open, but it processes nothing.
+
+        Raises:
+            BrokerFailed: The broker is not running.
+        """
         self.check_process()
         if self._thawed.is_set():
             frozen, thawed = threading.Event(), threading.Event()
@@ -203,7 +259,7 @@ class EmbeddedBroker(Owner, Inspector):
             frozen.wait(STOP_TIMEOUT_S)
 
     def _rest(self, frozen: threading.Event, thawed: threading.Event) -> None:
-        plane = self.server.plane  # a controller has none
+        plane = self.server.plane  # None on a controller-only node
         if plane is not None:
             plane.pause(True)
         frozen.set()
@@ -213,7 +269,7 @@ class EmbeddedBroker(Owner, Inspector):
             plane.pause(False)
 
     def thaw(self) -> None:
-        """Have it go on."""
+        """Resume a frozen broker. Do nothing if it is not frozen."""
         self._thawed.set()
 
     def _end(self, end: Callable[[], None]) -> None:
@@ -252,7 +308,7 @@ class EmbeddedBroker(Owner, Inspector):
                 self._unregister()
 
     def _unregister(self) -> None:
-        """Not at `stop` or `kill`: a stopped broker keeps its address, and is still among its cluster's."""
+        """Unregister the addresses. Not done in `stop` or `kill`, because a stopped broker keeps its address."""
         if self._ready is not None:
             embedded_plaintext.difference_update(self._addresses())
 
@@ -265,6 +321,7 @@ class EmbeddedBroker(Owner, Inspector):
         await in_thread(partial(self.__exit__, kind, error, trace))
 
     def holds(self, descriptor: int) -> bool:
+        """Return whether a file descriptor is one of the broker's files or sockets."""
         ports = {self.port, self.ready.port} if self._ready is not None else set()
         return is_file_in(self.data_dir.resolve(), descriptor) or is_socket_on(ports, descriptor)
 
@@ -296,7 +353,7 @@ class EmbeddedBroker(Owner, Inspector):
         nursery.cancel_scope.cancel()
 
     def _run_there(self, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-        """Run a function on the broker's event loop and wait for it. Raises: what it raises; BrokerFailed."""
+        """Run a function on the broker's event loop and return its result, or raise its exception."""
         self.check_process()
         future: Future[T] = Future()
 
@@ -310,13 +367,13 @@ class EmbeddedBroker(Owner, Inspector):
         return future.result(timeout=STOP_TIMEOUT_S)
 
     def _call_soon(self, function: Callable[[], object]) -> None:
-        """Raises: BrokerFailed."""
+        """Schedule a call on the broker's event loop. Raise `BrokerFailed` if the loop is not running."""
         if self._thread is None:
-            raise BrokerFailed("the broker does not run")
+            raise BrokerFailed("the broker is not running")
         try:
             self._token.run_sync_soon(function)
         except trio.RunFinishedError:
-            raise BrokerFailed("the broker has ended") from None
+            raise BrokerFailed("the broker has stopped") from None
 
 
 def _listener(port: int) -> str:
@@ -324,9 +381,9 @@ def _listener(port: int) -> str:
 
 
 async def in_thread(work: Callable[[], T]) -> T:
-    """Run blocking work in a thread, to its end even if the caller is cancelled."""
+    """Run blocking work in a thread. It runs to completion even if the caller is cancelled."""
     import anyio
 
     with anyio.CancelScope(shield=True):
         return await anyio.to_thread.run_sync(work)
-    raise AssertionError("nobody cancels this scope")
+    raise AssertionError("unreachable: this scope is never cancelled")

@@ -18,20 +18,22 @@ from ottla.testing.faults import Faults
 from ottla.testing.inspector import Inspector
 from ottla.testing.memory import new_directory
 
+__all__ = ["EmbeddedCluster"]
+
 CONTROLLER_ID: Final = 3000
 _REPLICATED: Final = ("default", "offsets.topic", "transaction.state.log", "share.coordinator.state.topic")
 
 
 class EmbeddedCluster(Inspector):
-    """Brokers 1 to n and a controller, each in a thread of this process.
+    """Brokers 1 to n and one controller, each in a thread of this process. Create it with `ottla.embedded`.
 
     ```
     with ottla.embedded(brokers=3) as cluster:
         cluster.leader(cluster.create_topic()).kill()
     ```
 
-    The controller is a node of its own, so a test may kill any number of brokers. `LocalCluster` has real processes
-    and a quorum. Topics have up to three replicas unless told otherwise.
+    The controller is a separate node, so a test may kill any number of brokers. By default, topics have one replica on
+    each broker, up to three. For real processes and a controller quorum, use `LocalCluster`.
     """
 
     def __init__(
@@ -61,41 +63,56 @@ class EmbeddedCluster(Inspector):
         )
         script = Faults(lambda topic: self.admin.topics.describe(topic)[0].topic_id) if faults else False
         self.brokers: dict[int, EmbeddedBroker] = {}
-        """By node id. Each has `kill`, `stop`, `start`, `freeze` and `thaw`."""
+        """The brokers by node id. Each has `kill`, `stop`, `start`, `freeze` and `thaw`."""
         for node_id, free_port in enumerate(ports, 1):
             client_port = port + node_id - 1 if port else free_port
             own = {"node.id": str(node_id), "process.roles": "broker"}
-            if faults:  # followers must not meet the faults that are meant for clients
+            if faults:  # replication must bypass the faults that are meant for clients
                 own["listeners"] = f"PLAINTEXT://127.0.0.1:0,REPLICATION://127.0.0.1:{free_ports(1)[0]}"
                 own["inter.broker.listener.name"] = "REPLICATION"
             self.brokers[node_id] = EmbeddedBroker(
                 directory(node_id), port=client_port, settings=common | own, faults=script
             )
         self.clock: Clock = Clock(list(self.brokers.values()))
-        """Of all brokers. The controller keeps real time, so no broker loses its session."""
+        """The clock of all brokers. The controller stays on real time, so no broker's session expires."""
 
     @property
     def bootstrap_servers(self) -> str:
+        """The comma-separated `host:port` addresses of all brokers."""
         return ",".join(broker.bootstrap_servers for broker in self.brokers.values())
 
     @property
     def faults(self) -> Faults:
-        """Scripted faults, at whichever broker a request arrives. Raises: ValueError without `faults=True`."""
+        """The fault injection API. A fault applies at whichever broker receives the request.
+
+        Raises:
+            ValueError: The cluster was created without `faults=True`.
+        """
         return self.brokers[1].faults
 
     def leader(self, topic: str, partition: int = 0, *, timeout_s: float = 30) -> EmbeddedBroker:
-        """The broker that leads a partition; waits for one that is neither killed nor frozen. Raises: TimeoutError."""
+        """Return the leader of a partition, waiting for one that is running and not frozen.
+
+        Args:
+            topic: The topic name.
+            partition: The partition index.
+            timeout_s: Maximum time to wait, in seconds.
+
+        Raises:
+            TimeoutError: The partition had no such leader in time.
+            KafkaError: The topic does not exist.
+        """
         deadline_s = time.monotonic() + timeout_s
         while time.monotonic() < deadline_s:
             found = self.brokers.get(self.admin.topics.describe(topic)[0].partitions[partition].leader_id)
             if found is not None and found.is_serving:
                 return found
             time.sleep(0.02)
-        raise TimeoutError(f"{topic}-{partition} got no leader within {timeout_s} s")
+        raise TimeoutError(f"{topic}-{partition} had no leader within {timeout_s} s")
 
     @property
     def admin(self) -> Admin:
-        """An admin client that asks a broker that is neither killed nor frozen."""
+        """A synchronous admin client, bootstrapped from a broker that is running and not frozen."""
         return next((broker for broker in self.brokers.values() if broker.is_serving), self.brokers[1]).admin
 
     def __enter__(self) -> Self:
@@ -103,7 +120,7 @@ class EmbeddedCluster(Inspector):
             self.controller.start()
             for broker in self.brokers.values():
                 broker._launch()
-            with contextlib.ExitStack() as each:  # also the others, if one fails
+            with contextlib.ExitStack() as each:  # wait for all brokers, even if one fails
                 for broker in self.brokers.values():
                     each.callback(broker._wait_started)
             self._wait_acquainted()
@@ -117,7 +134,7 @@ class EmbeddedCluster(Inspector):
         for broker in self.brokers.values():
             while len(broker.admin.describe_cluster().brokers) < len(self.brokers):
                 if time.monotonic() > deadline_s:
-                    raise BrokerFailed("the brokers did not hear of each other")
+                    raise BrokerFailed("the brokers did not discover each other in time")
                 time.sleep(0.002)
 
     def __exit__(
@@ -125,7 +142,7 @@ class EmbeddedCluster(Inspector):
     ) -> None:
         if self.controller.is_inherited:
             return
-        with contextlib.ExitStack() as each:  # in reverse: the controller ends last
+        with contextlib.ExitStack() as each:  # runs in reverse order, so the controller stops last
             for node in (self.controller, *self.brokers.values()):
                 node.thaw()
                 each.callback(node._unregister)

@@ -1,4 +1,4 @@
-"""Expected records of `assert_records`, and found ones, as lines that are equal exactly if the records match."""
+"""Formatting for `assert_records`: expected and actual records become lines that are equal if they match."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 Data = bytes | str | int | float | bool | list[Any] | Mapping[str, Any] | None
 """A key or a value. Text, bytes and None are compared as bytes, everything else as JSON."""
 Expected = Data | tuple[Data, Data]
-"""A record: its value, its key and value, or some of its fields by the names that a `ConsumerRecord` gives them."""
+"""An expected record: a value, a (key, value) tuple, or a mapping of some `ConsumerRecord` fields."""
 
 _DATA_FIELDS: Final = frozenset({"key", "value", "raw_key", "raw_value"})
 _FIELDS: Final = _DATA_FIELDS | {"topic", "partition", "offset", "timestamp_ms", "headers", "leader_epoch"}
@@ -22,10 +22,10 @@ _FIELDS: Final = _DATA_FIELDS | {"topic", "partition", "offset", "timestamp_ms",
 def as_lines(
     expected: Sequence[Expected], found: Sequence[ConsumerRecord], *, in_any_order: bool
 ) -> tuple[list[str], list[str]]:
-    """Return the lines of both. A found record is shown in the form of the expected one that it matches."""
+    """Return the expected and the actual lines. An actual record is formatted like the expectation that it matches."""
     lines = [_line(one, None) for one in expected]
     unmatched = Counter(lines)
-    # Those with more fields go first, so that a loose expectation does not take the record of a precise one.
+    # Match expectations with more fields first, so that a loose one does not take the record of a precise one.
     forms = sorted({_form(one): one for one in expected}.items(), key=lambda item: -len(item[0]))
     shown = []
     for place, record in enumerate(found):
@@ -39,7 +39,7 @@ def as_lines(
 
 
 def _fields(expected: Expected) -> Mapping[str, Any]:
-    """What is expected of which field. A mapping with any other name than a field's is a JSON value."""
+    """Return the expected values by field. A mapping with a key that is not a field name is a JSON value."""
     if isinstance(expected, tuple):
         key, value = expected
         return {"key": key, "value": value}
@@ -53,7 +53,7 @@ def _form(expected: Expected) -> tuple[object, ...]:
 
 
 def _line(expected: Expected, record: ConsumerRecord | None) -> str:
-    """Show `record` in the form of `expected`; without a record, `expected` itself."""
+    """Format `record` with the fields of `expected`. If `record` is None, format `expected` itself."""
     fields = _fields(expected)
     texts = {}
     for name, wanted in fields.items():
@@ -83,12 +83,12 @@ def _is_json(value: object) -> bool:
 
 
 def _canonical(value: object) -> str:
-    """Raises: TypeError, if JSON cannot express the value."""
+    """Return the value as normalized JSON. Raise TypeError if it is not serializable."""
     return _parsed(json.dumps(value).encode())
 
 
 def _parsed(data: bytes | None) -> str:
-    """JSON without its spelling (spaces, order of names, 1.0 for 1); other data as it is."""
+    """Normalize JSON (whitespace, key order, 1.0 to 1). Return the `repr` of any other data."""
     try:
         return json.dumps(json.loads((data or b"").decode(), parse_float=_number), sort_keys=True, ensure_ascii=False)
     except ValueError:

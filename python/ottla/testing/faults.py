@@ -1,6 +1,6 @@
-"""Faults by script: a front before an embedded broker, which fails, delays or loses what a test names.
+"""Fault injection: a proxy in front of an embedded broker that fails, delays or drops selected requests.
 
-Clients connect to the front, and brokers and clients know no other address. What is not named passes as it is.
+The broker advertises only the proxy's address to clients. Requests that match no fault pass through unchanged.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ from ottla.broker.network.connection import CloseConnection
 from ottla.broker.network.dispatch import failure
 from ottla.errors import ErrorCode, NotFoundError
 
+__all__ = ["Fault", "Faults"]
+
 RECEIVE_BYTES: Final = 256 * 1024
 READING: Final = frozenset(
     {
@@ -35,16 +37,16 @@ READING: Final = frozenset(
         *(ApiKey.OFFSET_FOR_LEADER_EPOCH, ApiKey.DESCRIBE_GROUPS, ApiKey.DESCRIBE_CONFIGS),
     }
 )
-"""Requests that change nothing: they are carried out, and the answer is given errors."""
+"""Read-only APIs. To fail one, the proxy forwards the request and injects the error into the response."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Fault:
-    """What happens to the next requests that fit."""
+    """A scheduled fault, as returned by `Faults.fail`, `Faults.delay` and `Faults.drop`."""
 
     api: ApiKey
     left: int
-    """So many more requests."""
+    """The number of further requests that the fault applies to."""
     client_id: str | None
     topic: str | None
     topic_id: uuid.UUID | None
@@ -54,6 +56,7 @@ class Fault:
     drops: Literal["", "request", "answer"] = ""
 
     def fits(self, request: RequestFrame) -> bool:
+        """Return whether the fault applies to a request."""
         if self.left <= 0 or request.api is not self.api or self.client_id not in (None, request.client_id):
             return False
         if self.topic is None and self.partition is None:
@@ -66,20 +69,40 @@ class Fault:
 
 
 class Faults:
-    """`broker.faults.fail("Produce", "NOT_ENOUGH_REPLICAS", times=2)`. The one that was named first comes first."""
+    """The fault injection API of an embedded broker or cluster, available as `broker.faults`.
+
+    ```
+    broker.faults.fail("Produce", "NOT_ENOUGH_REPLICAS", times=2)
+    ```
+
+    A request triggers at most one fault: the oldest that matches. The fault applies to the whole request, including its
+    other partitions.
+    """
 
     def __init__(self, topic_id: Callable[[str], uuid.UUID | None]) -> None:
-        """Args: topic_id: Finds a topic's id, by which newer clients name it."""
+        """Create an empty schedule. `topic_id` resolves a topic name to the id that newer clients send instead."""
         self._topic_id = topic_id
         self._lock = threading.Lock()
         self.waiting: list[Fault] = []
-        """Those that have not met all their requests yet."""
+        """The pending faults, oldest first. A fault is removed after it has been triggered `times` times."""
 
     def fail(self, api: str | ApiKey, error: str | ErrorCode, *, times: int = 1, **where: Any) -> Fault:
-        """Answer the next requests of an API with an error, and do nothing else.
+        """Respond to the next requests of an API with an error. The requests have no effect on the broker.
+
+        A Produce request with `acks=0` has no response, so its connection is closed instead.
 
         Args:
-            where: `client_id=`, `topic=` and `partition=`: only requests of this client, or for this partition.
+            api: An `ApiKey` or its name, such as `"OffsetCommit"` or `"OFFSET_COMMIT"`.
+            error: An `ErrorCode` or its name, such as `"NOT_ENOUGH_REPLICAS"`.
+            times: The number of requests to fail.
+            **where: Filters that a request must match: `client_id`, `topic` and `partition`.
+
+        Returns:
+            The scheduled fault.
+
+        Raises:
+            ValueError: The API or the error is unknown, or `times` is less than 1.
+            TypeError: A filter is unknown.
         """
         if isinstance(error, str) and error not in ErrorCode.__members__:
             near = difflib.get_close_matches(error.upper(), ErrorCode.__members__, n=1, cutoff=0)[0]
@@ -88,27 +111,51 @@ class Faults:
         return self._add(api, times, where, error=code)
 
     def delay(self, api: str | ApiKey, *, seconds: float, times: int = 1, **where: Any) -> Fault:
-        """Hold the next requests of an API back, and what comes after them on the same connection."""
+        """Delay the next requests of an API. Later requests on the same connection wait for them.
+
+        Args:
+            api: An `ApiKey` or its name, such as `"Produce"`.
+            seconds: The delay of each request.
+            times: The number of requests to delay.
+            **where: Filters that a request must match: `client_id`, `topic` and `partition`.
+
+        Returns:
+            The scheduled fault.
+
+        Raises:
+            ValueError: The API is unknown, or `times` is less than 1.
+            TypeError: A filter is unknown.
+        """
         return self._add(api, times, where, delay_s=seconds)
 
     def drop(self, api: str | ApiKey, *, times: int = 1, is_carried_out: bool = False, **where: Any) -> Fault:
-        """Lose the next requests of an API together with their connections.
+        """Drop the next requests of an API and close their connections.
 
         Args:
-            is_carried_out: Lose the answers only: the client cannot know that the broker did what it was asked.
+            api: An `ApiKey` or its name, such as `"Produce"`.
+            times: The number of requests to drop.
+            is_carried_out: If true, the broker executes the request and only the response is dropped.
+            **where: Filters that a request must match: `client_id`, `topic` and `partition`.
+
+        Returns:
+            The scheduled fault.
+
+        Raises:
+            ValueError: The API is unknown, or `times` is less than 1.
+            TypeError: A filter is unknown.
         """
         return self._add(api, times, where, drops="answer" if is_carried_out else "request")
 
     def clear(self) -> None:
-        """Let everything pass from now on."""
+        """Remove all pending faults."""
         with self._lock:
             self.waiting.clear()
 
     def _add(self, api: str | ApiKey, times: int, where: dict[str, Any], **what: Any) -> Fault:
         if unknown := where.keys() - {"client_id", "topic", "partition"}:
-            raise TypeError(f"a fault has no {', '.join(sorted(unknown))}: client_id, topic and partition say where")
+            raise TypeError(f"unknown fault filter {', '.join(sorted(unknown))}: use client_id, topic or partition")
         if times < 1:
-            raise ValueError(f"times={times}: it is 1 or more")
+            raise ValueError(f"times={times}: must be 1 or more")
         topic, topic_id = where.get("topic"), None
         with contextlib.suppress(NotFoundError):  # the client under test may create it
             topic_id = None if topic is None else self._topic_id(topic)
@@ -125,7 +172,7 @@ class Faults:
         return fault
 
     def take(self, request: RequestFrame) -> Fault | None:
-        """The fault that a request meets."""
+        """Return the first fault that matches a request, if any, and count it as triggered. Called by the proxy."""
         with self._lock:
             for fault in self.waiting:
                 if fault.fits(request):
@@ -138,7 +185,7 @@ class Faults:
 
 @dataclass(frozen=True, slots=True)
 class _Expected:
-    """The next answer: the broker's, which may be given an error or lost, or one of our own."""
+    """A pending response: the broker's, which `fault` may alter or drop, or one that the proxy built."""
 
     request: RequestFrame
     fault: Fault | None = None
@@ -146,15 +193,15 @@ class _Expected:
 
 
 class Front:
-    """Listens from the start, and passes on from `run` on."""
+    """The proxy. It binds its port when created, and forwards connections while `run` is running."""
 
     def __init__(self, faults: Faults, port: int) -> None:
-        """Raises: OSError."""
         self._faults = faults
         self._listening = socket.create_server(("127.0.0.1", port), backlog=1024)
         self.port: Final = int(self._listening.getsockname()[1])
 
     def close(self) -> None:
+        """Close the listening socket."""
         self._listening.close()
 
     async def run(self, broker_port: int) -> None:
@@ -194,12 +241,12 @@ class Front:
                     if not await self._take(frame, broker, send):
                         break
                 else:
-                    await send.aclose()  # the answers may still leave
+                    await send.aclose()  # pending responses can still be sent
                     return
             nursery.cancel_scope.cancel()
 
     async def _take(self, frame: bytes, broker: trio.abc.Stream, send: trio.MemorySendChannel[_Expected]) -> bool:
-        """Pass a request on, or do what a fault says. False: the connection is lost."""
+        """Forward a request or apply its fault. Return False if the connection must be closed."""
         request = decode_request_frame(frame)
         fault = self._faults.take(request)
         is_answered = (
@@ -221,14 +268,14 @@ class Front:
 
 
 class _Frames:
-    """Cuts requests or responses out of a stream."""
+    """A reader of size-prefixed frames."""
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
         self._buffer = bytearray()
 
     async def next(self) -> bytes | None:
-        """The next one, without its size; None: the peer has ended."""
+        """Return the next frame without its size prefix, or None at the end of the stream."""
         buffer = self._buffer
         while len(buffer) < 4 or len(buffer) < 4 + int.from_bytes(buffer[:4], "big"):
             if not (data := await self._stream.receive_some(RECEIVE_BYTES)):
@@ -241,18 +288,18 @@ class _Frames:
 
 
 def _api(name: str | ApiKey) -> ApiKey:
-    """`Produce`, `OffsetCommit`, `OFFSET_COMMIT`."""
+    """Resolve an API name such as `OffsetCommit` or `OFFSET_COMMIT`."""
     if isinstance(name, ApiKey):
         return name
     wanted = name.replace("_", "").lower()
     for api in ApiKey:
         if api.name.replace("_", "").lower() == wanted:
             return api
-    raise ValueError(f"Kafka has no API {name!r}; Produce, Fetch, OffsetCommit and so on are some")
+    raise ValueError(f"Kafka has no API {name!r}: use a name such as Produce, Fetch or OffsetCommit")
 
 
 def _partitions(message: Any) -> Iterator[tuple[object, int | None]]:
-    """The topics (by name, or by id) and partitions that a request names, however its API calls them."""
+    """Yield the (topic name or id, partition) pairs in a request of any API."""
     for topics in (getattr(message, name, None) for name in ("topic_data", "topics")):
         for topic in topics or ():
             names = {getattr(topic, name, None) for name in ("name", "topic", "topic_id")} - {None, ""}
@@ -264,16 +311,16 @@ def _partitions(message: Any) -> Iterator[tuple[object, int | None]]:
 
 
 def _refusal(request: RequestFrame, code: ErrorCode) -> bytes:
-    """The answer to a request that was not carried out."""
-    answer = failure(request.api, request.version, code, "a fault of the test")
-    if isinstance(answer, CloseConnection):  # this response has errors only in its rows
+    """Build the error response to a request that is not forwarded."""
+    answer = failure(request.api, request.version, code, "injected fault")
+    if isinstance(answer, CloseConnection):  # this response has no top-level error code
         message = decode_request(request.api, request.version, request.body)
         answer = _mirrored(message_shape(request.api, request.version, "response"), message, code)
     return encode_response_frame(request.api, request.version, answer, correlation_id=request.correlation_id)
 
 
 def _mirrored(shape: StructShape, asked: Any, code: ErrorCode) -> Any:
-    """A response, or a row of one, that names what was asked for and has the error in each of its innermost rows."""
+    """Build a response, or a nested entry, that mirrors the request and has the error in each innermost entry."""
     is_row = isinstance(asked, Struct)
     given = structs.asdict(asked) if is_row else {}
     values: dict[str, Any] = {} if is_row else {shape.fields[0].name: asked}  # a bare name or index
@@ -293,7 +340,7 @@ def _has_errors(shape: StructShape) -> bool:
 
 
 def _with_error(request: RequestFrame, answer: bytes, fault: Fault) -> bytes:
-    """The broker's answer, with errors where it had none."""
+    """Inject the fault's error into the broker's response."""
     response = decode_response_frame(request.api, request.version, answer)
     assert fault.error is not None
     changed = _marked(response.message, fault.error, is_top=True)
@@ -301,7 +348,7 @@ def _with_error(request: RequestFrame, answer: bytes, fault: Fault) -> bytes:
 
 
 def _marked(message: Any, code: ErrorCode, *, is_top: bool = False) -> Any:
-    """The same with the error in its innermost rows; in itself, where there are none."""
+    """Return a copy with the error in its innermost entries, or at the top level if it has no entries."""
     changes: dict[str, Any] = {}
     for name, value in structs.asdict(message).items():
         if isinstance(value, tuple) and value and isinstance(value[0], Struct):

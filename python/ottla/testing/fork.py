@@ -1,7 +1,7 @@
-"""What a forked child does with the brokers of its parent: it lets go of their sockets, files and locks.
+"""Fork safety: a forked child releases the sockets, files and locks of its parent's brokers.
 
-The threads of a broker exist in the parent only. Its descriptors are copied, and would keep the port, the connections
-and the lock of the data directory when the parent's broker has ended.
+A broker's threads exist only in the parent. The inherited descriptors would keep the port, the connections and the data
+directory lock after the parent's broker has stopped.
 """
 
 from __future__ import annotations
@@ -14,18 +14,20 @@ from pathlib import Path
 from typing import Final
 from weakref import WeakSet
 
+__all__ = ["ForkedBroker"]
+
 DESCRIPTORS: Final = "/proc/self/fd"
 
 
 class ForkedBroker(RuntimeError):
-    """A broker of the parent process was used in a forked child."""
+    """A forked child tried to control a broker that runs in its parent process."""
 
     def __init__(self) -> None:
-        super().__init__("this broker runs in the parent process: a forked child may connect to it, and not control it")
+        super().__init__("this broker runs in the parent process: a forked child may connect to it, but not control it")
 
 
 class Owner:
-    """Something that belongs to the process that made it."""
+    """Base class for objects that only the process that created them may use."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -38,12 +40,12 @@ class Owner:
         return os.getpid() != self._process_id
 
     def check_process(self) -> None:
-        """Raises: ForkedBroker."""
+        """Raise `ForkedBroker` in a forked child."""
         if self.is_inherited:
             raise ForkedBroker
 
     def holds(self, descriptor: int) -> bool:
-        """Whether a descriptor of this process is one that the broker uses."""
+        """Return whether the broker uses this file descriptor."""
         raise NotImplementedError
 
 
@@ -51,7 +53,7 @@ _owners: WeakSet[Owner] = WeakSet()
 
 
 def is_socket_on(ports: Collection[int], descriptor: int) -> bool:
-    """Whether a descriptor is a TCP socket at one of this side's `ports`: a listener, or what it has accepted."""
+    """Return whether a descriptor is a listening or accepted TCP socket with a local port in `ports`."""
     if not stat.S_ISSOCK(os.fstat(descriptor).st_mode):
         return False
     sock = socket.socket(fileno=descriptor)
@@ -62,12 +64,12 @@ def is_socket_on(ports: Collection[int], descriptor: int) -> bool:
 
 
 def is_file_in(directory: Path, descriptor: int) -> bool:
-    """Whether a descriptor is a file in a directory, or that directory."""
+    """Return whether a descriptor refers to `directory` or to a file below it."""
     return Path(os.readlink(f"{DESCRIPTORS}/{descriptor}")).is_relative_to(directory)
 
 
 def _let_go() -> None:
-    """In the child: put /dev/null in the place of each descriptor, so that whoever closes its number closes that."""
+    """In the child, replace each broker descriptor with /dev/null, so that closing its number later is harmless."""
     inherited = [owner.holds for owner in _owners if owner.is_inherited]
     if not inherited or not os.path.isdir(DESCRIPTORS):
         return

@@ -1,6 +1,6 @@
-"""What a test says about the topics and groups of a broker, and a readable difference where it is not so.
+"""Test assertions about the topics and groups of a broker.
 
-Each assertion waits for what is on its way. A mismatch shows what was expected (`-`) and what was found (`+`).
+Each assertion polls until it holds or times out. A failure shows a diff of expected (`-`) and found (`+`) values.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from ottla.client import GroupDescription
     from ottla.client.sync import Admin
 
+__all__ = ["Inspector"]
+
 TIMEOUT_S: Final = 5.0
 LOOK_AGAIN_S: Final = 0.005
 
@@ -27,8 +29,14 @@ T = TypeVar("T")
 
 
 class Inspector:
-    """Looks into a broker as an administrator's client. Also for one of another process, and for Apache Kafka:
-    `Inspector("localhost:9092")`. Call it from a thread where the test has an event loop that must go on meanwhile."""
+    """Assertions and queries for any Kafka-compatible broker: `Inspector("localhost:9092")`.
+
+    Embedded brokers and clusters inherit these methods. All of them block, so call them in a thread if the test's event
+    loop must keep running. Call `close_clients` when you are done with an inspector that you created.
+
+    Args:
+        bootstrap_servers: Comma-separated `host:port` addresses.
+    """
 
     def __init__(self, bootstrap_servers: str = "") -> None:
         self._servers = bootstrap_servers
@@ -36,11 +44,12 @@ class Inspector:
 
     @property
     def bootstrap_servers(self) -> str:
+        """The comma-separated `host:port` addresses of the brokers."""
         return self._servers
 
     @property
     def admin(self) -> Admin:
-        """An administrator's client, opened on first use."""
+        """A synchronous admin client, opened on first use."""
         if self._admin is None:
             from ottla.client.sync import Admin
 
@@ -48,7 +57,7 @@ class Inspector:
         return self._admin
 
     def close_clients(self) -> None:
-        """Close what this has opened."""
+        """Close the admin client, if it is open. The next use opens a new one."""
         admin, self._admin = self._admin, None
         if admin is not None:
             admin.__exit__(None, None, None)
@@ -56,7 +65,19 @@ class Inspector:
     def create_topic(
         self, name: str | None = None, *, partitions: int = 1, configs: Mapping[str, str] | None = None
     ) -> str:
-        """Create a topic and return its name. None: one that no other test has. Raises: KafkaError."""
+        """Create a topic.
+
+        Args:
+            name: The topic name. If None, a unique name is generated.
+            partitions: The number of partitions.
+            configs: Topic settings, such as `{"cleanup.policy": "compact"}`.
+
+        Returns:
+            The topic name.
+
+        Raises:
+            KafkaError: The topic already exists, or the broker rejected a value.
+        """
         from ottla.client import NewTopic
 
         name = name or f"topic-{uuid.uuid4().hex[:12]}"
@@ -64,7 +85,18 @@ class Inspector:
         return name
 
     def records(self, topic: str, *, read_committed: bool = False) -> list[ConsumerRecord]:
-        """All records that a topic has now, partition by partition. Raises: KafkaError (there is no such topic)."""
+        """Read all records that are currently in a topic.
+
+        Args:
+            topic: The topic name.
+            read_committed: Skip aborted records and stop at the last stable offset.
+
+        Returns:
+            The records, ordered by partition and offset.
+
+        Raises:
+            KafkaError: The topic does not exist.
+        """
         from ottla.client import EARLIEST, LATEST
         from ottla.client.sync import Consumer
 
@@ -96,7 +128,7 @@ class Inspector:
         read_committed: bool = False,
         timeout_s: float = TIMEOUT_S,
     ) -> list[ConsumerRecord]:
-        """A topic has these records and no others; returns them.
+        """Assert that a topic contains exactly the expected records. A missing topic counts as empty.
 
         ```
         broker.assert_records("orders", ["first", ("ann", "second"), {"value": b"third", "headers": (("h", b"1"),)}])
@@ -104,9 +136,19 @@ class Inspector:
         ```
 
         Args:
-            expected: For each record its value, a tuple of key and value, or a mapping of some of its fields. A key or
-                value that is text, bytes or None is compared as bytes. Any other is compared with the record's JSON.
-            in_any_order: None: only where the topic has several partitions, whose records have no common order.
+            topic: The topic name.
+            expected: For each record, its value, a (key, value) tuple, or a mapping of some of its fields. A key or
+                value that is `str`, `bytes` or None is compared as bytes. Any other is compared as JSON.
+            in_any_order: Whether to ignore the order. If None, it is ignored if the records span several partitions.
+            read_committed: Skip aborted records and stop at the last stable offset.
+            timeout_s: Maximum time to wait for a match, in seconds.
+
+        Returns:
+            The records, ordered by partition and offset.
+
+        Raises:
+            AssertionError: The records still differ after `timeout_s`.
+            TypeError: `expected` is a mapping instead of a list, or has a value that is not JSON serializable.
         """
         __tracebackhide__ = True
         if isinstance(expected, Mapping):
@@ -125,9 +167,16 @@ class Inspector:
     def assert_committed(
         self, group_id: str, expected: Mapping[str | tuple[str, int], int | None], *, timeout_s: float = TIMEOUT_S
     ) -> None:
-        """A group has committed these offsets: `{("orders", 0): 10}`; None: none yet.
+        """Assert that a group has committed the expected offsets. Partitions that are not listed are ignored.
 
-        A topic without a partition stands for the sum of all its partitions' offsets: `{"orders": 10}`.
+        Args:
+            group_id: The group id.
+            expected: Offsets by (topic, partition), such as `{("orders", 0): 10}`. A topic name as key means the sum
+                over its partitions: `{"orders": 10}`. None means that no offset is committed.
+            timeout_s: Maximum time to wait for a match, in seconds.
+
+        Raises:
+            AssertionError: The offsets still differ after `timeout_s`.
         """
         __tracebackhide__ = True
 
@@ -152,8 +201,21 @@ class Inspector:
         topics: Sequence[str] | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> GroupDescription | None:
-        """A group is in this state ("Stable", "Empty", "Dead": there is none), has so many members, who read these
-        topics. What is None may be as it will. Returns its description."""
+        """Assert a group's state, size and topics. An argument that is None is not checked.
+
+        Args:
+            group_id: The group id.
+            state: The group state, such as `"Stable"` or `"Empty"`. A group that does not exist is `"Dead"`.
+            members: The number of members.
+            topics: All topics that the members consume, in any order.
+            timeout_s: Maximum time to wait for a match, in seconds.
+
+        Returns:
+            The group's description, or None if the broker does not know the group.
+
+        Raises:
+            AssertionError: The group still differs after `timeout_s`.
+        """
         __tracebackhide__ = True
         expected = {"state": state, "members": members, "topics": None if topics is None else sorted(topics)}
         expected = {name: value for name, value in expected.items() if value is not None}
@@ -171,7 +233,7 @@ class Inspector:
 
 
 def _if_there(ask: Callable[[], T]) -> T | None:
-    """What there is; None where a topic or a group is missing so far."""
+    """Return the result of a query, or None if its topic or group does not exist yet."""
     try:
         return ask()
     except KafkaError as error:
@@ -181,7 +243,7 @@ def _if_there(ask: Callable[[], T]) -> T | None:
 
 
 def _wait_equal(look: Callable[[], tuple[list[str], list[str], T]], what: str, timeout_s: float) -> T:
-    """Look until both are the same. Raises: AssertionError, with the difference."""
+    """Poll until the expected and found lines are equal. On timeout, raise AssertionError with the diff."""
     __tracebackhide__ = True
     deadline_s = time.monotonic() + timeout_s
     while True:

@@ -1,4 +1,4 @@
-"""Data directories in memory, for brokers that need no disk, and what is left of them when a process dies."""
+"""In-memory data directories for embedded brokers, and cleanup of those that dead processes left."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from ottla.broker.storage.data_dirs import InvalidDataDirectory, lock_directory
 
 SHARED_MEMORY: Final = Path("/dev/shm")
 ROOM_BYTES_MIN: Final = 256 * 1024 * 1024
-"""With less room there (a container has 64 MiB by default), the directory for temporary files is taken."""
+"""Minimum free space in /dev/shm (containers default to 64 MiB). With less, the temporary directory is used."""
 PREFIX: Final = "ottla-embedded-"
 ORPHAN_AGE_S: Final = 60.0
 """A younger directory may belong to a broker that is about to lock it."""
 
 
 def new_directory() -> Path:
-    """Name a directory that does not exist yet, in memory if there is room."""
+    """Return an unused path for a data directory, in shared memory if it has enough free space."""
     parent = SHARED_MEMORY if _has_room(SHARED_MEMORY) else Path(tempfile.gettempdir())
     _remove_orphans(parent)
     return parent / f"{PREFIX}{uuid.uuid4().hex}"
@@ -36,11 +36,11 @@ def _has_room(parent: Path) -> bool:
 
 
 def _remove_orphans(parent: Path) -> None:
-    """Remove the directories of processes that were killed: nobody else would, and they take memory."""
+    """Remove the directories of killed processes, which would otherwise occupy memory forever."""
     for path in parent.glob(f"{PREFIX}*"):
         try:
             if time.time() - path.stat().st_mtime > ORPHAN_AGE_S:
                 with lock_directory(str(path)):
                     shutil.rmtree(path, ignore_errors=True)
         except (OSError, InvalidDataDirectory):
-            continue  # in use, another user's, or gone
+            continue  # in use, owned by another user, or already removed

@@ -1,8 +1,7 @@
-"""Fixtures for tests of programs that use Kafka: `ottla_broker`, a broker in the test's process, and `ottla_topic`.
+"""pytest fixtures for Kafka applications: `ottla_broker`, an embedded broker, and `ottla_topic`.
 
-All tests of a process share one broker, and each has a topic of its own, which takes hardly any time. With
-`ottla_broker_scope = function` in pytest's configuration each test has its own broker. Processes of pytest-xdist never
-share one.
+By default, all tests of a process share one broker, and each test gets a new topic. Set `ottla_broker_scope = function`
+in pytest's configuration for one broker per test. pytest-xdist workers never share a broker.
 """
 
 from __future__ import annotations
@@ -15,20 +14,24 @@ import pytest
 if TYPE_CHECKING:
     from ottla.testing.embedded import EmbeddedBroker
 
+__all__ = ["ottla_broker", "ottla_topic"]
+
 Scope = Literal["function", "class", "module", "package", "session"]
 DEFAULTS = {"ottla_broker": "session", "ottla_topic": "function"}
 SCOPES = ("function", "class", "module", "package", "session")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addini("ottla_broker_scope", "Who shares the fixture ottla_broker: function, ..., session (default).")
-    parser.addini("ottla_topic_scope", "Who shares the fixture ottla_topic: function (default), ..., session.")
-    parser.addini("ottla_broker_faults", "Whether ottla_broker.faults works.", type="bool", default=False)
-    parser.addini("ottla_broker_settings", "Of the fixture ottla_broker, as in server.properties.", type="linelist")
+    """Register the plugin's ini options."""
+    parser.addini("ottla_broker_scope", "Scope of the ottla_broker fixture: function, ..., session (default).")
+    parser.addini("ottla_topic_scope", "Scope of the ottla_topic fixture: function (default), ..., session.")
+    parser.addini("ottla_broker_faults", "Enable ottla_broker.faults.", type="bool", default=False)
+    parser.addini("ottla_broker_settings", "Settings of ottla_broker, as in server.properties.", type="linelist")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "ottla(partitions=1, configs={}): of the topic that ottla_topic creates.")
+    """Register the `ottla` marker."""
+    config.addinivalue_line("markers", "ottla(partitions=1, configs={}): configure the topic that ottla_topic creates.")
 
 
 def _scope(fixture_name: str, config: pytest.Config) -> Scope:
@@ -40,7 +43,17 @@ def _scope(fixture_name: str, config: pytest.Config) -> Scope:
 
 @pytest.fixture(scope=_scope)
 def ottla_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBroker]:
-    """A broker in this process, with its data in memory: `Producer(ottla_broker.bootstrap_servers)`."""
+    """Provide a running embedded broker with temporary data: `Producer(ottla_broker.bootstrap_servers)`.
+
+    These ini options configure it:
+
+    - `ottla_broker_scope`: the fixture's scope; `session` by default.
+    - `ottla_broker_settings`: broker settings, one `key = value` per line.
+    - `ottla_broker_faults`: whether to enable `ottla_broker.faults`; false by default.
+
+    Yields:
+        The `EmbeddedBroker`, which is stopped at the end of the scope.
+    """
     from ottla.testing.embedded import embedded
 
     settings = {}
@@ -53,6 +66,13 @@ def ottla_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBroker]:
 
 @pytest.fixture(scope=_scope)
 def ottla_topic(request: pytest.FixtureRequest, ottla_broker: EmbeddedBroker) -> str:
-    """The name of a new topic at `ottla_broker`."""
+    """Create a uniquely named topic on `ottla_broker`.
+
+    `@pytest.mark.ottla(partitions=3, configs={...})` configures the topic. The ini option `ottla_topic_scope` sets the
+    fixture's scope; `function` by default.
+
+    Returns:
+        The topic name.
+    """
     marker = request.node.get_closest_marker("ottla")
     return ottla_broker.create_topic(**(marker.kwargs if marker else {}))

@@ -272,7 +272,7 @@ def test_the_address_before_the_start_is_an_error_that_says_how_to_start(options
 
 
 def test_time_does_not_go_back() -> None:
-    with ottla.embedded() as broker, pytest.raises(ValueError, match="time does not go back"):
+    with ottla.embedded() as broker, pytest.raises(ValueError, match="the clock cannot go back"):
         broker.clock.advance(seconds=-1)
 
 

@@ -81,7 +81,7 @@ def test_the_address_stays_when_the_broker_is_killed(broker: EmbeddedBroker) -> 
 def test_what_is_no_fault_is_named(broker: EmbeddedBroker) -> None:
     with pytest.raises(ValueError, match="Kafka has no API 'Producer'"):
         broker.faults.fail("Producer", "NOT_CONTROLLER")
-    with pytest.raises(TypeError, match="a fault has no topics"):
+    with pytest.raises(TypeError, match="unknown fault filter topics"):
         broker.faults.drop("Produce", topics="t")
     with ottla.embedded() as plain, pytest.raises(ValueError, match="faults=True"):
         _ = plain.faults

@@ -1,1 +1,1 @@
-"""What the group, transaction and share coordinators have in common: shards of an internal topic."""
+"""Code shared by the group, transaction and share coordinators, which each run shards of an internal topic."""

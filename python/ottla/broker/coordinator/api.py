@@ -1,4 +1,4 @@
-"""FindCoordinator: which broker a group, a transactional id or a share partition belongs to.
+"""FindCoordinator: locates the coordinator of a group, a transactional id or a share partition.
 
 Source: Kafka's `KafkaApis.getCoordinator` (KIP-699 for batches of keys).
 """
@@ -17,7 +17,7 @@ from ottla.broker.network.context import RequestContext
 from ottla.errors import ErrorCode, KafkaError
 
 KEY_TYPE_SHARE: Final = 2
-"""Keys are those of `SharePartition.coordinator_key`."""
+"""The key type of `SharePartition.coordinator_key`."""
 _BATCHED_KEYS_VERSION: Final = 4
 _SHARE_KEYS_VERSION: Final = 6
 
@@ -39,7 +39,7 @@ class FindCoordinatorApi:
         one = await self._find(context, request.key_type, request.key)
         return FindCoordinatorResponse(
             error_code=one.error_code,
-            # Kafka names the error here even if there is none, but not in batches.
+            # Kafka sets the error message even on success, except in batched responses.
             error_message=one.error_code.name if one.error_code is ErrorCode.NONE else one.error_message,
             node_id=one.node_id,
             host=one.host,

@@ -1,7 +1,7 @@
-"""An internal topic that a coordinator keeps its state in: making it, and coordinating where this broker leads it.
+"""A coordinator's internal topic: creates it, and runs a shard for each partition that this broker leads.
 
-The topic is made when somebody first asks for a coordinator, and the answer waits until it is served: a client that
-then goes on does not meet an error. Kafka answers COORDINATOR_NOT_AVAILABLE instead, and clients sleep.
+The first FindCoordinator request creates the topic, and the response waits until the topic is served, so the client's
+next request succeeds. Kafka responds with COORDINATOR_NOT_AVAILABLE instead, and clients back off.
 """
 
 from __future__ import annotations
@@ -80,17 +80,17 @@ class NativePartitionLog:
 
 
 class TopicCoordinator(Protocol):
-    """The group, transaction or share coordinator, as far as FindCoordinator needs it."""
+    """The interface that FindCoordinator needs from the group, transaction and share coordinators."""
 
     @property
     def topic(self) -> CoordinatedTopic: ...
 
     async def ensure_topic(self) -> None:
-        """Create the topic unless it exists. Raises: KafkaError (COORDINATOR_NOT_AVAILABLE)."""
+        """Create the topic unless it exists. On failure, raise `KafkaError` (COORDINATOR_NOT_AVAILABLE)."""
 
 
 class CoordinatedTopic:
-    """One internal topic, as its coordinator on this broker sees it."""
+    """The internal topic of one coordinator on this broker."""
 
     def __init__(
         self,
@@ -102,11 +102,12 @@ class CoordinatedTopic:
         image: Callable[[], MetadataImage],
         create_topics: Callable[[CreateTopicsRequest], Awaitable[CreateTopicsResponse]],
     ) -> None:
-        """
+        """Initialize with no partitions led.
+
         Args:
-            runtime: Where the shards of the partitions that this broker leads are to run.
-            image: The metadata now.
-            create_topics: Has topics made; returns when they are served.
+            runtime: Runs the shards of the partitions that this broker leads.
+            image: Returns the current metadata.
+            create_topics: Creates topics and waits until they are served.
         """
         self.name = name
         self._runtime = runtime
@@ -120,10 +121,11 @@ class CoordinatedTopic:
         self._partition_count = 0
 
     def follow(self, published: Published, *, compression: str) -> None:
-        """Lead and resign as the metadata says, once its partitions are served and the broker is registered.
+        """Start and stop shards to match the partition leadership. Shards run only while the broker is registered.
 
         Args:
-            compression: Codec of what the shards that start now will append.
+            published: Metadata whose partitions are already served.
+            compression: The codec for the shards that this call starts.
         """
         topic = published.image.topic(self.name)
         led: dict[int, tuple[uuid.UUID, int]] = {}
@@ -140,10 +142,10 @@ class CoordinatedTopic:
         self._led = led
 
     def _start(self, partition: int, leader_epoch: int, compression: str) -> bool:
-        """Coordinate what lives in a partition; False if it is not served."""
+        """Start the shard of a partition. Return False if the partition is not served."""
         native = self._plane.partition(self.name, partition)
         if native is None:
-            # It could not be opened, and whoever tried has said why: nobody coordinates what is in it until it can.
+            # The log failed to open, which is already logged. Its keys have no coordinator until it opens.
             self._runtime.stop(partition)
             return False
         native.watch()
@@ -151,23 +153,23 @@ class CoordinatedTopic:
         return True
 
     def leader_epoch(self, partition: int) -> int | None:
-        """The epoch in which this broker leads a partition; None: it does not."""
+        """Return the leader epoch of a partition, or None if this broker does not lead it."""
         lead = self._led.get(partition)
         return None if lead is None else lead[1]
 
     def partition_for(self, key: str) -> int:
-        """Where an id lives. Raises: KafkaError (NOT_COORDINATOR: there is no topic yet, so nobody is)."""
+        """Return the partition of a key. Raise `KafkaError` (NOT_COORDINATOR) if the topic does not exist yet."""
         if not self._partition_count:
             raise KafkaError(ErrorCode.NOT_COORDINATOR)
         return partition_of(key, self._partition_count)
 
     def leader_of(self, partition: int) -> int:
-        """The broker that coordinates what is in a partition; -1: none."""
+        """Return the id of the partition's leader, or -1 if it has none."""
         found = self._image().partition(self.name, partition)
         return -1 if found is None else found.leader
 
     async def ensure(self, *, partitions: int, replication_factor: int, configs: Mapping[str, str]) -> None:
-        """Make the topic unless it is there. Raises: KafkaError (COORDINATOR_NOT_AVAILABLE)."""
+        """Create the topic unless it exists. On failure, raise `KafkaError` (COORDINATOR_NOT_AVAILABLE)."""
         if self._partition_count:
             return
         async with self._creating:
@@ -185,7 +187,7 @@ class CoordinatedTopic:
                 raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error)) from error
             (result,) = response.topics
             if result.error_code is ErrorCode.TOPIC_ALREADY_EXISTS:
-                # Another broker had it made a moment ago, and this one is about to hear of it.
+                # Another broker has just created it. Wait for the metadata update.
                 with trio.move_on_after(HEARING_S):
                     while not self._partition_count:  # noqa: ASYNC110  # as rare as it is short
                         await trio.sleep(HEARING_CHECK_S)

@@ -1,17 +1,15 @@
-"""Runs the shards of one internal topic: appends what they decide, parks their replies, wakes them in time.
+"""The runtime for the shards of one internal topic: appends their records, holds their replies and runs their timers.
 
-A shard (`core/shard.py`) decides everything; this module gives it a partition to write to, the high
-watermark, and a clock. `CoordinatorRuntime.ask` is the whole life of a request: the machine decides, its records are
-appended together with those of the requests that came with it, and the caller is called back when the reply's token
-comes up, which may be in the same call, when the high watermark has moved, when another member has spoken or when a
-deadline has passed.
+A shard (`core/shard.py`) has all the logic. This module supplies its partition, the high watermark and a clock. A
+request passes through `CoordinatorRuntime.write`: the state machine handles it, its records are appended in one batch
+with those of concurrent requests, and the caller resumes when the shard releases the reply. That happens immediately,
+or when the high watermark advances, another member sends a request, or a deadline passes.
 
-Nobody else appends to the partition, and each batch says where the log must end for it. Of the high watermark a shard
-knows what `on_partition_moved` told it, in order, and not what the partition would say at this moment. So it does not
-matter what other threads do while a machine decides.
+The runtime is the partition's only writer, and each batch carries the expected log end offset. A shard learns the high
+watermark only through `on_partition_moved`, in order, so other threads cannot affect a running state machine.
 
-A shard that breaks (a bug of ours, a log that cannot be read or ends elsewhere) is given up and, if its log can be
-read, loaded again: its clients are told to look for their coordinator, and the others are not touched.
+A shard that fails (a bug, an unreadable log or an unexpected log end offset) is discarded, and reloaded if its log is
+readable. Its clients rediscover their coordinator. Other shards are not affected.
 """
 
 from __future__ import annotations
@@ -55,48 +53,47 @@ R = TypeVar("R")
 
 LOAD_BYTES: Final = 1 << 18
 REPLAY_RECORDS_PER_TURN: Final = 500
-"""Records replayed before other tasks may run: about a millisecond."""
+"""Records to replay before yielding to other tasks: about a millisecond of work."""
 LOADS_AT_ONCE: Final = 2
 LOAD_RETRY_S: Final = 5.0
-"""Before a log is read once more that the disk did not let be read; then twice as long each time."""
+"""Initial backoff after a failed log read. It doubles with each attempt."""
 LOAD_RETRY_MAX_S: Final = 60.0
 LOST_WRITE_PAUSE_MS: Final = 100
-"""Between a shard's ticks while its writes are lost. A machine would repeat an overdue write without a pause."""
+"""Minimum time between ticks after a lost write. Without it, an overdue write would be retried in a busy loop."""
 TICKS_MS: Final = 1
-"""How long machines may look at their deadlines before other tasks run: thousands may be due at once."""
+"""Time budget for ticks before yielding to other tasks. Thousands of timers may be due at once."""
 
 
 class PartitionLog(Protocol):
-    """What a shard needs of its partition."""
+    """The interface that a shard needs from its partition."""
 
     def append(self, batch: Batch) -> None:
-        """Append a batch. Touches no disk. Raises: KafkaError (OFFSET_OUT_OF_RANGE: the log ends elsewhere)."""
+        """Append a batch without disk I/O. Raise `KafkaError` (OFFSET_OUT_OF_RANGE) if the log end offset differs."""
 
     async def read(self, offset: int, *, bytes_max: int, latest_only: bool) -> Sequence[RecordBatch]:
-        """Committed batches from `offset` on; none at the high watermark. Raises: KafkaError, OSError, ValueError.
+        """Read committed batches from `offset`. With `latest_only`, skip those superseded by later records.
 
-        Args:
-            latest_only: Without batches that later ones stand for, as records with the same keys came again.
+        Returns no batches at the high watermark. May raise `KafkaError`, OSError or ValueError.
         """
 
     def offsets(self) -> tuple[int, int, int]:
-        """(log start offset, high watermark, log end offset)."""
+        """Return the log start offset, the high watermark and the log end offset."""
 
     def take_lost_tail(self) -> LostTail | None:
-        """What was lost of the log since the last call. Until that is asked for, every append raises KafkaError."""
+        """Return the tail lost since the last call, if any. Appends raise `KafkaError` until it has been taken."""
 
 
 class LostTail(NamedTuple):
-    """What of a log was lost to a failed write."""
+    """The part of a log that a failed write lost."""
 
     offset: int
-    """Nothing that was appended from here on is in the log."""
+    """The first lost offset."""
     is_reloaded: bool
-    """The log went through recovery: only the log itself says what is in it."""
+    """Whether the log went through recovery, so that its content is known only by reading it."""
 
 
 class _Parked(PendingReply):
-    """A reply that is not there yet."""
+    """A reply that the shard has not released yet."""
 
     __slots__ = ("partition",)
 
@@ -127,18 +124,18 @@ class _Served(Generic[M]):
         self.shard = shard
         self.ticked_ms = self.next_tick_ms = -math.inf
         self.commands: list[Callable[[M, Instant], Outcome]] = []
-        """What is to be decided as soon as loading is over."""
+        """Commands to run when loading has finished."""
         self.is_broken = False
-        """The log cannot be read: nothing can be answered from it."""
+        """Whether the log is unreadable, so that no request can be served."""
         self.moved = trio.Event()
         """Set, and replaced, when the high watermark has moved."""
         self.scope = trio.CancelScope()
-        """Ends the loading."""
+        """Cancels the loading."""
         self.settled = trio.Event()
-        """Loading is over, one way or the other."""
+        """Set when loading has succeeded or failed."""
 
     def deadline_ms(self) -> float:
-        """When the shard's next tick is due; infinite if never."""
+        """Return the time of the shard's next tick, or infinity."""
         deadline_ms = self.shard.next_deadline_ms() if self.shard.loaded else None
         return math.inf if deadline_ms is None else max(deadline_ms, self.next_tick_ms)
 
@@ -163,18 +160,19 @@ class CoordinatorRuntime(Generic[M]):
         clock: Callable[[], Instant] = instant,
         to_trio_time: Callable[[int], float] = trio_time,
     ) -> None:
-        """
+        """Initialize with no shards.
+
         Args:
-            topic: For the log.
-            make_machine: Makes an empty machine for a shard that is about to be loaded.
-            write_timeout_ms: As for `Shard`.
-            is_compacted: Of records with one key only the last one counts.
-            on_decided: Told, by partition, whenever a machine has decided something: it may have work to hand out.
-            on_stopped: Told of a partition that is not coordinated any more, or anew.
-            before_tick: Called with the partition before its machine looks at its deadlines: to `notify` it.
-            request_batch: Writes of requests that arrive together are appended once. None: each is appended alone.
-            clock: Both clocks now.
-            to_trio_time: The moment of a monotonic deadline on Trio's clock.
+            topic: The topic name, for log messages.
+            make_machine: Creates an empty state machine for a shard that is about to be loaded.
+            write_timeout_ms: See `Shard`.
+            is_compacted: Whether only the latest record of each key matters.
+            on_decided: Called after a partition's state machine has run, to collect its follow-up work.
+            on_stopped: Called when a partition's shard is stopped or restarted.
+            before_tick: Called before a partition's state machine checks its deadlines; may `notify` it.
+            request_batch: Combines the writes of requests that arrive together. If None, each is appended separately.
+            clock: Returns the current monotonic and wall-clock time.
+            to_trio_time: Converts a monotonic deadline to Trio's clock.
         """
         self._topic = topic
         self._make_machine = make_machine
@@ -188,7 +186,7 @@ class CoordinatorRuntime(Generic[M]):
         self._to_trio_time = to_trio_time
         self._served: dict[int, _Served[M]] = {}
         self._parked: dict[int, _Parked] = {}
-        """By the tokens of their replies."""
+        """Pending replies by token."""
         self._last_token = 0
         self._nursery: trio.Nursery | None = None
         self._loads = trio.CapacityLimiter(LOADS_AT_ONCE)
@@ -196,7 +194,7 @@ class CoordinatorRuntime(Generic[M]):
         self._armed_ms: float = math.inf
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Load shards and keep their deadlines, until cancelled. Replies parked then are given up."""
+        """Load shards and run their timers until cancelled. Pending replies then fail with NOT_COORDINATOR."""
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
@@ -206,13 +204,13 @@ class CoordinatorRuntime(Generic[M]):
             for partition in list(self._served):
                 self.stop(partition)
 
-    # Shards come and go
+    # Shard lifecycle
 
     def start(self, partition: int, partition_log: PartitionLog) -> None:
-        """Coordinate a partition from now on: at once if its log is empty, else once it is loaded in the background."""
-        assert self._nursery is not None, "the runtime does not run"
+        """Start a partition's shard. Unless the log is empty, the shard first loads in the background."""
+        assert self._nursery is not None, "the runtime is not running"
         self.stop(partition)
-        partition_log.take_lost_tail()  # what is loaded from now on knows of it
+        partition_log.take_lost_tail()  # irrelevant, because the log is loaded from scratch
         served = _Served(partition, partition_log, self._new_shard())
         self._served[partition] = served
         start_offset, _, end_offset = partition_log.offsets()
@@ -223,7 +221,7 @@ class CoordinatorRuntime(Generic[M]):
             start_unless_stopped(self._nursery, self._load, served)
 
     def stop(self, partition: int, error: ErrorCode = ErrorCode.NOT_COORDINATOR) -> None:
-        """Coordinate a partition no more; whoever waits is answered with `error`."""
+        """Stop a partition's shard, and fail its pending requests with `error`."""
         served = self._served.pop(partition, None)
         if served is not None:
             self._on_stopped(partition)
@@ -234,7 +232,7 @@ class CoordinatorRuntime(Generic[M]):
         return list(self._served)
 
     def is_ready(self, partition: int) -> bool:
-        """Whether requests for the partition are answered."""
+        """Return whether the partition's shard is loaded and serves requests."""
         served = self._served.get(partition)
         return served is not None and served.shard.loaded
 
@@ -242,7 +240,7 @@ class CoordinatorRuntime(Generic[M]):
         return Shard(self._make_machine(), write_timeout_ms=self._write_timeout_ms)
 
     async def wait_loaded(self) -> None:
-        """Return when no shard is being loaded."""
+        """Wait until no shard is loading."""
         for served in list(self._served.values()):
             await served.settled.wait()
 
@@ -263,7 +261,7 @@ class CoordinatorRuntime(Generic[M]):
                     read_to = served.shard.end_offset
                     log.error("coordinator_load_failed", **where, read_to=read_to, reason=str(error))
                     if isinstance(error, ValueError):
-                        break  # damage stays: the partition needs to be repaired first
+                        break  # retrying does not fix corruption: the partition must be repaired
                     served.settled.set()
                     await trio.sleep(next(delays_s))
                     served.shard = self._new_shard()
@@ -284,7 +282,7 @@ class CoordinatorRuntime(Generic[M]):
         served.settled.set()
 
     async def _replay_log(self, served: _Served[M]) -> None:
-        """Replay all that was in the log when this began, waiting for what of it is not yet committed."""
+        """Replay the log up to its current end offset, waiting for uncommitted records to be committed."""
         offset, _, end_offset = served.log.offsets()
         shard = served.shard
         shard.load((), end_offset=offset, high_watermark=offset)
@@ -299,31 +297,31 @@ class CoordinatorRuntime(Generic[M]):
             for batch in batches:
                 next_offset = batch.last_offset + 1
                 if not offset < next_offset <= log_end_offset:
-                    # No checksum covers where a batch says that it is.
+                    # The batch CRC does not cover the base offset.
                     raise ValueError(f"a batch claims to end at {batch.last_offset} where {offset} or more is expected")
                 turn += [record for record in to_replay(batch) if record.offset >= offset]
                 offset = next_offset
                 if len(turn) >= REPLAY_RECORDS_PER_TURN or batch is batches[-1]:
                     for start in range(0, max(1, len(turn)), REPLAY_RECORDS_PER_TURN):
-                        # Everything read is committed. Loading it as such keeps no history to undo.
+                        # These records are committed, so the shard keeps no undo history for them.
                         part = turn[start : start + REPLAY_RECORDS_PER_TURN]
                         shard.load(part, end_offset=offset, high_watermark=offset)
                         await trio.lowlevel.checkpoint()
                     turn.clear()
 
     def _give_up(self, served: _Served[M], error: Exception) -> None:
-        """Something in the machine went wrong: start over from what is in the log."""
+        """Discard a failed state machine and reload it from the log."""
         log.error("coordinator_failed", topic=self._topic, partition=served.partition, error=error)
         if self._served.get(served.partition) is served:
             self.start(served.partition, served.log)
 
     def _notice_cut(self, served: _Served[M]) -> bool:
-        """Take back what rests on lost appends. False: all of it is loaded anew, or there is no machine any more."""
+        """Roll back state that depends on lost appends. Return False if the shard was restarted or stopped instead."""
         cut = served.log.take_lost_tail()
         if cut is None:
             return True
         if cut.is_reloaded or not served.shard.loaded:
-            # Recovery may have kept what its appender was told is lost.
+            # Recovery may have kept records that were reported as lost.
             log.warning("coordinator_reloads", topic=self._topic, partition=served.partition)
             self.start(served.partition, served.log)
             return False
@@ -335,19 +333,21 @@ class CoordinatorRuntime(Generic[M]):
     # Requests
 
     async def ask(self, partition: int, decide: Callable[[M, int, Instant], Outcome]) -> object:
-        """As `write_nowait`, for whoever is in a task: returns the reply once it may leave. Raises: KafkaError."""
+        """Like `write_nowait`, but wait for the reply."""
         found = self.write_nowait(partition, decide)
         return await found.wait() if isinstance(found, PendingReply) else found
 
     def write_nowait(
         self, partition: int, decide: Callable[[M, int, Instant], Outcome], now: Instant | None = None
     ) -> object | PendingReply:
-        """Let the partition's machine decide on a request; returns its reply if it may leave at once.
+        """Run a request on the partition's state machine. Return the reply, or a `PendingReply` if it must wait.
 
         Args:
-            decide: Called with the machine, the token that names the reply, and both clocks.
-            now: Both clocks, if they were just looked at.
-        Raises: KafkaError, at once or later (NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, what became of the write).
+            decide: Called with the state machine, the reply's token and the current time.
+            now: The current time, if the caller has just read it.
+
+        Raises:
+            KafkaError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS or a write error, here or from the pending reply.
         """
         served = self._serving(partition)
         now = now or self._clock()
@@ -358,33 +358,35 @@ class CoordinatorRuntime(Generic[M]):
         return parked if parked.outcome is None else parked.outcome()
 
     async def end_transaction(self, partition: int, end: TransactionEnd) -> None:
-        """Write a transaction's marker into the partition; returns once the machine has it and it is committed.
+        """Write a transaction marker to the partition, and wait until it is applied and committed.
 
-        Raises: KafkaError (NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, INVALID_PRODUCER_EPOCH,
-        TRANSACTION_COORDINATOR_FENCED, what became of the write).
+        Raises:
+            KafkaError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, INVALID_PRODUCER_EPOCH,
+                TRANSACTION_COORDINATOR_FENCED or a write error.
         """
         await self.ask(partition, lambda _, token, __: Outcome(writes=[Write((), (Reply(token),), marker=end)]))
 
     def read(self, partition: int, read: Callable[[M, Instant], R]) -> R:
-        """Answer from the machine at once: for committed state, and for what rests on nothing durable.
+        """Query the state machine without waiting. Use it only for committed or non-durable state.
 
-        Raises: KafkaError (NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS).
+        Raises:
+            KafkaError: NOT_COORDINATOR or COORDINATOR_LOAD_IN_PROGRESS.
         """
         return read(self._serving(partition).shard.machine, self._clock())
 
     def for_each_machine(self, act: Callable[[M], None]) -> None:
-        """Do something to all machines, loaded or not, that decides nothing."""
+        """Call `act` on every state machine, loaded or not. It must not produce records or replies."""
         for served in self._served.values():
             act(served.shard.machine)
 
     def notify(self, partition: int, act: Callable[[M], None]) -> None:
-        """Tell the partition's machine, if it is loaded, something that decides nothing."""
+        """Call `act` on the partition's state machine if it is loaded. It must not produce records or replies."""
         served = self._served.get(partition)
         if served is not None and served.shard.loaded:
             act(served.shard.machine)
 
     def command(self, partition: int, decide: Callable[[M, Instant], Outcome]) -> None:
-        """Let the machine decide on something that nobody waits for: now, or once it is loaded."""
+        """Run an operation that has no reply, immediately or after the shard has loaded."""
         served = self._served.get(partition)
         if served is None:
             return
@@ -406,9 +408,9 @@ class CoordinatorRuntime(Generic[M]):
         return served
 
     def _carry_out(self, served: _Served[M], decide: Callable[[], list[Reply]]) -> None:
-        """Have the shard decide, and see to what follows from it: now, or at the end of what comes together.
+        """Run a shard operation, and handle its effects immediately or at the end of the request batch.
 
-        Replies are delivered last, as it is not known here what those do who are called back.
+        Replies are delivered last, because their callbacks can run arbitrary code.
         """
         shard = served.shard
         is_seen_to = shard.has_decided
@@ -425,7 +427,7 @@ class CoordinatorRuntime(Generic[M]):
             self._deliver(replies)
 
     def _finish(self, served: _Served[M]) -> None:
-        """Append what a machine has decided, and see to what else follows from it, be it one thing or many."""
+        """Append the records of a request batch, arm the timer and call `on_decided`."""
         if self._served.get(served.partition) is not served:
             return
         replies: list[Reply] = []
@@ -440,9 +442,10 @@ class CoordinatorRuntime(Generic[M]):
         self._deliver(replies)
 
     def _append(self, served: _Served[M]) -> list[Reply]:
-        """Append until the shard wants nothing more. Returns the replies of what was refused.
+        """Append all pending batches of the shard. Return the error replies for those that failed.
 
-        Raises: KafkaError (OFFSET_OUT_OF_RANGE: somebody else has appended, and the shard does not know of it).
+        Raises:
+            KafkaError: OFFSET_OUT_OF_RANGE if another writer has appended to the log.
         """
         shard, replies = served.shard, []
         while (batch := shard.next_batch()) is not None:
@@ -463,13 +466,13 @@ class CoordinatorRuntime(Generic[M]):
     def _deliver(self, replies: Iterable[Reply]) -> None:
         for reply in replies:
             parked = self._parked.pop(reply.token, None)
-            if parked is not None:  # else its connection is gone
+            if parked is not None:  # otherwise its connection has closed
                 parked.complete(partial(_response, reply))
 
-    # The world moves
+    # Log events and timers
 
     def on_partition_moved(self, partition: int, high_watermark: int) -> None:
-        """The partition's high watermark has moved, or appends to it were lost."""
+        """Handle a change of the partition's high watermark, or the loss of appended records."""
         served = self._served.get(partition)
         if served is None:
             return
@@ -491,7 +494,7 @@ class CoordinatorRuntime(Generic[M]):
             self._timer = trio.CancelScope(deadline=self._to_trio_time(int(self._armed_ms)) if is_set else math.inf)
             with self._timer:
                 await trio.sleep_forever()
-            self._armed_ms = -math.inf  # nothing needs to wake this task: it is about to look for itself
+            self._armed_ms = -math.inf  # no wakeup is needed: the loop recomputes the deadline
             now = self._clock()
             for served in list(self._served.values()):
                 if served.deadline_ms() > now.now_ms or self._served.get(served.partition) is not served:
@@ -506,7 +509,7 @@ class CoordinatorRuntime(Generic[M]):
 
 
 def _response(reply: Reply) -> object:
-    """Raises: KafkaError, where the reply is one."""
+    """Return the reply's response, or raise its error as `KafkaError`."""
     if reply.error is not ErrorCode.NONE:
         raise KafkaError(coordinator_error(reply.error))
     return reply.response

@@ -16,7 +16,7 @@ def register_find_coordinator(
     coordinators: Sequence[TopicCoordinator],
     is_share_key: Callable[[str], bool],
 ) -> None:
-    """Args: coordinators: By key type: groups, transactions, share partitions."""
+    """Register the API. `coordinators` is indexed by key type: groups, transactions, share partitions."""
 
     @handlers.register(ApiKey.FIND_COORDINATOR)
     def find_coordinator_api() -> object:

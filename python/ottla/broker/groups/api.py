@@ -1,7 +1,7 @@
-"""The APIs that all kinds of groups share: offsets and administration.
+"""The offset and admin APIs that all group types share.
 
-What is decided here is what the coordinator's machine cannot know (which topics exist, who leads what) and how an
-error is put into each API's response; the rest is the machine's.
+The handlers do the checks that need cluster metadata, and map errors to each API's response. The coordinator's state
+machine does the rest.
 
 Source: Kafka's `KafkaApis` and `GroupCoordinatorService`.
 """
@@ -70,7 +70,7 @@ class GroupApi:
     async def _write_and_wait(
         self, context: RequestContext, group_id: str, decide: Callable[[GroupMachine, Caller, Instant], Outcome]
     ) -> Any:
-        """As `write_to_group`, for handlers that wait for more than one thing: the request may have come long ago."""
+        """Like `write_to_group`, but for async handlers, in which `context.now` may be stale."""
         return await self.coordinator.runtime.ask(
             self.coordinator.partition_for(group_id),
             lambda machine, token, now: decide(machine, caller_of(context, token, is_named=True), now),
@@ -167,7 +167,7 @@ class GroupApi:
     def _with_names_and_ids(
         self, context: RequestContext, asked: OffsetFetchRequestGroup
     ) -> tuple[OffsetFetchRequestGroup, list[OffsetFetchResponseTopics]]:
-        """Complete names by ids and the other way round; returns the answer for ids that do not exist beside."""
+        """Resolve topic ids to names and vice versa. Also return the response entries for unknown ids."""
         image = self.metadata.image
         if context.version < _TOPIC_IDS_VERSION:
             topic_ids = image.topic_ids
@@ -271,7 +271,7 @@ class GroupApi:
         return DeleteGroupsResponse(results=tuple(results))
 
     async def _forget_states(self, context: RequestContext, group_id: str) -> ErrorCode:
-        """Before a share group is deleted, have the share coordinator forget where it is. Raises: KafkaError."""
+        """Delete a share group's state from the share coordinator, before the group itself is deleted."""
         partition = self.coordinator.partition_for(group_id)
         if self.coordinator.runtime.read(partition, lambda machine, _: machine.table.shares.get(group_id)) is None:
             return ErrorCode.NONE
@@ -279,7 +279,7 @@ class GroupApi:
 
 
 def _as_before_groups(context: RequestContext, group: OffsetFetchResponseGroup) -> OffsetFetchResponse:
-    """Versions before 8 are about one group, and version 1 has no place for its error but the partitions."""
+    """Convert to the single-group response of versions before 8. Version 1 reports errors only per partition."""
     is_in_partitions = context.version < 2 and group.error_code is not ErrorCode.NONE
 
     def partition(p: OffsetFetchResponsePartitions) -> OffsetFetchResponsePartition:
@@ -316,7 +316,7 @@ def _fetched_error(wanted: OffsetFetchRequestTopics, error: ErrorCode) -> Offset
 
 
 def _fetch_error(context: RequestContext, asked: OffsetFetchRequestGroup, error: ErrorCode) -> OffsetFetchResponseGroup:
-    """The group's error. Version 1 puts it into the topics, which are repeated for that."""
+    """Build a group's error response. Version 1 reports errors per partition, so it repeats the requested topics."""
     topics = asked.topics if context.version < 2 else None
     return OffsetFetchResponseGroup(
         group_id=asked.group_id,

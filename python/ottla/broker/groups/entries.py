@@ -1,4 +1,4 @@
-"""Answers about topics of which some entries were refused before the others were decided."""
+"""Merging of per-topic responses when some entries were rejected before the rest were processed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TopicT = TypeVar("TopicT", bound=Struct)
 def merged(
     refused: Sequence[TopicT], answered: Sequence[TopicT], key: Callable[[TopicT], object]
 ) -> tuple[TopicT, ...]:
-    """One entry a topic, what was refused first. Where nothing was, the entries are the request's, as in Kafka."""
+    """Merge into one entry per topic, rejected partitions first. Without rejections, nothing is merged, as in Kafka."""
     if not refused:
         return tuple(answered)
     found: dict[object, Any] = {}

@@ -2,8 +2,8 @@
 
 Nearly every heartbeat has the same bytes as the last one and gets the same response. Once the state machine reports a
 member as settled (`is_settled`), the response is cached for that connection until the group changes
-(`GroupTable.take_changed`). The state machine learns when the member was last heard before it checks any deadline, and
-whenever a response is evicted.
+(`GroupTable.take_changed`). The state machine receives the time of the member's last heartbeat before it checks any
+deadline, and whenever a response is evicted.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
 
 class GroupMember(NamedTuple):
-    """Whose heartbeat it is."""
+    """The sender of a heartbeat."""
 
     partition: int
-    """Of `__consumer_offsets`."""
+    """The group's partition of `__consumer_offsets`."""
     group_id: str
     member_id: str
 
@@ -53,21 +53,21 @@ class HeartbeatCache:
         connection.on_evict = partial(self._withdraw, (answer,))
 
     def withdraw_groups(self, partition: int, group_ids: Iterable[str]) -> None:
-        """Something happens to these groups."""
+        """Evict the responses of groups that have changed."""
         groups = self._of_partitions.get(partition)
         if groups:
             self._withdraw([answer for group_id in group_ids for answer in groups.get(group_id, ())])
 
     def withdraw_partition(self, partition: int) -> None:
-        """The partition is not coordinated here any more, or anew."""
+        """Evict the responses of a partition whose shard was stopped or restarted."""
         self.withdraw_groups(partition, list(self._of_partitions.get(partition, ())))
 
     def withdraw_all(self) -> None:
-        """Something happens that may concern any group."""
+        """Evict all responses, after a change that may affect any group."""
         self._withdraw(list(self._members))
 
     def hear(self, partition: int) -> None:
-        """Tell the partition's machine which members were heard of."""
+        """Report the heartbeats served from the cache to the partition's state machine."""
         for of_group in list(self._of_partitions.get(partition, {}).values()):
             for answer in list(of_group):
                 heard_ms = answer.take_last_sent_ms()

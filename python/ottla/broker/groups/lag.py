@@ -1,8 +1,8 @@
-"""How far the groups of this coordinator are behind, in records and in seconds.
+"""Consumer lag of this coordinator's groups, in records and in seconds.
 
 Lag in seconds is the age of the oldest record that a group has not committed. Its timestamp is read from the log once
-for each committed offset. Partitions that another broker leads are asked there. A scrape waits `BUDGET_S` for each of
-the two; a series that is not known by then is left out.
+for each committed offset. Partitions that another broker leads are queried on that broker. A scrape waits up to
+`BUDGET_S` for offsets and again for timestamps, and omits the series that are still unknown.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 BUDGET_S: Final = 2.0
 READS_MAX: Final = 1000
-"""Batches that one scrape reads."""
+"""Maximum number of batches that one scrape reads."""
 _LATEST: Final = -1
 _EARLIEST: Final = -2
 
@@ -81,7 +81,7 @@ class GroupLag:
         return [Family("ottla_groups", "gauge", "Groups that this broker coordinates.").add(count), records, seconds]
 
     def _committed(self) -> tuple[int, list[tuple[str, TopicPartition, int]]]:
-        """The number of groups, and their committed offsets."""
+        """Return the number of groups and their committed offsets."""
         found: list[tuple[str, TopicPartition, int]] = []
 
         def read(machine: GroupMachine, _now: object) -> int:
@@ -101,7 +101,7 @@ class GroupLag:
         return -1 if registration is None else registration.leader
 
     async def _ranges(self, partitions: set[TopicPartition]) -> dict[TopicPartition, tuple[int, int]]:
-        """Log start offset and high watermark of the partitions whose leaders answer."""
+        """Return the log start offset and high watermark of each partition whose leader responds in time."""
         found: dict[TopicPartition, tuple[int, int]] = {}
         elsewhere: dict[int, dict[str, list[int]]] = {}
         for partition in partitions:
@@ -142,7 +142,7 @@ class GroupLag:
         }
 
     async def _read_timestamps(self, wanted: set[Position]) -> dict[Position, int | None]:
-        """Groups that have not moved since the last scrape come first: alerts are about them."""
+        """Read record timestamps. Positions unchanged since the last scrape come first, because they trigger alerts."""
         found: dict[Position, int | None] = {at: ms for at, ms in self._timestamps_ms.items() if at in wanted}
         missing = sorted(wanted - found.keys(), key=lambda position: position not in self._wanted_before)
         with trio.move_on_after(BUDGET_S):
@@ -154,7 +154,7 @@ class GroupLag:
         return found
 
     async def _read(self, partition: TopicPartition, offset: int) -> bytes:
-        """Raises: KafkaError, OSError."""
+        """Read records at `offset` from the partition's leader. May raise `KafkaError` or OSError."""
         leader = self._leader(partition)
         if leader < 0:
             raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE)

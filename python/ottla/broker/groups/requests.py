@@ -1,4 +1,4 @@
-"""What the request handlers of all kinds of groups have in common."""
+"""Helpers for the request handlers of all group types."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import PendingReply
 
 GROUP_OPERATIONS: Final = sum(1 << bit for bit in (3, 6, 8, 10, 11))
-"""Everything that can be done to a group: the answer without an authorizer (bits are Kafka's `AclOperation`)."""
+"""The authorized operations on a group if there is no authorizer, as a bit set of Kafka's `AclOperation`."""
 
 
 def caller_of(context: RequestContext, token: int, *, is_named: bool = False) -> Caller:
-    """Who asks, for the machine. A member that names itself (`is_named`) needs no name from here."""
+    """Describe the client for the state machine. Generate a unique id unless the member has one (`is_named`)."""
     unique_id = "" if is_named else _random_uuid()
     return Caller(
         token,
@@ -31,7 +31,7 @@ def caller_of(context: RequestContext, token: int, *, is_named: bool = False) ->
 
 
 def _random_uuid() -> str:
-    """A UUID of version 4 in text (RFC 9562), in a third of the time that the `uuid` module takes for one."""
+    """Return a version 4 UUID string (RFC 9562), three times as fast as the `uuid` module."""
     digits = os.urandom(16).hex()
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-a{digits[17:20]}-{digits[20:]}"
 
@@ -46,7 +46,7 @@ def write_to_group(
 ) -> object | PendingReply:
     """Run a write on the state machine of the group's partition, for a handler that has not waited yet.
 
-    For `is_named` see `caller_of`. Raises: KafkaError.
+    For `is_named`, see `caller_of`. For errors, see `CoordinatorRuntime.write_nowait`.
     """
     return coordinator.runtime.write_nowait(
         coordinator.partition_for(group_id),

@@ -45,15 +45,15 @@ if TYPE_CHECKING:
 
 log = EventLog("group_coordinator")
 NEWCOMERS_WAIT_MS: Final = 10
-"""Clients come back within a round trip; who has gone meanwhile holds up the others for so long, once."""
+"""Time to wait for new members to rejoin with their id. They need one round trip; a dead one delays the group once."""
 TARGETS_QUIET_MS: Final = 2
-"""Members that start together come within this of each other; one that comes alone is answered so much later."""
+"""Quiet period that batches members which start together. It delays the response to a single member by this much."""
 CODECS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
-"""By the numbers of `offsets.topic.compression.codec`."""
+"""Codec names, indexed by `offsets.topic.compression.codec`."""
 
 
 class GroupCoordinator:
-    """Groups on this broker."""
+    """The group coordinator of this broker."""
 
     def __init__(
         self,
@@ -66,20 +66,21 @@ class GroupCoordinator:
         is_alone: Callable[[], bool],
         request_batch: RequestBatch | None = None,
     ) -> None:
-        """
+        """Initialize with no shards.
+
         Args:
-            image: The metadata now.
-            create_topics: Has topics made; returns when they are served.
-            config: This broker's; later changes come with `configure`.
-            is_alone: Whether there is one broker and none can join, so that one replica is all there can be.
-            request_batch: In which requests come.
+            image: Returns the current metadata.
+            create_topics: Creates topics and waits until they are served.
+            config: The initial broker configuration; `on_published` updates it.
+            is_alone: Returns whether this is a single-broker cluster that cannot grow, so topics have one replica.
+            request_batch: Combines the writes of requests that arrive together.
         """
         self._plane = plane
         self._config = config
         self._image = image
         self._group_config = group_config(config, EMPTY_IMAGE)
         self._topics: Topics | None = None
-        """The topics as the machines see them; None as long as there is no machine."""
+        """The state machines' view of the topics; None until the first state machine is created."""
         self._is_alone = is_alone
         self.serves_consumer_groups = _serves_consumer_groups(config)
         """Whether the configuration allows the protocol of KIP-848."""
@@ -88,7 +89,7 @@ class GroupCoordinator:
         self._create_topics = create_topics
         self._nursery: trio.Nursery | None = None
         self.initialize_states: Callable[[int, StatesInitializing], None] | None = None
-        """Has the share coordinator begin states for a partition's share groups; None: there are no share groups."""
+        """Asks the share coordinator to initialize share partition state; None if share groups are not set up."""
         self.runtime: CoordinatorRuntime[GroupMachine] = CoordinatorRuntime(
             CONSUMER_OFFSETS,
             self._new_machine,
@@ -109,7 +110,7 @@ class GroupCoordinator:
         )
 
     def _new_machine(self) -> GroupMachine:
-        # Imported here, as it takes a fifth of what a whole start takes: a fresh broker has no groups.
+        # Imported lazily: it would take a fifth of the startup time, and a new broker has no groups.
         from ottla.broker.groups.core.machine import GroupMachine
         from ottla.broker.groups.core.topic_metadata import Topics
 
@@ -128,7 +129,7 @@ class GroupCoordinator:
             start_unless_stopped(self._nursery, self._create_internal_topics, missing)
 
     async def _create_internal_topics(self, missing: list[Topic]) -> None:
-        """Make topics that an application of Kafka Streams needs. If that fails, its next heartbeats ask again."""
+        """Create the internal topics of a Kafka Streams application. On failure, its next heartbeat retries."""
         request = CreateTopicsRequest(
             topics=tuple(
                 CreatableTopic(
@@ -161,7 +162,7 @@ class GroupCoordinator:
             await self.runtime.run(task_status=task_status)
 
     def on_published(self, published: Published) -> None:
-        """Follow the metadata, once its partitions are served: lead, resign, forget what is deleted, take settings."""
+        """Apply new metadata after its partitions are served: leadership, topic changes and settings."""
         before, after = published.delta.base, published.image
         has_group_configs = any(resource.type == GROUP_RESOURCE for resource in published.delta.changed_configs)
         self._configure(published.config, after, has_group_configs=has_group_configs)
@@ -191,7 +192,7 @@ class GroupCoordinator:
             self.heartbeat_cache.withdraw_all()
 
     def _follow_topics(self, image: MetadataImage) -> None:
-        """Let the groups know of topics that came, went or changed."""
+        """Notify the groups of created, deleted and changed topics."""
         before = self._topics
         if before is None or (image.topics is before.image.topics and image.brokers is before.image.brokers):
             return
@@ -199,18 +200,19 @@ class GroupCoordinator:
         self.runtime.for_each_machine(lambda machine: machine.follow(topics))
         self.heartbeat_cache.withdraw_all()
 
-    # Finding the way
+    # Routing
 
     def partition_for(self, group_id: str) -> int:
-        """Where a group lives. Raises: KafkaError (NOT_COORDINATOR: there is no topic yet, so nobody is)."""
+        """Return the group's partition. Raise `KafkaError` (NOT_COORDINATOR) if the topic does not exist yet."""
         return self.topic.partition_for(group_id)
 
     def begin_verification(
         self, partition: int, producer_id: int, producer_epoch: int, *, supports_epoch_bump: bool
     ) -> int:
-        """Find out whether a producer's transaction is open in a partition of groups: as the native partition does it.
+        """Begin verifying a producer's transaction in an offsets partition. See `Partition.begin_verification`.
 
-        Raises: KafkaError (NOT_COORDINATOR, INVALID_PRODUCER_EPOCH).
+        Raises:
+            KafkaError: NOT_COORDINATOR or INVALID_PRODUCER_EPOCH.
         """
         native = self._plane.partition(CONSUMER_OFFSETS, partition)
         if native is None:
@@ -220,7 +222,7 @@ class GroupCoordinator:
         )
 
     async def ensure_topic(self) -> None:
-        """Make `__consumer_offsets` unless it is there. Raises: KafkaError (COORDINATOR_NOT_AVAILABLE)."""
+        """Create `__consumer_offsets` unless it exists. On failure, raise `KafkaError` (COORDINATOR_NOT_AVAILABLE)."""
         config = self._config
         await self.topic.ensure(
             partitions=config.integer("offsets.topic.num.partitions"),
@@ -287,11 +289,11 @@ _STREAMS_KEYS: Final = {
         "group.streams.max.heartbeat.interval.ms",
     ),
 }
-"""What may be set for one group: its field, the broker's key, and the keys of what the broker allows groups to set."""
+"""Settings that a group can override: for each field, the broker keys of its default, minimum and maximum."""
 
 
 def group_config(config: BrokerConfig, image: MetadataImage) -> GroupConfig:
-    """The machine's settings out of the broker's and those of single groups."""
+    """Build the state machine's settings from the broker configuration and the per-group overrides."""
     of_groups = {resource.name: texts for resource, texts in image.configs.items() if resource.type == GROUP_RESOURCE}
     return GroupConfig(
         group_min_session_timeout_ms=config.integer("group.min.session.timeout.ms"),

@@ -1,4 +1,4 @@
-"""DescribeAcls, CreateAcls and DeleteAcls. Who may call them is decided in dispatch, as for all."""
+"""DescribeAcls, CreateAcls and DeleteAcls. Like all APIs, they are authorized in the dispatcher."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ class AclApi:
     access: AccessControl
 
     def _is_known(self, resource_type: int, pattern_type: int, operation: int, permission_type: int) -> bool:
-        """Whether all are numbers that there is something for. Kafka cannot even answer a request with a 0."""
+        """Return whether all enum values are valid. Kafka cannot even respond to a request that has a 0 (UNKNOWN)."""
         kinds: tuple[tuple[type[Any], int], ...] = (
             (ResourceType, resource_type),
             (PatternType, pattern_type),
             (Operation, operation),
             (Permission, permission_type),
         )
-        is_off = self.access.authorizer is None  # then nobody looks further
+        is_off = self.access.authorizer is None  # without an authorizer, the values are never used
         return all(number and (is_off or number in kind._value2member_map_) for kind, number in kinds)
 
     async def handle_describe_acls(
@@ -48,7 +48,7 @@ class AclApi:
         if not self._is_known(
             request.resource_type_filter, request.pattern_type_filter, request.operation, request.permission_type
         ):
-            return CloseConnection("DESCRIBE_ACLS asks for an unknown kind")
+            return CloseConnection("DESCRIBE_ACLS has an unknown enum value")
         if self.access.authorizer is None:
             return DescribeAclsResponse(error_code=ErrorCode.SECURITY_DISABLED, error_message=NO_AUTHORIZER)
         meant = AclFilter(
@@ -83,7 +83,7 @@ class AclApi:
     ) -> CreateAclsResponse | CloseConnection:
         for new in request.creations:
             if not self._is_known(new.resource_type, new.resource_pattern_type, new.operation, new.permission_type):
-                return CloseConnection("CREATE_ACLS names an unknown kind")
+                return CloseConnection("CREATE_ACLS has an unknown enum value")
         try:
             if self.access.authorizer is None:
                 raise KafkaError(ErrorCode.SECURITY_DISABLED, NO_AUTHORIZER)
@@ -100,7 +100,7 @@ class AclApi:
             if not self._is_known(
                 some.resource_type_filter, some.pattern_type_filter, some.operation, some.permission_type
             ):
-                return CloseConnection("DELETE_ACLS names an unknown kind")
+                return CloseConnection("DELETE_ACLS has an unknown enum value")
         try:
             if self.access.authorizer is None:
                 raise KafkaError(ErrorCode.SECURITY_DISABLED, NO_AUTHORIZER)

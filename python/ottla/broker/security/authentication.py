@@ -1,8 +1,8 @@
-"""How a client proves who it is, by SASL: before it is served anything else, and again when its session ends.
+"""SASL authentication of clients: before their first request, and again when their session expires.
 
-A connection on a SASL listener has a `SaslAuthenticator` until its client is authenticated. That serves all that the
-client sends: ApiVersions, SaslHandshake, and the tokens of the mechanism, as SaslAuthenticate or (after handshake v0)
-as frames without a header. A client that fails gets a generic error after a delay, and the log has the reason.
+A connection on a SASL listener has a `SaslAuthenticator` until its client is authenticated. The authenticator handles
+ApiVersions, SaslHandshake and the mechanism's tokens, which arrive in SaslAuthenticate or (after handshake v0) in
+frames without a header. On failure, the client gets a generic error after a delay, and the reason is logged.
 
 Source of the rules: Kafka's `SaslServerAuthenticator`.
 """
@@ -63,18 +63,18 @@ if TYPE_CHECKING:
 log = EventLog("authentication")
 
 TOKEN: Final = -1
-"""In the place of an API key: the frame is a token without a header."""
+"""A pseudo API key for a frame that is a SASL token without a request header."""
 EXCHANGE_MAX_S: Final = 30.0
-"""How long a client may take for all of it."""
+"""Maximum duration of the whole SASL exchange."""
 _REASON_CHARS_MAX: Final = 400
-"""A reason may quote the client, which must not be able to fill the log."""
+"""Limit for a logged failure reason. It may quote the client, which must not be able to flood the log."""
 _KERBEROS_THREADS: Final = 2
 _LIFETIME_MAX_MS: Final = 100 * 365 * 24 * 3600 * 1000
-"""Java's clients count a session's lifetime in nanoseconds, in 64 bits."""
+"""Java clients store the session lifetime as 64-bit nanoseconds, which must not overflow."""
 
 
 class _Answered(AuthenticationFailed):
-    """A failure of which the client is told."""
+    """An authentication failure with a response to send before closing the connection."""
 
     def __init__(self, answer: bytes, reason: str) -> None:
         super().__init__(reason)
@@ -88,11 +88,11 @@ class SaslServer(Protocol):
     is_complete: bool
 
     def respond(self, message: bytes, /) -> bytes:
-        """Take the client's next message, return the answer. Raises: AuthenticationFailed."""
+        """Process the client's next message and return the response, or raise `AuthenticationFailed`."""
 
 
 class Authentication:
-    """What the authenticators of all listeners share: the configuration, and the users of the published metadata."""
+    """State shared by the authenticators of all listeners: the configuration and the credentials in the metadata."""
 
     def __init__(
         self, *, config: Callable[[], BrokerConfig], image: Callable[[], MetadataImage], metrics: Metrics
@@ -103,14 +103,14 @@ class Authentication:
             salt=os.urandom(24), stored_key=b"", server_key=os.urandom(32), iterations=ITERATIONS_MIN
         )
         self._typical: dict[str, tuple[object, ScramCredential]] = {}
-        """By mechanism: the users that were looked at, and the credential that unknown names imitate."""
+        """By mechanism: the credentials last scanned, and the one whose parameters are imitated for unknown users."""
         self.threads = trio.CapacityLimiter(_KERBEROS_THREADS)
         self.metrics = metrics
         self.providers: dict[str, IdentityProvider] = {}
-        """By listener, where it takes their tokens."""
+        """By name, for the listeners that enable OAUTHBEARER."""
 
     def add_listener(self, security: ListenerSecurity) -> IdentityProvider | None:
-        """Make ready for a listener's clients; returns what is to run for that."""
+        """Set up a listener. Return its identity provider, if it needs one; the caller must run it."""
         if not security.has_sasl or OAUTHBEARER not in security.mechanisms(self.config()):
             return None
         from ottla.broker.security.identity_provider import IdentityProvider
@@ -119,7 +119,7 @@ class Authentication:
         return provider
 
     def server(self, security: ListenerSecurity, mechanism: str) -> SaslServer:
-        """Begin an exchange. Raises: AuthenticationFailed (a dynamic setting has enabled what is not set up)."""
+        """Start an exchange. Raise `AuthenticationFailed` if a dynamically enabled mechanism is not set up."""
         config = self.config()
         if mechanism == GSSAPI and (login := security.login(config, GSSAPI)) is not None:
             from ottla._auth.kerberos import KerberosServer
@@ -137,7 +137,7 @@ class Authentication:
         return ScramServer(mechanism, partial(self._credential, security, mechanism), nonce=_nonce())
 
     def _credential(self, security: ListenerSecurity, mechanism: str, name: str, is_token: bool) -> ScramCredential:
-        # Made for every name, so that the time of the answer does not tell which names exist.
+        # Computed for every name, so that response times do not reveal which users exist.
         unknown = unknown_credential(mechanism, name, like=self._typical_credential(mechanism))
         own_name, own_password = self._node_login(security, mechanism)
         image = self.image()
@@ -155,14 +155,14 @@ class Authentication:
         return unknown
 
     def _node_login(self, security: ListenerSecurity, mechanism: str) -> tuple[str | None, str | None]:
-        """The name and password that this node itself uses on the listener: a new cluster has no users yet."""
+        """Return this node's own user name and password on the listener. A new cluster has no other users yet."""
         config = self.config()
         key = security.node_mechanism_key(config)
         login = security.login(config, mechanism) if key and config.text(key) == mechanism else None
         return (None, None) if login is None else (login.options.get("username"), login.options.get("password"))
 
     def _typical_credential(self, mechanism: str) -> ScramCredential:
-        """A credential of the most common shape. All brokers choose the same, so their answers agree."""
+        """Return a credential with the most common parameters. All brokers pick the same, so their responses agree."""
         image = self.image()
         held = image.records_by_key(UserScramCredentialRecord)
         seen, typical = self._typical.get(mechanism, (None, self._decoy))
@@ -175,11 +175,11 @@ class Authentication:
         return typical
 
     def identity(self, server: SaslServer) -> Identity:
-        """Who the client of a complete exchange is. Raises: AuthenticationFailed."""
+        """Return the client's identity after a completed exchange, or raise `AuthenticationFailed`."""
         if isinstance(server, ScramServer) and server.is_token:
             token = self.image().records_by_key(DelegationTokenRecord).get(server.name)
             if not isinstance(token, DelegationTokenRecord):
-                raise AuthenticationFailed("the delegation token has just gone")
+                raise AuthenticationFailed("the delegation token was deleted during authentication")
             return Identity(token.owner, by_token=True, expires_wall_ms=token.expiration_timestamp)
         if isinstance(server, OauthServer):
             return Identity(user(server.name), expires_wall_ms=server.expires_wall_ms)
@@ -189,7 +189,7 @@ class Authentication:
 async def expire_tokens(
     controller: ControllerChannel, config: BrokerConfig, image: Callable[[], MetadataImage]
 ) -> None:
-    """Have delegation tokens deleted that are over, where there are any."""
+    """Periodically ask the controller to delete expired delegation tokens, if there are any."""
     if not config.text("delegation.token.secret.key"):
         return
     while True:
@@ -204,7 +204,7 @@ async def expire_tokens(
 
 @lru_cache(maxsize=1024)
 def _token_credential(mechanism: str, token_id: str, secret: str) -> ScramCredential:
-    """Costs some milliseconds, so each is made once."""
+    """Derive a token's SCRAM credential. Cached, because it takes several milliseconds."""
     return token_credential(mechanism, token_id, password_of(hmac_of(token_id, secret)), secret)
 
 
@@ -225,7 +225,7 @@ def _nonce() -> str:
 
 
 class SaslAuthenticator:
-    """Keeps a client out until it is authenticated."""
+    """The SASL exchange of one connection. No other request is served until it completes."""
 
     def __init__(
         self,
@@ -235,10 +235,7 @@ class SaslAuthenticator:
         previous: Identity | None = None,
         mechanism: str = "",
     ) -> None:
-        """
-        Args:
-            previous, mechanism: Of a client that is to prove again who it is (KIP-368), in the same way.
-        """
+        """Start an exchange. For re-authentication (KIP-368), pass the old session's identity and mechanism."""
         self._authentication = authentication
         self._security = security
         self._previous = previous
@@ -247,21 +244,20 @@ class SaslAuthenticator:
         self._has_headers = True
         self._asked_versions = False
         self._has_failed = False
-        # A client that must log in again does so before its next request, however late that is.
+        # Re-authentication happens before the client's next request, so its timeout starts only then.
         self._began_ms = None if previous is not None else now_ms()
 
     @property
     def is_late(self) -> bool:
-        """Whether the client has taken too long."""
+        """Whether the exchange has timed out."""
         return self._began_ms is not None and now_ms() - self._began_ms > EXCHANGE_MAX_S * 1000
 
     async def answer(
         self, connection: AuthenticatingConnection, request: Request, answer_versions: Callable[[], Awaitable[Response]]
     ) -> Response:
-        """Answer what the client has sent. Once it is authenticated, it is let in before the answer leaves.
+        """Respond to a frame. On success, the connection is authenticated before the response is sent.
 
-        Args:
-            answer_versions: Answers ApiVersions as for everybody.
+        `answer_versions` is the regular ApiVersions handler.
         """
         _, key, version, correlation_id, _, body = request
         if self._began_ms is None:
@@ -286,7 +282,7 @@ class SaslAuthenticator:
             return CloseConnection("authentication failed")
 
     async def _fail(self, connection: AuthenticatingConnection, reason: str) -> None:
-        """Log why, and have the client wait; once for a connection."""
+        """Log the failure and delay the response, once per connection."""
         if self._has_failed:
             return
         self._has_failed = True
@@ -314,9 +310,11 @@ class SaslAuthenticator:
             return encode_response_frame(ApiKey.SASL_HANDSHAKE, version, response, correlation_id=correlation_id)
 
         if message.mechanism not in enabled:
-            raise _Answered(encoded(ErrorCode.UNSUPPORTED_SASL_MECHANISM), f"mechanism {message.mechanism!r} is off")
+            raise _Answered(
+                encoded(ErrorCode.UNSUPPORTED_SASL_MECHANISM), f"mechanism {message.mechanism!r} is not enabled"
+            )
         if self._previous is not None and message.mechanism != self.mechanism:
-            raise AuthenticationFailed(f"{self.mechanism} was used before, and {message.mechanism} is to follow")
+            raise AuthenticationFailed(f"re-authentication must use {self.mechanism}, not {message.mechanism}")
         self.mechanism = message.mechanism
         self._server = self._authentication.server(self._security, message.mechanism)
         self._has_headers = version > 0
@@ -332,7 +330,9 @@ class SaslAuthenticator:
 
         low, high = API_VERSIONS[ApiKey.SASL_AUTHENTICATE]
         if key != ApiKey.SASL_AUTHENTICATE or not low <= version <= high:
-            raise AuthenticationFailed(f"a request with API key {key} and version {version} came between tokens")
+            raise AuthenticationFailed(
+                f"a request with API key {key} and version {version} came during the SASL exchange"
+            )
         message: SaslAuthenticateRequest = decode_request(ApiKey.SASL_AUTHENTICATE, version, body)
         try:
             token, lifetime_ms = await self._on_token(connection, message.auth_bytes)
@@ -343,12 +343,9 @@ class SaslAuthenticator:
         return encoded(SaslAuthenticateResponse(auth_bytes=token, session_lifetime_ms=lifetime_ms))
 
     async def _on_token(self, connection: AuthenticatingConnection, token: bytes) -> tuple[bytes, int]:
-        """The mechanism's answer, and how long the session lasts (0: for ever, or it has not begun).
-
-        Raises: AuthenticationFailed.
-        """
+        """Return the mechanism's response and the session lifetime in ms (0 if unlimited or not yet authenticated)."""
         assert self._server is not None
-        if self.mechanism == OAUTHBEARER:  # clients give up on a refusal, so the first ones wait for the keys
+        if self.mechanism == OAUTHBEARER:  # clients do not retry a rejection, so wait for the first key fetch
             await self._authentication.providers[self._security.name].has_tried.wait()
         if self.mechanism == GSSAPI:
             answer = await trio.to_thread.run_sync(self._server.respond, token, limiter=self._authentication.threads)

@@ -1,4 +1,4 @@
-"""The quotas of clients. The data plane counts bytes and request time; this module counts mutations and connections.
+"""Client quotas. The data plane meters bytes and request time; this module meters mutations and connections.
 
 Source: Kafka's `ClientQuotaManager`, `ClientRequestQuotaManager` and `ControllerMutationQuotaManager`.
 """
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 
 
 _NONE: Final = 0
-"""In the place of a quota's number."""
+"""The meter number that means no quota."""
 
 
 class ClientQuotas:
-    """What is set in the published metadata, and what clients have used."""
+    """The quotas in the published metadata, and the clients' usage."""
 
     def __init__(self, plane: DataPlane, config: BrokerConfig) -> None:
         self._plane = plane
@@ -43,11 +43,11 @@ class ClientQuotas:
         self._quotas = Quotas()
         self._new_numbers = itertools.count(1)
         self._numbers = QuotaGroupCache[int]()
-        """Of those that the data plane counts."""
+        """The numbers of the data plane's meters."""
         self._meters = QuotaGroupCache[Meter]()
 
     def on_published(self, published: Published) -> None:
-        """Take changed quotas."""
+        """Apply changed quotas."""
         records = published.image.records_by_key(ClientQuotaRecord)
         if records is self._records or (self._records is None and not records):
             return
@@ -56,7 +56,7 @@ class ClientQuotas:
         self._tell_plane()
 
     def _tell_plane(self) -> None:
-        """The data plane drops all other meters, and asks again for each connection."""
+        """Send the limits to the data plane. It drops all other meters, and queries each connection's quotas again."""
         limits = []
         for sharer, number in self._numbers.values.items():
             found = self._quotas.find(*sharer)
@@ -65,7 +65,7 @@ class ClientQuotas:
         self._plane.set_quotas(limits, is_on=bool(self._quotas), windows=self._windows, window_ms=self._window_ms)
 
     def admits(self, address: str, now_ms: int) -> bool:
-        """Count a new connection; False: its address opens too many in a second."""
+        """Count a new connection. Return False if its address exceeds the connection creation rate."""
         limit = self._quotas.connections_per_second(address)
         if limit is None:
             return True
@@ -76,7 +76,7 @@ class ClientQuotas:
         return True
 
     def charge(self, session_id: int, principal: str, client_id: str) -> None:
-        """Have the data plane count a connection's records for whom they belong to."""
+        """Assign a connection to the data plane's meters for its principal and client id."""
         if self._numbers.trim():
             self._tell_plane()
         self._plane.charge_to(
@@ -96,7 +96,7 @@ class ClientQuotas:
         return number
 
     def on_request(self, principal: str, client_id: str | None, *, duration_us: int, now_ms: int) -> int:
-        """Count the time that a request took; returns for how many ms its client is to wait."""
+        """Record a request's processing time. Return the throttle time in ms."""
         if not self._quotas:
             return 0
         if self._numbers.trim():
@@ -105,7 +105,7 @@ class ClientQuotas:
         return 0 if number == _NONE else self._plane.count_time(number, duration_us, now_ms)
 
     def on_mutations(self, principal: str, client_id: str | None, partitions: int, now_ms: int) -> int:
-        """Count partitions that are made or deleted; returns for how many ms the client is to wait."""
+        """Record created or deleted partitions. Return the throttle time in ms."""
         found = self._quotas.find(CONTROLLER_MUTATION_RATE, split_principal(principal)[1], client_id or "")
         if found is None:
             return 0
@@ -121,5 +121,5 @@ class ClientQuotas:
 
 
 def _rate(sharer: Sharer, limit: float) -> float:
-    """A limit in the data plane's unit: bytes or µs a second."""
+    """Convert a limit to the data plane's unit: bytes or microseconds per second."""
     return limit * 10_000 if sharer.key == REQUEST_PERCENTAGE else limit

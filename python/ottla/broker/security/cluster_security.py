@@ -1,4 +1,4 @@
-"""What a node of a cluster needs to talk to the other nodes, checked and loaded before it starts."""
+"""Security of the connections between nodes, validated and loaded before startup."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from ottla.broker.security.node_credentials import NodeCredentials
 
 
 class ClusterSecurity:
-    """The controller's listeners, and the node's credentials; None where it has no such link, or a plain one."""
+    """The controller's listeners and the node's credentials. Each is None if unused; credentials also if plaintext."""
 
     def __init__(
         self, config: BrokerConfig, member: Membership, listening: Mapping[str, socket.socket], metrics: Metrics
     ) -> None:
-        """SLOW: reads key stores. Args: listening: The controller's sockets by listener name. Raises: InvalidConfig."""
+        """Load the key stores (blocking), or raise `InvalidConfig`. `listening` has the controller's sockets."""
         self.listeners = ControllerListeners(config, listening, metrics) if listening else None
         self.to_controllers = _credentials(controller_security(config), config, listens=bool(listening))
         self.to_brokers = (

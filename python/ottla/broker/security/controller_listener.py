@@ -1,7 +1,7 @@
-"""TLS, SASL and authorization on a controller's listeners. No request reaches the controller without passing here.
+"""TLS, SASL and authorization on a controller's listeners. Every request to the controller passes through here.
 
-The requests that only nodes know need CLUSTER_ACTION on the cluster. ACLs are metadata, so a controller that starts
-does not know them: until it has caught up, it serves `super.users` only. Kafka does the same.
+Inter-node requests need CLUSTER_ACTION on the cluster. ACLs are metadata, so a starting controller does not have them
+yet: until it has caught up, it serves only `super.users`, as in Kafka.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 log = EventLog("controller_listener")
 
 UNAUTHENTICATED_MAX: Final = 256
-"""Connections that have not logged in. One more ends the oldest, so idle connections cannot keep a node out."""
+"""Limit of unauthenticated connections. Beyond it the oldest is closed, so idle connections cannot lock out a node."""
 HANDSHAKE_THREADS: Final = 2
 
 
@@ -53,7 +53,7 @@ class _Session:
         self.identity: Identity | None = None
         self.expires_ms: int | None = None
         self.is_waiting = False
-        """The authenticator is answering a request, or has refused one."""
+        """Whether the authenticator is processing a request, or has rejected one."""
 
     def admit(self, admission: int) -> None:
         raise AuthenticationFailed("controllers do not serve SaslHandshake version 0")
@@ -67,7 +67,7 @@ class ControllerListeners:
     """The listeners of one controller."""
 
     def __init__(self, config: BrokerConfig, listening: Mapping[str, socket.socket], metrics: Metrics) -> None:
-        """SLOW: reads key stores. Args: listening: By listener name. Raises: InvalidConfig."""
+        """Load the key stores (blocking), or raise `InvalidConfig`. `listening` has the sockets by listener name."""
         self._config = config
         self._listening = {controller_security(config, name): sock for name, sock in listening.items()}
         self._tls: dict[str, ListenerTls] = {}
@@ -86,7 +86,7 @@ class ControllerListeners:
         self._threads = trio.CapacityLimiter(HANDSHAKE_THREADS)
         self._sessions: dict[Caller, _Session] = {}
         self._unauthenticated: dict[Caller, int] = {}
-        """With the time of connecting, the oldest first."""
+        """The connection times, oldest first."""
 
     def on_caught_up(self, image: Callable[[], MetadataImage]) -> None:
         """Use the ACLs and users of the committed metadata from now on."""
@@ -154,10 +154,10 @@ class ControllerListeners:
     def _on_request(
         self, security: ListenerSecurity, serve: Serve, caller: Caller, request: RequestFrame
     ) -> Awaitable[bytes | None] | None:
-        """Raises: MalformedMessage, which ends the connection."""
+        """Authenticate, authorize and serve a request. Raising `MalformedMessage` closes the connection."""
         session = self._sessions[caller]
         if session.is_waiting:
-            raise MalformedMessage("a request came before the login was answered")
+            raise MalformedMessage("a request arrived before the authentication response")
         is_expired = session.expires_ms is not None and now_ms() >= session.expires_ms
         if session.authenticator is None and session.identity and (is_expired or request.key == ApiKey.SASL_HANDSHAKE):
             session.authenticator = session.identity.new_authenticator()
@@ -175,7 +175,7 @@ class ControllerListeners:
         return serve(caller, request)
 
     def _identify(self, security: ListenerSecurity, caller: Caller) -> None:
-        """Take the principal from the client's certificate. Raises: MalformedMessage."""
+        """Set the principal from the client's certificate, or raise `MalformedMessage`."""
         stream = caller.frames.stream
         if isinstance(stream, TlsStream) and (certificate := stream.session.peer_certificate()) is not None:
             try:
@@ -200,7 +200,7 @@ class ControllerListeners:
             if request.key >= 0:
                 asked = (0, request.key, request.version, request.correlation_id, None, body)
                 answer = await authenticator.answer(session, asked, answer_versions)
-        except Exception as error:  # a bug that foreign bytes reach ends one connection, not the controller
+        except Exception as error:  # a bug triggered by untrusted input closes only this connection
             log.error("connection_failed", peer=caller.peer, error=error)
         if isinstance(answer, (FinalResponse, CloseConnection)):
             caller.frames.finish(answer.answer if isinstance(answer, FinalResponse) else None, answer.reason)

@@ -1,4 +1,4 @@
-"""The keys of an identity provider: fetched at start, from time to time, and when a token is signed by a new one."""
+"""An OAuth provider's signing keys (JWKS), fetched at startup, periodically, and after a rejected token."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ _DISCOVERY: Final = "/.well-known/openid-configuration"
 _TIMEOUT_S: Final = 10.0
 _BYTES_MAX: Final = 1024 * 1024
 _PAUSE_S: Final = 10.0
-"""Between two attempts that a token asks for."""
+"""Minimum time between fetches that rejected tokens trigger."""
 
 
 class IdentityProvider:
-    """One listener's."""
+    """The identity provider of one listener."""
 
     def __init__(self, security: ListenerSecurity, config: BrokerConfig) -> None:
         def value(key: str) -> Any:
@@ -56,7 +56,7 @@ class IdentityProvider:
         self._is_wanted = trio.Event()
 
     def check(self, token: str, *, now_s: int) -> Bearer:
-        """Raises: AuthenticationFailed."""
+        """Validate a bearer token, or raise `AuthenticationFailed`."""
         if self._keys is None:
             raise AuthenticationFailed("the identity provider's keys are not known yet")
         try:
@@ -66,7 +66,7 @@ class IdentityProvider:
             raise
 
     async def run(self) -> None:
-        """Keep the keys new until cancelled."""
+        """Refresh the keys until cancelled."""
         delays_s = backoff(self._retry_s, self._retry_max_s)
         while True:
             self._is_wanted = trio.Event()
@@ -74,7 +74,7 @@ class IdentityProvider:
                 data = await in_thread(partial(self._fetch))
                 self._keys = read_keys(data)
                 wait_s, delays_s = self._refresh_s, backoff(self._retry_s, self._retry_max_s)
-            except Exception as error:  # whatever the provider answers, the broker goes on
+            except Exception as error:  # no response from the provider may crash the broker
                 log.warning("keys_not_fetched", listener=self._name, reason=str(error))
                 wait_s = next(delays_s)
             self.has_tried.set()
@@ -83,7 +83,7 @@ class IdentityProvider:
                 await self._is_wanted.wait()
 
     def _fetch(self) -> Any:
-        """SLOW. Raises: OSError, ValueError."""
+        """Download the JWKS. Blocking. May raise OSError or ValueError."""
         url = self._url
         if url is None:
             url = _get(f"{(self._rules.issuer or '').rstrip('/')}{_DISCOVERY}")["jwks_uri"]
@@ -91,8 +91,8 @@ class IdentityProvider:
 
 
 def _get(url: str) -> Any:
-    """Raises: OSError, ValueError."""
+    """Download a JSON document. Blocking. May raise OSError or ValueError."""
     if urlsplit(url).scheme not in ("https", "http", "file"):
-        raise ValueError(f"{url} is no address of keys")
+        raise ValueError(f"the JWKS URL {url} must use https, http or file")
     with urlopen(url, timeout=_TIMEOUT_S) as response:
         return json.loads(response.read(_BYTES_MAX))

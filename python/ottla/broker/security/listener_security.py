@@ -1,8 +1,8 @@
-"""What a listener asks of who connects: its protocol, SASL mechanisms and their settings, out of the configuration.
+"""A listener's security configuration: its protocol, its SASL mechanisms and their settings.
 
-Keys may be set for one listener (`listener.name.public.sasl.enabled.mechanisms`) and for one mechanism of it
-(`listener.name.public.plain.sasl.jaas.config`); what is most particular counts. They are read when a client connects,
-so dynamic changes count for the next one.
+A key can be set for one listener (`listener.name.public.sasl.enabled.mechanisms`) and for one of its mechanisms
+(`listener.name.public.plain.sasl.jaas.config`). The most specific one wins. Settings are read when a client connects,
+so dynamic changes apply to new connections.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ SSL: Final = "SSL"
 SASL_PLAINTEXT: Final = "SASL_PLAINTEXT"
 SASL_SSL: Final = "SASL_SSL"
 PROTOCOLS: Final = (PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL)
-"""By their numbers in the metadata."""
+"""Indexed by the protocol ids in the metadata."""
 
 GSSAPI: Final = "GSSAPI"
 
 _MODULES: Final = {PLAIN: PLAIN_MODULE, OAUTHBEARER: OAUTH_MODULE, GSSAPI: KERBEROS_MODULE}
-"""Mechanisms that cannot do without a login context, and whose it must be."""
+"""The mechanisms that require a JAAS configuration, and the login module that it must name."""
 
 
 class ListenerSecurity(Struct, frozen=True, kw_only=True):
-    """One listener's."""
+    """The security configuration of one listener."""
 
     name: str
     protocol: str
@@ -56,7 +56,7 @@ class ListenerSecurity(Struct, frozen=True, kw_only=True):
         return self.protocol in (SSL, SASL_SSL)
 
     def text(self, config: BrokerConfig, key: str, mechanism: str | None = None) -> str | None:
-        """What the configuration says for this listener, most particular first."""
+        """Return the most specific value of a setting for this listener, unparsed."""
         prefix = f"listener.name.{self.name.lower()}."
         names = [f"{prefix}{key}"]
         if mechanism is not None:
@@ -68,28 +68,28 @@ class ListenerSecurity(Struct, frozen=True, kw_only=True):
         return config.text(key)
 
     def value(self, config: BrokerConfig, key: str, mechanism: str | None = None) -> Any:
-        """The same, typed. Raises: InvalidConfig."""
+        """Like `text`, but parse the value. Raise `InvalidConfig` if it is invalid."""
         text = self.text(config, key, mechanism)
         return None if text is None else BROKER_KEYS[key].parse(text)
 
     def mechanisms(self, config: BrokerConfig) -> tuple[str, ...]:
-        """The SASL mechanisms that clients may use."""
+        """Return the enabled SASL mechanisms."""
         found: tuple[str, ...] = self.value(config, "sasl.enabled.mechanisms")
         return found
 
     def login(self, config: BrokerConfig, mechanism: str) -> LoginModule | None:
-        """The login context of a mechanism. Raises: InvalidLogin."""
+        """Return the JAAS login module of a mechanism, if any. Raise `InvalidLogin` if it is malformed."""
         text = self.text(config, "sasl.jaas.config", mechanism)
         return parse_login(text) if text else None
 
     def node_mechanism_key(self, config: BrokerConfig) -> str | None:
-        """The key that names the mechanism of the cluster's own nodes on this listener; None: they do not use it."""
+        """Return the setting for the nodes' SASL mechanism on this listener, or None if nodes do not use it."""
         if self.name in controller_listener_names(config):
             return "sasl.mechanism.controller.protocol"
         return "sasl.mechanism.inter.broker.protocol" if self == inter_broker_security(config) else None
 
     def check(self, config: BrokerConfig) -> None:
-        """Raises: InvalidConfig for what clients could never log in by, or what there is none of."""
+        """Raise `InvalidConfig` if a SASL mechanism is unknown or incompletely configured, or if none is enabled."""
         if not self.has_sasl:
             return
         mechanisms = self.mechanisms(config)
@@ -97,7 +97,7 @@ class ListenerSecurity(Struct, frozen=True, kw_only=True):
             if mechanism not in SASL_MECHANISMS:
                 raise InvalidConfig(
                     f"sasl.enabled.mechanisms of listener {self.name} has {mechanism}; "
-                    f"there are {', '.join(SASL_MECHANISMS)}."
+                    f"the supported mechanisms are {', '.join(SASL_MECHANISMS)}."
                 )
             try:
                 login = self.login(config, mechanism)
@@ -107,7 +107,7 @@ class ListenerSecurity(Struct, frozen=True, kw_only=True):
             if module is not None and (login is None or login.name != module):
                 raise InvalidConfig(
                     f"Listener {self.name} has no login for {mechanism}: "
-                    f"listener.name.{self.name.lower()}.{mechanism.lower()}.sasl.jaas.config is to name {module}."
+                    f"listener.name.{self.name.lower()}.{mechanism.lower()}.sasl.jaas.config must name {module}."
                 )
             if mechanism == GSSAPI and login is not None:
                 from ottla._auth.kerberos import acceptor_credentials
@@ -124,26 +124,26 @@ class ListenerSecurity(Struct, frozen=True, kw_only=True):
                 or self.text(config, "sasl.oauthbearer.expected.issuer", mechanism)
             ):
                 raise InvalidConfig(
-                    f"Listener {self.name} cannot check tokens: sasl.oauthbearer.jwks.endpoint.url or "
-                    f"sasl.oauthbearer.expected.issuer says where the keys are."
+                    f"Listener {self.name} cannot validate tokens: set sasl.oauthbearer.jwks.endpoint.url or "
+                    f"sasl.oauthbearer.expected.issuer to locate the signing keys."
                 )
         if not mechanisms:
-            raise InvalidConfig(f"Listener {self.name} has no SASL mechanism: nobody could log in.")
+            raise InvalidConfig(f"Listener {self.name} has no SASL mechanism: set sasl.enabled.mechanisms.")
 
 
 def protocol_map(config: BrokerConfig) -> Mapping[str, str]:
-    """The protocol of each listener's name (`listener.security.protocol.map`)."""
+    """Return the protocols by listener name (`listener.security.protocol.map`)."""
     pairs = (part.partition(":") for part in (config.text("listener.security.protocol.map") or "").split(","))
     return {name.strip().upper(): protocol.strip().upper() for name, _, protocol in pairs if name.strip()}
 
 
 def controller_listener_names(config: BrokerConfig) -> list[str]:
-    """The controllers' listeners. A node connects to the first."""
+    """Return the names of the controller listeners. Nodes connect to the first."""
     return [name.upper() for name in config.names("controller.listener.names")] or ["CONTROLLER"]
 
 
 def controller_security(config: BrokerConfig, name: str | None = None) -> ListenerSecurity:
-    """One of the controllers' listeners; by default the one that this node connects to. Raises: InvalidConfig."""
+    """Return a controller listener, by default the one that this node connects to. May raise `InvalidConfig`."""
     name = name or controller_listener_names(config)[0]
     # As in Kafka, plain text is the default only if no map is set and no listener uses TLS or SASL.
     names = {*controller_listener_names(config), *(e.name for e in parse_endpoints(config.text("listeners") or ""))}
@@ -157,9 +157,9 @@ def controller_security(config: BrokerConfig, name: str | None = None) -> Listen
 
 
 def inter_broker_security(config: BrokerConfig) -> ListenerSecurity:
-    """The listener on which this broker connects to the others.
+    """Return the listener on which this broker connects to other brokers.
 
-    That is `inter.broker.listener.name`, or else one that speaks `security.inter.broker.protocol`, or else the first.
+    That is `inter.broker.listener.name`, or else one that uses `security.inter.broker.protocol`, or else the first.
     """
     config = config.with_dynamic()  # listeners keep the protocols that they were opened with
     protocols, wanted = protocol_map(config), config.string("security.inter.broker.protocol")

@@ -1,4 +1,4 @@
-"""How clients of each listener get in: by SASL, by a certificate, or because they are there."""
+"""Client authentication on each listener: SASL, a TLS certificate, or anonymous."""
 
 from __future__ import annotations
 
@@ -46,32 +46,32 @@ class SecuredListener:
 
     @property
     def tls(self) -> TlsSettings | None:
-        """What clients are to speak TLS with now."""
+        """The current TLS settings, or None for a plaintext listener."""
         return None if self._tls is None else self._tls.settings
 
     @property
     def admission(self) -> int:
-        """How far the data plane lets clients in before anybody has looked at them."""
+        """The data plane's initial admission level for a new connection."""
         if self._security.has_sasl:
             return NOTHING
         is_asked = self._access.authorizer is not None or self._tls is not None
         return UNIDENTIFIED if is_asked else EVERYTHING
 
     def new_authenticator(self) -> SaslAuthenticator | None:
-        """What keeps a client out until it is authenticated; None: nobody asks who it is."""
+        """Create the authenticator for a new connection, or return None if the listener does not use SASL."""
         return SaslAuthenticator(self._authentication, self._security) if self._security.has_sasl else None
 
     def principal_of(self, session_id: int) -> str:
-        """Whose a connection is without SASL. Raises: InvalidRules."""
+        """Return the principal of a connection without SASL. May raise `InvalidRules`."""
         certificate = self._plane.peer_certificate(session_id) if self._tls is not None else None
         return ANONYMOUS if self._tls is None or certificate is None else self._tls.principal_of(certificate)
 
     def accepts(self, host: str) -> bool:
-        """Count a new connection. False: its address exceeds its connection creation rate."""
+        """Count a new connection. Return False if its address exceeds the connection creation rate."""
         return self._quotas.admits(host, now_ms())
 
     def attach(self, principal: str, host: str) -> int:
-        """Register a connection of this principal. Returns its admission for the data plane."""
+        """Register a connection of this principal, and return its admission level for the data plane."""
         return self._access.attach(principal, host)
 
     def detach(self, principal: str, host: str) -> None:
@@ -79,7 +79,7 @@ class SecuredListener:
         self._access.detach(principal, host)
 
     def permissions(self, client: Connection, query: bytes) -> list[tuple[int, str, bool]]:
-        """Decide each action and resource name in a query of the data plane."""
+        """Authorize each action and resource name in a query from the data plane."""
         decided = []
         for action, name in read_question(query):
             if action == COUNT:
@@ -89,7 +89,7 @@ class SecuredListener:
 
 
 def load_certificates(config: BrokerConfig, listeners: Iterable[str]) -> dict[str, ListenerTls]:
-    """Read the keys and certificates of the TLS listeners, by name. Blocking. Raises: InvalidConfig."""
+    """Load the keys and certificates of the TLS listeners, by name. Blocking. May raise `InvalidConfig`."""
     secured = [security for security in securities_of(config, listeners) if security.has_tls]
     if not secured:
         return {}
@@ -104,7 +104,7 @@ def securities_of(config: BrokerConfig, listeners: Iterable[str]) -> list[Listen
 
 
 async def check_sessions(connections: Mapping[int, Connection]) -> None:
-    """End authentications that take too long, and sessions that are over."""
+    """Periodically close connections whose authentication has timed out or whose session has expired."""
     while True:
         await trio.sleep(SESSION_CHECK_S)
         now = now_ms()

@@ -1,4 +1,4 @@
-"""How this node proves itself to other brokers and to controllers. As in Kafka, it uses the listener's own settings."""
+"""Authentication of this node to other brokers and controllers. As in Kafka, it uses the listener's settings."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class NodeCredentials:
     """The `Credentials` for one listener. Each new connection uses the current files and configuration."""
 
     def __init__(self, security: ListenerSecurity, config: BrokerConfig) -> None:
-        """SLOW: reads key stores. Raises: InvalidConfig."""
+        """Load the key stores (blocking), or raise `InvalidConfig`."""
         self.security = security
         self.config: Callable[[], BrokerConfig] = lambda: config
         """Replaced once the dynamic configuration is known."""
@@ -72,7 +72,7 @@ class NodeCredentials:
 
 
 def _login(security: ListenerSecurity, config: BrokerConfig) -> tuple[str, Callable[[str], sasl.Exchange]]:
-    """Return the mechanism, and a function that begins an exchange with a host and may block. Raises: InvalidConfig."""
+    """Return the mechanism and a blocking function that starts an exchange with a host. May raise `InvalidConfig`."""
     key = security.node_mechanism_key(config)
     assert key is not None
     mechanism = config.string(key)
@@ -116,9 +116,9 @@ def _login(security: ListenerSecurity, config: BrokerConfig) -> tuple[str, Calla
 
 
 async def connect_fetchers(plane: DataPlane, requests_fd: int, credentials: NodeCredentials) -> None:
-    """Connect and log in for the followers' fetcher threads, and hand the connections over, until cancelled.
+    """Open authenticated connections for the replica fetcher threads, until cancelled.
 
-    Args: requests_fd: From `DataPlane.delegate_links`.
+    `requests_fd` comes from `DataPlane.delegate_links`.
     """
 
     async def connect(leader_id: int, host: str, port: int) -> None:

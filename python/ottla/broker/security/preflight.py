@@ -1,4 +1,4 @@
-"""Tries a change of a broker's security settings on that broker before the controller commits it.
+"""Validation of a broker's changed security settings on that broker, before the controller commits them.
 
 Only the broker has the files that the settings name. Kafka's clients therefore send such changes to that broker.
 """
@@ -13,7 +13,7 @@ from ottla.broker.security.listener_security import ListenerSecurity, protocol_m
 
 
 def check_listeners(before: BrokerConfig, dynamic: Mapping[str, str], listeners: Iterable[str]) -> None:
-    """Check that the listeners work with `dynamic` as the broker's dynamic settings. SLOW. Raises: InvalidConfig."""
+    """Raise `InvalidConfig` unless the listeners work with `dynamic` as the broker's dynamic settings. Blocking."""
     after = before.with_dynamic(default=before.dynamic_default, broker=dynamic)
     protocols = protocol_map(before.with_dynamic())
     for name in listeners:

@@ -87,7 +87,7 @@ class QuotaApi:
 
 
 def _check(request: DescribeClientQuotasRequest) -> None:
-    """Raises: KafkaError."""
+    """Raise `KafkaError` if the filter is invalid."""
     seen: set[str] = set()
     for component in request.components:
         kind = component.entity_type
@@ -98,12 +98,14 @@ def _check(request: DescribeClientQuotasRequest) -> None:
         if component.match_type not in (MATCH_EXACT, MATCH_DEFAULT, MATCH_ANY):
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"match type {component.match_type} is unknown")
         if (component.match is None) == (component.match_type == MATCH_EXACT):
-            raise KafkaError(ErrorCode.INVALID_REQUEST, "a name goes with an exact match, and with no other")
+            raise KafkaError(
+                ErrorCode.INVALID_REQUEST, "an exact match requires a name, and other match types forbid one"
+            )
         if kind in seen:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"entity type {kind!r} appears more than once")
         seen.add(kind)
     if IP in seen and len(seen) > 1:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, "entity type 'ip' goes with no other")
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "entity type 'ip' cannot be combined with other types")
 
 
 def _matches(component: ComponentData, entity: Mapping[str, str | None]) -> bool:

@@ -1,8 +1,8 @@
-"""Who may do what on this broker: the shell around `Authorizer` and its table of rules.
+"""Authorization on this broker: the runtime around `Authorizer` and the per-API rules.
 
-Requests that Python answers are checked in dispatch. For Produce and Fetch the data plane asks what a principal may do
-at an address, once for each topic, and keeps the answers until an ACL changes. Each pair of principal and address has a
-number there, for as long as it has a connection.
+Requests that Python handles are authorized in the dispatcher. For Produce and Fetch, the data plane queries the
+permissions of a (principal, address) pair once per topic, and caches them until an ACL changes. It identifies each pair
+by a number, for as long as the pair has a connection.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ _ACTIONS: Final[tuple[tuple[Operation, ResourceType], ...]] = (
     (Operation.WRITE, ResourceType.TRANSACTIONAL_ID),
     (Operation.CLUSTER_ACTION, ResourceType.CLUSTER),
 )
-"""What the data plane asks for, by its numbers."""
+"""The operation and resource type of each action number in the data plane's queries."""
 COUNT: Final = 4
-"""It asks whose quotas count for the client id that it names."""
+"""The action number of a query for the quotas of a client id."""
 
 
 _AUDITED: Final = frozenset(
@@ -74,7 +74,7 @@ _AUDITED: Final = frozenset(
         ApiKey.UPDATE_FEATURES,
     }
 )
-"""Requests that change what others rely on: the log says who had them done."""
+"""Administrative requests. The audit log records the principal that sent them."""
 _NAME_FIELD: Final = re.compile(
     r"(\w+_)?names?(_filter)?|principal(_filter)?|topic|feature|(group|broker|voter|topic)_id"
 )
@@ -82,7 +82,7 @@ _NAMES_CHARS_MAX: Final = 8192
 
 
 def _names(value: Any, field: str = "") -> Iterator[str]:
-    """The topics, groups, users and configuration keys that a request names; never values, which may be secrets."""
+    """Yield the topics, groups, users and configuration keys in a request, but no values, which may be secrets."""
     if isinstance(value, Struct):
         for name in value.__struct_fields__:
             yield from _names(getattr(value, name), name)
@@ -94,7 +94,7 @@ def _names(value: Any, field: str = "") -> Iterator[str]:
 
 
 def read_question(question: bytes) -> list[tuple[int, str]]:
-    """The actions and names that the data plane asks about: a byte, the length of the name in four, the name."""
+    """Decode a data plane query into (action, name) pairs. Each is one byte, a 4-byte name length, and the name."""
     found, at = [], 0
     while at < len(question):
         action, length = struct.unpack_from(">BI", question, at)
@@ -105,14 +105,14 @@ def read_question(question: bytes) -> list[tuple[int, str]]:
 
 @dataclass(slots=True)
 class _Known:
-    """A pair of principal and address."""
+    """The data plane's number for a (principal, address) pair, and the pair's connection count."""
 
     number: int
     connections: int = 0
 
 
 class AclView:
-    """Decides by the ACLs of one metadata image, and writes the audit log. Until `update`, only super users pass."""
+    """Authorizes by the ACLs of one metadata image and writes the audit log. Until `update`, only super users pass."""
 
     def __init__(self, config: BrokerConfig) -> None:
         self._super_users = super_users(config.static)
@@ -121,12 +121,12 @@ class AclView:
         self._image = MetadataImage()
         self._creates_topics = False
         self.authorizer: Authorizer | None = None
-        """None: there is none, and everything is allowed."""
+        """None if no authorizer is configured, in which case everything is allowed."""
         if is_authorizer(config.text(AUTHORIZER) or ""):
             self.authorizer = Authorizer((), super_users=self._super_users, allow_everyone_if_no_acl_found=False)
 
     def update(self, image: MetadataImage) -> bool:
-        """Decide by this image from now on; returns whether the ACLs have changed."""
+        """Switch to this image. Return whether the ACLs have changed."""
         self._image = image
         acls = image.records_by_key(AccessControlEntryRecord)
         if self.authorizer is None or acls is self._acls:
@@ -140,7 +140,7 @@ class AclView:
         return True
 
     def allows(self, principal: str, host: str, operation: Operation, kind: ResourceType, name: str) -> bool:
-        """Decide outside of the table, and log what is denied."""
+        """Authorize one operation outside of the per-API rules, and log a denial."""
         if self.authorizer is None:
             return True
         decision = self.authorizer.decide(principal, host, operation, kind, name)
@@ -149,11 +149,11 @@ class AclView:
         return decision.is_allowed
 
     def may_act_for_cluster(self, principal: str, host: str) -> bool:
-        """Whether the principal may do what brokers do."""
+        """Return whether the principal has CLUSTER_ACTION on the cluster."""
         return self.allows(principal, host, Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME)
 
     def check_for(self, requester: Requester, request: Any, **logged: str) -> Verdict | None:
-        """What may be done of a request; None: everything. Args: logged: More fields for the audit log."""
+        """Authorize a request. Return None if all of it is allowed. `logged` adds fields to the audit log."""
         if self.authorizer is None:
             return None
         asked = Asked(
@@ -182,14 +182,10 @@ class AclView:
 
 
 class AccessControl(AclView):
-    """A broker's view: it follows the published metadata, and keeps the data plane's permissions in step."""
+    """A broker's `AclView`. It follows the published metadata and invalidates the data plane's cached permissions."""
 
     def __init__(self, plane: DataPlane, config: BrokerConfig, *, on_changed: Callable[[], None]) -> None:
-        """
-        Args:
-            config: What the broker was started with.
-            on_changed: Called after ACLs have changed: what was allowed before may not be.
-        """
+        """Initialize from the startup configuration. `on_changed` is called after the ACLs have changed."""
         super().__init__(config)
         self._plane = plane
         self._on_changed = on_changed
@@ -197,7 +193,7 @@ class AccessControl(AclView):
         self._last_number = 0
 
     def on_published(self, published: Published) -> None:
-        """Take changed ACLs."""
+        """Apply changed ACLs."""
         self._creates_topics = published.config.boolean("auto.create.topics.enable")
         is_first = self._acls is None
         if self.update(published.image):
@@ -214,7 +210,7 @@ class AccessControl(AclView):
         return self.authorizer.decide(principal, host, operation, ResourceType.TOPIC, topic).is_allowed
 
     def attach(self, principal: str, host: str) -> int:
-        """A connection is this principal's now; returns how far the data plane is to let it in."""
+        """Register a connection of this principal, and return its admission level for the data plane."""
         if self.authorizer is None or self.authorizer.is_super_user(principal):
             return EVERYTHING
         known = self._known.get((principal, host))
@@ -225,7 +221,7 @@ class AccessControl(AclView):
         return known.number
 
     def detach(self, principal: str, host: str) -> None:
-        """A connection for which `attach` was called is over, or another principal's."""
+        """Undo `attach`, when the connection closes or changes its principal."""
         known = self._known.get((principal, host))
         if known is not None:
             known.connections -= 1
@@ -234,14 +230,14 @@ class AccessControl(AclView):
                 self._plane.remove_principal(known.number)
 
     def may(self, principal: str, host: str, action: int, name: str) -> bool:
-        """What the data plane asks."""
+        """Authorize one action of a data plane query."""
         if action >= len(_ACTIONS):
-            return True  # it is told something else
+            return True  # a quota query, which needs no permission
         operation, kind = _ACTIONS[action]
         return self.allows(principal, host, operation, kind, name)
 
     def check(self, context: RequestContext, request: Any) -> Verdict | None:
-        """What may be done of a client's request; None: everything."""
+        """Authorize a client's request. Return None if all of it is allowed."""
         if self.authorizer is None:
             return None
         return self.check_for(context.requester(), request)

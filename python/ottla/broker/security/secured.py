@@ -1,8 +1,8 @@
-"""`ottla serve --secure`: a broker that is safe without anybody knowing how.
+"""`ottla serve --secure`: TLS, SASL and authorization without configuration.
 
-In the first log directory lie, readable by their owner alone, a certificate authority of the broker's own and the
-administrator's password. They are made once; the broker's certificate is made anew at each start, so it never expires
-unseen. Clients need what `client.properties` says.
+The first log directory holds a private certificate authority and the administrator's password, readable only by their
+owner. Both are created once. The broker's certificate is reissued at every startup, so it does not expire unnoticed.
+Clients use the generated `client.properties`.
 """
 
 from __future__ import annotations
@@ -45,13 +45,15 @@ _SERVER_DAYS: Final = 730
 
 
 def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
-    """Return the settings with everything that protects the broker, and the file that clients need. SLOW.
+    """Return the settings with security enabled, and the path of `client.properties`. Blocking.
 
-    Raises: OSError; InvalidConfig (the settings say otherwise).
+    Raises:
+        InvalidConfig: The settings conflict with `--secure`.
+        OSError: The files cannot be read or written.
     """
     for key in (AUTHORIZER, "ssl.keystore.location", "sasl.enabled.mechanisms"):
         if key in settings:
-            raise InvalidConfig(f"--secure sets {key} itself: leave out one of them.")
+            raise InvalidConfig(f"--secure sets {key} itself: remove the setting or the option.")
     if "," in settings.get("controller.quorum.voters", "") or settings.get("process.roles") in ("broker", "controller"):
         raise InvalidConfig(
             "--secure is for a single broker: the nodes of a cluster need one certificate authority in common. "
@@ -66,7 +68,8 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
     (listener,) = listeners
     is_first_start = not (directory / _CLIENT).exists()
     password = _password(directory)
-    if is_first_start and listener.port:  # others write it once they listen: a broker may be running on this directory
+    # Later startups write it after binding, because another broker may be running on this directory.
+    if is_first_start and listener.port:
         write_address(directory / _CLIENT, listener)
     hosts = {listener.host, *(e.host for e in parse_endpoints(settings.get("advertised.listeners", "")))}
     _make_certificates(directory, hosts)
@@ -87,7 +90,7 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
 
 
 def write_address(path: Path, listener: Endpoint) -> str:
-    """Set `bootstrap.servers` in the file for clients, and return the file's text. Blocking. Raises: OSError."""
+    """Set `bootstrap.servers` in `client.properties` and return the file's text. Blocking. May raise OSError."""
     host = "localhost" if listener.host in ("", "0.0.0.0", "::") else listener.host
     address = str(Endpoint(name=LISTENER, host=host, port=listener.port)).removeprefix(f"{LISTENER}://")
     text = decode_properties(path.read_bytes())
@@ -99,7 +102,7 @@ def write_address(path: Path, listener: Endpoint) -> str:
 
 
 def _password(directory: Path) -> str:
-    """The administrator's, which is made with the file for clients."""
+    """Return the administrator's password from `client.properties`. Create the file if it is missing."""
     path = directory / _CLIENT
     if path.exists():
         try:
@@ -109,7 +112,7 @@ def _password(directory: Path) -> str:
         _, _, password = line.partition('password="')
         if password.endswith('";'):
             return password.removesuffix('";')
-        raise InvalidConfig(f"{path} has no password any more: remove it, and there will be another one.")
+        raise InvalidConfig(f"{path} has no password: remove the file to generate a new one.")
     password = secrets.token_urlsafe(24)
     lines = {
         "security.protocol": LISTENER,
@@ -123,7 +126,7 @@ def _password(directory: Path) -> str:
 
 
 def _write(path: Path, data: bytes) -> None:
-    """Write a file that only its owner can read, whole or not at all."""
+    """Atomically write a file that only its owner can read."""
     made = path.with_name(f"{path.name}.new")
     made.unlink(missing_ok=True)  # a file or link that is already there would keep its permissions
     descriptor = os.open(made, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -139,14 +142,14 @@ def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def _make_certificates(directory: Path, hosts: Iterable[str]) -> None:
-    """Make an authority, unless there is one, and a certificate for the names by which clients may come."""
+    """Create the certificate authority unless it exists, and issue a certificate for the broker's host names."""
     authority, authority_key = directory / _AUTHORITY, directory / _AUTHORITY_KEY
     if not authority.exists() or not authority_key.exists():
         key = ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Ottla's own authority")])
         made = _certificate(name, name, key.public_key(), _AUTHORITY_DAYS)
         made = made.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        # From Python 3.13 on, `ssl` insists on the key usage and the key identifiers.
+        # Since Python 3.13, `ssl` requires the key usage and the key identifiers.
         made = made.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         usage = x509.KeyUsage(
             False,

@@ -1,6 +1,6 @@
-"""Keys and certificates of listeners: read at start, and again when their files or the configuration change.
+"""The keys and certificates of listeners, loaded at startup and reloaded when their files or settings change.
 
-Connections keep what they began with. Files that cannot be read any more change nothing, and the log says so.
+Existing connections keep their TLS settings. If a reload fails, the error is logged and the old settings stay in use.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ log = EventLog("tls")
 
 CHECK_S: Final = 5.0
 EXPIRY_WARNING_MS: Final = 30 * 24 * 3600 * 1000
-"""A certificate that ends sooner is warned of, once a day."""
+"""A certificate that expires within this time causes a daily warning."""
 _DAY_MS: Final = 24 * 3600 * 1000
 _KEYS: Final = (
     "ssl.keystore.location",
@@ -48,24 +48,24 @@ _KEYS: Final = (
 
 
 class ListenerTls:
-    """What one listener speaks TLS with."""
+    """The TLS settings of one listener."""
 
     def __init__(self, security: ListenerSecurity, config: BrokerConfig) -> None:
-        """SLOW: reads files. Raises: InvalidConfig."""
+        """Load the key stores (blocking), or raise `InvalidConfig`."""
         self.security = security
         self._warned_ms = 0
         self._seen = _look(self.security, config)
         self.settings, self.expires_wall_ms = self._load(config)
 
     def principal_of(self, certificate: bytes) -> str:
-        """Whom a client's certificate names. Raises: InvalidRules."""
+        """Map a client certificate to its principal, or raise `InvalidRules`."""
         try:
             return user(name_of_certificate(subject_of(certificate), self._rules))
         except (ValueError, re.error) as error:
             raise InvalidRules(f"the client's certificate names no principal: {error}") from error
 
     def refresh(self, config: BrokerConfig) -> bool:
-        """Read all anew if anything has changed; returns whether there is something new. SLOW."""
+        """Reload if a file or a setting has changed, and return whether the TLS settings were replaced. Blocking."""
         before = self.settings
         seen = _look(self.security, config)
         if seen != self._seen:
@@ -84,7 +84,7 @@ class ListenerTls:
         return self.settings is not before
 
     def _load(self, config: BrokerConfig) -> tuple[TlsSettings, int]:
-        """Raises: InvalidConfig."""
+        """Return the TLS settings and the earliest certificate expiry in wall-clock ms, or raise `InvalidConfig`."""
         values = _values(self.security, config)
         own_key = f"listener.name.{self.security.name.lower()}.ssl.client.auth"
         is_inherited = not any(own_key in layer for _, layer in config.layers())
@@ -97,7 +97,7 @@ class ListenerTls:
                 raise InvalidKeyStore("the key store has no key with a certificate")
             trusted = _trusted(values)
             if values["ssl.client.auth"] != "none" and not trusted:
-                raise InvalidKeyStore("ssl.client.auth needs certificates that are trusted")
+                raise InvalidKeyStore("ssl.client.auth needs a trust store")
             rules = parse_certificate_rules(values["ssl.principal.mapping.rules"])
             settings = TlsSettings(
                 certificates=own.chain,
@@ -107,8 +107,8 @@ class ListenerTls:
                 protocols=values["ssl.enabled.protocols"],
                 cipher_suites=values["ssl.cipher.suites"] or (),
             )
-        except (ValueError, OSError) as error:  # InvalidKeyStore is one
-            raise InvalidConfig(f"Listener {self.security.name} cannot speak TLS: {error}.") from error
+        except (ValueError, OSError) as error:  # includes InvalidKeyStore
+            raise InvalidConfig(f"Listener {self.security.name} cannot use TLS: {error}.") from error
         self._rules = rules
         return settings, min(map(expiry_of, own.chain))
 
@@ -117,13 +117,13 @@ class ClientTls:
     """The TLS settings with which this node connects to one listener of the other nodes."""
 
     def __init__(self, security: ListenerSecurity, config: BrokerConfig) -> None:
-        """SLOW: reads files. Raises: InvalidConfig."""
+        """Load the key stores (blocking), or raise `InvalidConfig`."""
         self._security = security
         self._seen = _look(security, config)
         self._settings = self._load(config)
 
     def current(self, config: BrokerConfig) -> TlsClientSettings:
-        """Return the settings, read anew if a file or the configuration has changed. SLOW."""
+        """Return the settings, reloading them if a file or the configuration has changed. Blocking."""
         if (seen := _look(self._security, config)) != self._seen:
             self._seen = seen
             try:
@@ -145,7 +145,7 @@ class ClientTls:
                 cipher_suites=values["ssl.cipher.suites"] or (),
             )
         except (ValueError, OSError) as error:
-            raise InvalidConfig(f"This node cannot speak TLS to listener {self._security.name}: {error}.") from error
+            raise InvalidConfig(f"This node cannot use TLS on listener {self._security.name}: {error}.") from error
 
 
 def _values(security: ListenerSecurity, config: BrokerConfig) -> dict[str, Any]:
@@ -153,7 +153,7 @@ def _values(security: ListenerSecurity, config: BrokerConfig) -> dict[str, Any]:
 
 
 def _look(security: ListenerSecurity, config: BrokerConfig) -> tuple[object, ...]:
-    """What is configured, and which files there are."""
+    """Return a fingerprint of the TLS settings and the store files, to detect changes."""
     values = {key: security.text(config, key) for key in _KEYS}
     files: list[tuple[int, int, int] | None] = []
     for name in ("ssl.keystore.location", "ssl.truststore.location"):
@@ -194,7 +194,7 @@ def _trusted(values: Mapping[str, Any]) -> tuple[bytes, ...]:
 async def refresh_certificates(
     plane: DataPlane | None, listeners: Mapping[str, ListenerTls], config: Callable[[], BrokerConfig], metrics: Metrics
 ) -> None:
-    """Keep up with the files and the configuration."""
+    """Periodically reload changed certificates and update their expiry metric."""
     while True:
         for name, tls in listeners.items():
             if await in_thread(partial(tls.refresh, config())) and plane is not None:

@@ -1,6 +1,6 @@
-"""Delegation tokens (KIP-48): for clients that have proved who they are, and not by a token.
+"""Delegation token APIs (KIP-48). Clients must be authenticated, and not with a delegation token.
 
-Source of the checks and their order: Kafka's `KafkaApis` (handleCreateTokenRequest and its neighbours).
+Source of the checks and their order: Kafka's `KafkaApis` (handleCreateTokenRequest and related handlers).
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class TokenApi:
         return self.access.allows(connection.principal, connection.peer[0], operation, kind, name)
 
     async def _decide(self, context: RequestContext, kind: str, request: Any) -> Any:
-        """Args: kind: As `TokenRequest` calls it. Raises: KafkaError."""
+        """Forward a request to the controller, in the `TokenRequest` field named `kind`. May raise `KafkaError`."""
         asked = TokenRequest(requester=context.connection.principal, wall_ms=context.now.wall_ms, **{kind: request})
         return getattr(await self.controller.handle(asked), kind)
 

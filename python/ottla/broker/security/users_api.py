@@ -1,4 +1,4 @@
-"""Users with SCRAM passwords (KIP-554), and SASL requests that come where nobody asked for them."""
+"""SCRAM credential APIs (KIP-554), and the rejection of SASL requests outside of an authentication exchange."""
 
 from __future__ import annotations
 
@@ -72,11 +72,11 @@ class UserApi:
             )
 
     def handle_sasl_handshake(self, _context: RequestContext, _request: SaslHandshakeRequest) -> SaslHandshakeResponse:
-        """Where SASL is spoken, `ottla.broker.security.authentication` has it."""
+        """Reject the request. A valid handshake is handled by `ottla.broker.security.authentication`."""
         return SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE)
 
     def handle_sasl_authenticate(
         self, _context: RequestContext, _request: SaslAuthenticateRequest
     ) -> SaslAuthenticateResponse:
-        text = "SaslAuthenticate is for a client that is being authenticated."
+        text = "SaslAuthenticate is valid only during a SASL exchange."
         return SaslAuthenticateResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE, error_message=text)

@@ -84,7 +84,7 @@ class Security:
         connections: Mapping[int, Connection],
         metrics: Metrics,
     ) -> dict[str, SecuredListener]:
-        """Start the tasks that renew keys and expire sessions and tokens. Returns the listeners with these names."""
+        """Start the tasks that renew keys and expire sessions and tokens. Return the listeners with these names."""
         metadata, securities = self._metadata, securities_of(self._static, names)
         auth = Authentication(config=lambda: metadata.broker_config, image=lambda: metadata.image, metrics=metrics)
         for provider in filter(None, map(auth.add_listener, securities)):

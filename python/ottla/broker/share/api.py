@@ -25,9 +25,9 @@ from ottla.broker.share.runtime import SharePartitions
 from ottla.errors import ErrorCode, KafkaError
 
 UNKNOWN_PARTITIONS_MAX: Final = 1_000
-"""So many partitions may be in a session that are not in the cluster."""
+"""How many more partitions a session may have than exist in the cluster."""
 BATCH_OPTIMIZED, RECORD_LIMIT = 0, 1
-"""How strict `max_records` is (KIP-1206)."""
+"""The acquire modes, which determine whether `max_records` is a strict limit (KIP-1206)."""
 
 
 @dataclass(slots=True)
@@ -106,25 +106,25 @@ class ShareFetchApi:
         )
 
     def _session_key(self, request: Any) -> SessionKey:
-        """Whose request it is. Raises: KafkaError."""
+        """Return the request's session key. Raise `KafkaError` if share groups are disabled or an id is missing."""
         if not self.metadata.image.features.get(SHARE_VERSION_FEATURE):
             raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
         if not request.group_id or not request.member_id:
-            raise KafkaError(ErrorCode.INVALID_REQUEST, "There must be a group id and a member id.")
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "The group id and the member id must not be empty.")
         return SessionKey(request.group_id, request.member_id)
 
     def _wanted(self, context: RequestContext, request: ShareFetchRequest) -> Wanted:
-        """Raises: KafkaError (INVALID_REQUEST)."""
+        """Validate and return the fetch parameters, or raise `KafkaError` (INVALID_REQUEST)."""
         if request.is_renew_ack and (
             request.max_bytes or request.max_records or request.min_bytes or request.max_wait_ms
         ):
             raise KafkaError(
-                ErrorCode.INVALID_REQUEST, "A fetch that renews locks brings no records: its limits must be 0."
+                ErrorCode.INVALID_REQUEST, "A fetch that renews locks returns no records: its limits must be 0."
             )
         if request.share_acquire_mode not in (BATCH_OPTIMIZED, RECORD_LIMIT):
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"There is no acquire mode {request.share_acquire_mode}.")
         if request.max_bytes < 0:
-            raise KafkaError(ErrorCode.INVALID_REQUEST, "The limit of bytes is negative.")
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "max_bytes must not be negative.")
         return Wanted(
             max_wait_ms=request.max_wait_ms,
             min_bytes=request.min_bytes,
@@ -136,7 +136,7 @@ class ShareFetchApi:
         )
 
     def _may_read(self, context: RequestContext, topic_id: uuid.UUID | None) -> bool:
-        """Whether the client may fetch from a topic of its share session. True for an unknown topic."""
+        """Return whether the client may fetch from a topic of its share session. True for an unknown topic."""
         topic = None if topic_id is None else self.metadata.image.topics.get(topic_id)
         return topic is None or context.may(Operation.READ, topic.name)
 
@@ -146,7 +146,7 @@ def _partitions(topics: Iterable[Any]) -> list[TopicPartition]:
 
 
 def _acknowledgements(topics: Iterable[Any]) -> Acknowledgements:
-    """What is acknowledged, by partition; a partition that is named twice has both."""
+    """Return the acknowledgements by partition, merging repeated partitions."""
     found: dict[TopicPartition, list[Acknowledgement]] = {}
     for topic in topics:
         for partition in topic.partitions:

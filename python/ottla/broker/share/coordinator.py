@@ -1,7 +1,7 @@
-"""The share coordinator of this broker: the states of share partitions, in the shards of `__share_group_state`.
+"""The share coordinator of this broker: stores share partition state in the shards of `__share_group_state`.
 
-The methods are the APIs 83 to 87 (KIP-932): the group coordinator and the leaders of partitions on this broker call
-them, others send the requests. A request is cut into its share partitions, as each lives where its own hash says.
+Its methods implement APIs 83 to 87 (KIP-932). The group coordinator and partition leaders of this broker call them
+directly, and other brokers send requests. A request is split by share partition, because each hashes to its own shard.
 """
 
 from __future__ import annotations
@@ -62,14 +62,14 @@ if TYPE_CHECKING:
 log = EventLog("share_coordinator")
 
 CODECS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
-"""By the numbers of `share.coordinator.state.topic.compression.codec`."""
+"""Codec names, indexed by `share.coordinator.state.topic.compression.codec`."""
 
 R = TypeVar("R")
 Decide = Callable[["ShareCoordinatorMachine", SharePartition, Any, int, Instant], Outcome]
 
 
 class ShareCoordinator:
-    """The states of share partitions on this broker."""
+    """The share coordinator of this broker."""
 
     def __init__(
         self,
@@ -81,12 +81,13 @@ class ShareCoordinator:
         config: BrokerConfig,
         is_alone: Callable[[], bool],
     ) -> None:
-        """
+        """Initialize with no shards.
+
         Args:
-            image: The metadata now.
-            create_topics: Has topics made; returns when they are served.
-            config: This broker's; later changes come with `on_published`.
-            is_alone: Whether there is one broker and none can join, so that one replica is all there can be.
+            image: Returns the current metadata.
+            create_topics: Creates topics and waits until they are served.
+            config: The initial broker configuration; `on_published` updates it.
+            is_alone: Returns whether this is a single-broker cluster that cannot grow, so topics have one replica.
         """
         self._plane = plane
         self._image = image
@@ -96,7 +97,7 @@ class ShareCoordinator:
             SHARE_GROUP_STATE,
             self._new_machine,
             write_timeout_ms=config.integer("share.coordinator.write.timeout.ms"),
-            is_compacted=False,  # what changed is a record of its own
+            is_compacted=False,  # update records are deltas, so all must be replayed
             on_decided=self._prune,
         )
         self.topic = CoordinatedTopic(
@@ -104,17 +105,17 @@ class ShareCoordinator:
         )
 
     def _new_machine(self) -> ShareCoordinatorMachine:
-        # Imported here, as most brokers start without share groups.
+        # Imported lazily, because most brokers start without share groups.
         from ottla.broker.share.core.coordinator.machine import ShareCoordinatorMachine
 
         return ShareCoordinatorMachine(share_coordinator_config(self._config), self._image())
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Coordinate until cancelled."""
+        """Run the coordinator until cancelled."""
         await self.runtime.run(task_status=task_status)
 
     def on_published(self, published: Published) -> None:
-        """Follow the metadata, once its partitions are served: lead, resign, forget what is deleted."""
+        """Apply new metadata after its partitions are served: leadership and deleted topics."""
         self._config = published.config
         before, after = published.delta.base, published.image
         if before.topics is after.topics and not published.is_retry:
@@ -129,7 +130,7 @@ class ShareCoordinator:
                 self.runtime.command(partition, lambda machine, _: machine.on_topics_deleted(deleted))
 
     def _prune(self, partition: int, machine: ShareCoordinatorMachine) -> None:
-        """Delete the records that nobody needs any more."""
+        """Delete the records that later snapshots have superseded."""
         prunable = machine.take_prunable()
         native = None if prunable is None else self._plane.partition(SHARE_GROUP_STATE, partition)
         if prunable is None or native is None or prunable <= native.offsets().log_start_offset:
@@ -139,21 +140,22 @@ class ShareCoordinator:
         except KafkaError as error:
             log.warning("share_state_not_pruned", partition=partition, offset=prunable, error=error)
 
-    # Finding the way
+    # Routing
 
     def partition_for(self, key: str) -> int:
-        """Where a share partition lives: its key is group:topic id:partition, the id in Kafka's base 64.
+        """Return the state topic partition for a key `group:topic id:partition`, with the id in Kafka's base64.
 
-        Raises: KafkaError (NOT_COORDINATOR: there is no topic yet, so nobody is).
+        Raises:
+            KafkaError: NOT_COORDINATOR if the state topic does not exist yet.
         """
         return self.topic.partition_for(key)
 
     def leader_of(self, partition: int) -> int:
-        """The broker that coordinates a partition of states; -1: none."""
+        """Return the leader of a state topic partition, or -1 if it has none."""
         return self.topic.leader_of(partition)
 
     async def ensure_topic(self) -> None:
-        """Make `__share_group_state` unless it is there. Raises: KafkaError (COORDINATOR_NOT_AVAILABLE)."""
+        """Create `__share_group_state` unless it exists. On failure, raise `KafkaError` (COORDINATOR_NOT_AVAILABLE)."""
         config = self._config
         replicas = 1 if self._is_alone() else config.integer("share.coordinator.state.topic.replication.factor")
         await self.topic.ensure(
@@ -168,12 +170,12 @@ class ShareCoordinator:
             },
         )
 
-    # The APIs. Errors are in the results, a partition each.
+    # The APIs. Errors are reported per partition in the results.
 
     async def initialize_share_group_state(
         self, request: InitializeShareGroupStateRequest
     ) -> InitializeShareGroupStateResponse:
-        """Begin states, or begin them anew."""
+        """Initialize or reinitialize the state of share partitions."""
         found = await self._ask_each(
             request, lambda machine, *rest: machine.initialize(*rest), InitializeResult, may_be_empty=True
         )
@@ -182,21 +184,21 @@ class ShareCoordinator:
         )
 
     async def read_share_group_state(self, request: ReadShareGroupStateRequest) -> ReadShareGroupStateResponse:
-        """Tell leaders the states, and keep their epochs."""
+        """Return the state of share partitions, and record the epochs of their leaders."""
         found = await self._ask_each(request, lambda machine, *rest: machine.read(*rest), ReadResult)
         return ReadShareGroupStateResponse(
             results=tuple(ReadStateResult(topic_id=i, partitions=tuple(p)) for i, p in found)
         )
 
     async def write_share_group_state(self, request: WriteShareGroupStateRequest) -> WriteShareGroupStateResponse:
-        """Keep what leaders say of records; returns when it is committed."""
+        """Store state updates from partition leaders, and wait until they are committed."""
         found = await self._ask_each(request, lambda machine, *rest: machine.write(*rest), WriteResult)
         return WriteShareGroupStateResponse(
             results=tuple(WriteStateResult(topic_id=i, partitions=tuple(p)) for i, p in found)
         )
 
     async def delete_share_group_state(self, request: DeleteShareGroupStateRequest) -> DeleteShareGroupStateResponse:
-        """Forget states."""
+        """Delete the state of share partitions."""
         found = await self._ask_each(request, lambda machine, *rest: machine.delete(*rest), DeleteResult)
         return DeleteShareGroupStateResponse(
             results=tuple(DeleteStateResult(topic_id=i, partitions=tuple(p)) for i, p in found)
@@ -205,7 +207,7 @@ class ShareCoordinator:
     async def read_share_group_state_summary(
         self, request: ReadShareGroupStateSummaryRequest
     ) -> ReadShareGroupStateSummaryResponse:
-        """Tell where share partitions are."""
+        """Return the start offsets and epochs of share partitions."""
         found = await self._ask_each(request, lambda machine, *rest: machine.summarize(*rest), SummaryResult)
         return ReadShareGroupStateSummaryResponse(
             results=tuple(ReadStateSummaryResult(topic_id=i, partitions=tuple(p)) for i, p in found)
@@ -214,11 +216,11 @@ class ShareCoordinator:
     async def _ask_each(
         self, request: Any, decide: Decide, result: Callable[..., R], *, may_be_empty: bool = False
     ) -> list[tuple[uuid.UUID | None, list[R]]]:
-        """Let the machine of each share partition decide, all at once; nothing without a group or partitions."""
+        """Run `decide` concurrently for each share partition. Without a group or partitions, return nothing."""
         topics: Sequence[Any] = request.topics
         if not request.group_id or (not may_be_empty and any(not topic.partitions for topic in topics)):
             return []
-        # One entry a topic and partition, however often it is named; the last one counts, as in Kafka.
+        # If a partition is repeated, its last entry wins, as in Kafka.
         asked = {SharePartition(request.group_id, t.topic_id, p.partition): p for t in topics for p in t.partitions}
         results: dict[SharePartition, R] = {}
 
@@ -250,7 +252,7 @@ def _by_topic(results: Iterable[tuple[SharePartition, R]]) -> list[tuple[uuid.UU
 
 
 def share_coordinator_config(config: BrokerConfig) -> ShareCoordinatorConfig:
-    """The machine's settings out of the broker's."""
+    """Build the state machine's settings from the broker configuration."""
     return ShareCoordinatorConfig(
         snapshot_update_records_per_snapshot=config.integer("share.coordinator.snapshot.update.records.per.snapshot"),
         state_topic_prune_interval_ms=config.integer("share.coordinator.state.topic.prune.interval.ms"),

@@ -1,9 +1,8 @@
-"""Writes the dead letters of share groups (KIP-1191).
+"""Writes to the dead-letter topics of share groups (KIP-1191).
 
-A record that a group gives up is kept as on its way (`RecordState.ARCHIVING`) until its dead letter is in the log of
-the group's dead-letter topic. Where that cannot be written, the record is held, the log says why, and it is tried
-again: a topic that is made or enabled meanwhile gets all of them. A broker that dies in between writes them again, so
-that one may be there twice, and none is missing.
+An undeliverable record stays in `RecordState.ARCHIVING` until its dead letter is committed to the group's dead-letter
+topic. If the write fails, the failure is logged and retried, so a topic that is created or enabled later receives all
+of them. After a crash they are written again: a dead letter can be duplicated, but not lost.
 
 Kafka archives a record whose dead letter it cannot write.
 """
@@ -41,17 +40,17 @@ if TYPE_CHECKING:
 log = EventLog("dead_letters")
 
 LETTERS_MAX: Final = 500
-"""So many are written at once."""
+"""Maximum number of dead letters in one write."""
 READ_BYTES: Final = 1 << 20
-"""As much is read at once of the records whose content dead letters repeat."""
+"""Read size for the records whose key and value are copied into dead letters."""
 RETRY_MIN_S: Final = 1.0
 RETRY_MAX_S: Final = 30.0
 _DIVISIBLE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD})
-"""Errors of a batch that may be those of one record, or of all together."""
+"""Batch errors that splitting the batch may resolve or isolate."""
 
 
 class DeadLetters:
-    """Writes dead letters; whoever leads share partitions says when."""
+    """The dead-letter writer. `SharePartitions` calls it when a share partition has records to archive."""
 
     def __init__(
         self,
@@ -63,11 +62,12 @@ class DeadLetters:
         create_topics: Callable[[Any], Awaitable[Any]],
         counters: ShareCounters,
     ) -> None:
-        """
+        """Initialize the writer.
+
         Args:
-            image: The metadata now.
-            config: The broker's configuration now.
-            create_topics: The controller's.
+            image: Returns the current metadata.
+            config: Returns the current broker configuration.
+            create_topics: Sends CreateTopics to the controller.
         """
         self._leaders = leaders
         self._settings = settings
@@ -78,21 +78,20 @@ class DeadLetters:
         self._changed = trio.Event()
 
     def on_published(self, published: Published) -> None:
-        """The metadata changed: what failed may work now."""
+        """Retry failed writes now, because the new metadata may let them succeed."""
         self._changed.set()
         self._changed = trio.Event()
 
     async def write(self, led: LedSharePartition, on_done: Callable[[], None]) -> None:
-        """Write the dead letters of a share partition until none is missing, or it is led no more.
+        """Write a share partition's dead letters until none is pending or the partition is unloaded.
 
-        Args:
-            on_done: Has what became of records written to the share coordinator.
+        `on_done` is called after each successful write, to persist the records' new state.
         """
         source = Source(led.topic, led.key.partition, led.key.group_id)
         runs: list[Run] = []
         reason, delays_s = "", backoff(RETRY_MIN_S, RETRY_MAX_S)
         while led.error is None:
-            # What could not be written is not forgotten with the beginning of the log.
+            # Failed runs are retried even if the log start offset has moved past them.
             runs = runs or _first(led.machine.dead_letters())
             if not runs:
                 return
@@ -115,7 +114,7 @@ class DeadLetters:
             runs, reason, delays_s = [], "", backoff(RETRY_MIN_S, RETRY_MAX_S)
 
     async def _write(self, led: LedSharePartition, source: Source, runs: Sequence[Run]) -> None:
-        """Write the dead letters of some runs. Raises: KafkaError, OSError."""
+        """Write the dead letters of some runs. May raise `KafkaError` or OSError."""
         settings = self._settings.of(source.group_id)
         if not settings.dead_letter_topic:
             log.info("dead_letters_not_wanted", **source._asdict(), records=sum(run.size for run in runs))
@@ -131,7 +130,7 @@ class DeadLetters:
         self._counters.dead_letters += len(letters)
 
     async def _topic(self, name: str) -> TopicImage:
-        """The topic of a group's dead letters, which may have to be made. Raises: KafkaError."""
+        """Validate and return a dead-letter topic, creating it if necessary. May raise `KafkaError`."""
         image = self._image()
         topic = image.topic(name)
         fault = dead_letter_fault(
@@ -159,9 +158,9 @@ class DeadLetters:
         return topic
 
     async def _append(self, topic: str, index: int, letters: Sequence[DeadLetter]) -> None:
-        """Commit dead letters, in several batches if one would be too large. Raises: KafkaError.
+        """Commit dead letters, splitting the batch if it is too large. May raise `KafkaError`.
 
-        A letter that is too large by itself goes without the record's key and value.
+        A dead letter that is too large by itself is written without the record's key and value.
         """
         try:
             await self._leaders.produce(topic, index, build_batch(letters))
@@ -180,7 +179,7 @@ class DeadLetters:
 
 
 def _first(runs: Sequence[Run]) -> list[Run]:
-    """As many records as are written at once."""
+    """Return the runs of the first `LETTERS_MAX` records."""
     found, left = [], LETTERS_MAX
     for run in runs:
         if left <= 0:
@@ -192,7 +191,7 @@ def _first(runs: Sequence[Run]) -> list[Run]:
 
 
 def _contents(native: Partition, runs: Sequence[Run]) -> dict[int, Content]:
-    """Keys and values of the records that are still in the log. SLOW. Raises: KafkaError, OSError."""
+    """Read the keys and values of the records still in the log. Blocking. May raise `KafkaError` or OSError."""
     found: dict[int, Content] = {}
     for run in runs:
         at = max(run.first_offset, native.offsets().log_start_offset)

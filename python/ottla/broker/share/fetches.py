@@ -1,7 +1,7 @@
-"""Serves ShareFetch and ShareAcknowledge: sessions, acknowledgements, and records for members that wait (KIP-932).
+"""Serves ShareFetch and ShareAcknowledge: sessions, acknowledgements and long polling (KIP-932).
 
-The bytes of records come from the log by a thread and go into the answer as they are; what is decided about them is
-decided on offsets. Of those who fetch the same share partition one reads at a time, as all would read the same records.
+Record batches are read in a thread and copied unchanged into the response; acquisition works on offsets only. Only one
+fetch reads a share partition at a time, because concurrent fetches would read the same records.
 
 Source: Kafka's `KafkaApis.handleShareFetchRequest`, `DelayedShareFetch`.
 """
@@ -31,13 +31,13 @@ from ottla.errors import ErrorCode, KafkaError, code_of
 log = EventLog("share_fetches")
 
 READ_BYTES: Final = 1 << 20
-"""As much is read of a partition at once, or as much as the client waits for: a member takes only so many records."""
+"""Read size per partition, unless `min_bytes` is larger. A member acquires only a limited number of records."""
 
 Acknowledgements = Mapping[TopicPartition, Sequence[Acknowledgement]]
 
 
 class Wanted(Struct, frozen=True, kw_only=True):
-    """What a member wants of a fetch."""
+    """The parameters of a share fetch."""
 
     max_wait_ms: int
     min_bytes: int
@@ -46,12 +46,12 @@ class Wanted(Struct, frozen=True, kw_only=True):
     batch_size: int
     is_limit_strict: bool
     may_read: Callable[[uuid.UUID | None], bool]
-    """By topic id. A session outlives ACLs, and records that a member acquires in vain use up their deliveries."""
+    """Authorizes a topic id. ACLs can change during a session, and every acquisition counts as a delivery attempt."""
 
 
 @dataclass(slots=True)
 class Fetched:
-    """What there is to say of a partition."""
+    """The fetch result of one partition."""
 
     error: KafkaError | None = None
     acknowledge_error: KafkaError | None = None
@@ -61,14 +61,14 @@ class Fetched:
 
 @dataclass(slots=True)
 class _Acknowledging:
-    """Acknowledgements that were taken, and the writes that they wait for."""
+    """Applied acknowledgements, and the state writes that they wait for."""
 
     waiting: dict[TopicPartition, WriteOutcome] = field(default_factory=dict)
     errors: dict[TopicPartition, KafkaError | None] = field(default_factory=dict)
 
 
 class ShareFetches:
-    """What members of share groups ask of this broker."""
+    """The share sessions of this broker, and their fetches and acknowledgements."""
 
     def __init__(
         self,
@@ -80,10 +80,11 @@ class ShareFetches:
         fetch_bytes_max: Callable[[], int],
         counters: ShareCounters,
     ) -> None:
-        """
+        """Initialize with no sessions.
+
         Args:
-            disk_threads: Threads for reading in each log directory.
-            fetch_bytes_max: `fetch.max.bytes` now.
+            disk_threads: The limiter of read threads for each log directory.
+            fetch_bytes_max: Returns the current `fetch.max.bytes`.
         """
         self._partitions = partitions
         self._settings = settings
@@ -99,16 +100,16 @@ class ShareFetches:
     # Sessions
 
     async def end_session(self, key: SessionKey, session: ShareSession) -> None:
-        """End a session; returns when what its member has is free for others, or that could not be written."""
+        """Close a session, release its member's records, and wait for the state writes to succeed or fail."""
         if self.sessions.get(key) is not session:
-            return  # its client has left meanwhile, and may have begun anew
+            return  # the client has disconnected meanwhile, and may have opened a new session
         self.sessions.end(key)
         for outcome in self._release(key):
             await outcome.wait()
         self._retire(key.group_id)
 
     def on_connection_closed(self, connection_id: int) -> None:
-        """A client has left: what its members had is free for others."""
+        """Close the sessions of a connection and release their members' records."""
         for key in self.sessions.on_connection_closed(connection_id):
             self._release(key)
             self._retire(key.group_id)
@@ -131,7 +132,7 @@ class ShareFetches:
     def begin_acknowledging(
         self, key: SessionKey, acknowledgements: Acknowledgements, *, may_renew: bool
     ) -> _Acknowledging:
-        """Take acknowledgements; `finish_acknowledging` waits until they count."""
+        """Apply acknowledgements. `finish_acknowledging` waits until they are persisted."""
         self._counters.acknowledgements += bool(acknowledgements)
         found = _Acknowledging()
         for at, batches in acknowledgements.items():
@@ -152,7 +153,7 @@ class ShareFetches:
         self._partitions.find(share_key)
         led = self._partitions.get(share_key)
         if led is None:
-            message = "The group reads nothing of the partition from this broker."
+            message = "The group has not fetched the partition from this broker."
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
         led.machine.settings = self.settings_of(key.group_id).partitions
         start = led.machine.start_offset
@@ -166,7 +167,7 @@ class ShareFetches:
         return outcome
 
     async def finish_acknowledging(self, begun: _Acknowledging) -> dict[TopicPartition, KafkaError | None]:
-        """What became of acknowledgements, partition by partition; returns when all are kept, or have failed."""
+        """Wait until all acknowledgements are persisted or have failed. Return the error of each partition."""
         found = dict(begun.errors)
         for at, outcome in begun.waiting.items():
             error = await outcome.wait()
@@ -177,9 +178,9 @@ class ShareFetches:
     # Records
 
     async def fetch(self, key: SessionKey, session: ShareSession, wanted: Wanted) -> dict[TopicPartition, Fetched]:
-        """Acquire records of a session's partitions; waits for them as long as the member does.
+        """Acquire records from a session's partitions, waiting up to `max_wait_ms` for them.
 
-        Returns what there is to say of partitions: an error, or records; of the others nothing.
+        The result omits partitions that have neither records nor an error.
         """
         if not session.partitions:
             return {}
@@ -191,7 +192,7 @@ class ShareFetches:
             while True:
                 are_all_loaded = await self._load(key, session, settings, wanted, led, found)
                 if self.sessions.get(key) is not session:
-                    return found  # it has ended, or begun anew: what there is belongs to others
+                    return found  # the session was closed or replaced, so it must not acquire records
                 is_patient = trio.current_time() < deadline and not found
                 if await self._acquire(key, session, settings, wanted, led, found, is_patient=is_patient):
                     return found
@@ -202,13 +203,13 @@ class ShareFetches:
                 await self._wait(led, settings, wanted, deadline)
                 settings = self.settings_of(key.group_id)
         finally:
-            # It may have been the one that was told of records, and have left them.
+            # This fetch may have consumed a wakeup without acquiring all available records.
             for one in led:
                 self._pass_on(one, settings)
             self._retire(key.group_id)
 
     def _pass_on(self, led: LedSharePartition, settings: ShareGroupSettings) -> None:
-        """Have another fetch look if there is something left for it."""
+        """Wake another fetch if records are still available."""
         if not led.is_being_read and led.error is None and self._next_offset(led, settings) is not None:
             led.wake()
 
@@ -221,10 +222,10 @@ class ShareFetches:
         led: list[LedSharePartition],
         found: dict[TopicPartition, Fetched],
     ) -> bool:
-        """Bring the share partitions of a session into memory, those that are not there any more included.
+        """Load the share partitions of a session, including those that have been evicted.
 
-        Returns False as soon as one that was not there has records: as from Kafka, they wait for no other partition's
-        state.
+        Return False early if a newly loaded partition has records. As in Kafka, those do not wait for other partitions
+        to load.
         """
         loaded, are_all = [], True
         for at in session.rotated():
@@ -256,7 +257,7 @@ class ShareFetches:
         *,
         is_patient: bool,
     ) -> bool:
-        """Acquire what there is; False: nothing, or less than the member would rather wait for."""
+        """Acquire available records. Return False if there is no result, or the fetch should wait for `min_bytes`."""
         if is_patient and wanted.min_bytes > 1 and self._available(led, settings) < wanted.min_bytes:
             return False
         bytes_left = min(wanted.max_bytes, self._fetch_bytes_max())
@@ -298,9 +299,9 @@ class ShareFetches:
                 data, batches = await self._read(led, offset, bytes_wanted, settings)
             except KafkaError as error:
                 if error.code is ErrorCode.OFFSET_OUT_OF_RANGE and offset < led.native.offsets().log_start_offset:
-                    continue  # the log has lost its beginning meanwhile
+                    continue  # the log start offset has advanced meanwhile
                 raise
-            # The member may have left, or the state may have gone elsewhere, while the disk was read.
+            # During the read, the session may have closed or the share partition may have been unloaded.
             if led.error is not None or self.sessions.get(key) is not session:
                 break
             if not batches:
@@ -334,7 +335,7 @@ class ShareFetches:
             led.is_being_read = False
 
     def _next_offset(self, led: LedSharePartition, settings: ShareGroupSettings) -> int | None:
-        """Where there are records that may be acquired; None: nowhere."""
+        """Return the first offset that can be acquired, or None."""
         led.machine.forget_before(led.native.offsets().log_start_offset)
         offset = led.machine.next_fetch_offset()
         return None if offset is None or offset >= _visible_end(led, settings) else offset
@@ -350,12 +351,12 @@ class ShareFetches:
     async def _wait(
         self, led: Sequence[LedSharePartition], settings: ShareGroupSettings, wanted: Wanted, deadline: float
     ) -> None:
-        """Return when there may be records, or the member waits no longer."""
+        """Wait until records may be available or the deadline passes."""
         event = trio.Event()
         for one in led:
             one.add_waiting(event, is_choosy=wanted.min_bytes > 1)
         try:
-            # What came before the watch began tells nobody.
+            # Records that arrived before the watch began trigger no wakeup.
             if self._available([one for one in led if not one.is_being_read], settings) >= max(1, wanted.min_bytes):
                 return
             with trio.move_on_at(deadline):
@@ -381,7 +382,7 @@ def _visible_end(led: LedSharePartition, settings: ShareGroupSettings) -> int:
 
 
 def _slice(data: bytes, batches: Sequence[tuple[int, int, int, bool]], acquired: Sequence[Acquired]) -> bytes:
-    """The batches with what was acquired, and those between."""
+    """Return the batches from the first to the last acquired record."""
     first, last = acquired[0].first_offset, acquired[-1].last_offset
     start = next(position for _, last_offset, position, _ in batches if last_offset >= first)
     end = next((position for base_offset, _, position, _ in batches if base_offset > last), len(data))

@@ -12,7 +12,7 @@ from ottla.broker.share.core.acknowledgement import AcknowledgeType
 
 @dataclass(slots=True)
 class ShareCounters:
-    """What members of share groups did since startup."""
+    """Share group counters since startup."""
 
     acquired_records: int = 0
     acknowledgements: int = 0
@@ -41,9 +41,9 @@ def share_families(counters: ShareCounters, *, sessions: int, partitions: int, h
     yield Family("ottla_share_dead_letters_total", "counter", "Records written to dead-letter topics.").add(
         counters.dead_letters
     )
-    yield Family("ottla_share_dead_letter_failures_total", "counter", "Attempts at that which failed.").add(
+    yield Family("ottla_share_dead_letter_failures_total", "counter", "Failed writes to dead-letter topics.").add(
         counters.dead_letter_failures
     )
     yield Family(
-        "ottla_share_held_records", "gauge", "Records that share groups gave up and whose dead letters are not written."
+        "ottla_share_held_records", "gauge", "Undeliverable records whose dead letters are not written yet."
     ).add(held_records)

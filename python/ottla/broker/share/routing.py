@@ -1,4 +1,4 @@
-"""States of share partitions over several brokers: each goes to the broker that coordinates it (APIs 83 to 87)."""
+"""Routing of share state requests (APIs 83 to 87) to the coordinator of each share partition."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class ShareStateRouter:
         self._node_id = node_id
 
     async def ensure_topic(self) -> None:
-        """As `ShareCoordinator.ensure_topic`."""
+        """See `ShareCoordinator.ensure_topic`."""
         await self._here.ensure_topic()
 
     async def initialize_share_group_state(self, request: Any) -> Any:
@@ -55,7 +55,7 @@ class ShareStateRouter:
         return await self._spread(ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, request)
 
     async def _spread(self, api: ApiKey, request: Any) -> Any:
-        """Ask each coordinator for its part, and put the answers together by topic."""
+        """Send each coordinator its part of the request, and merge the responses by topic."""
         by_leader: dict[int, dict[uuid.UUID, list[Any]]] = defaultdict(lambda: defaultdict(list))
         for topic in request.topics:
             for partition in topic.partitions:
@@ -83,10 +83,10 @@ class ShareStateRouter:
         try:
             return self._here.leader_of(self._here.partition_for(key))
         except KafkaError:
-            return self._node_id  # which says what is wrong
+            return self._node_id  # the local coordinator reports the error
 
     async def _ask_one(self, api: ApiKey, leader: int, request: Any) -> Any:
-        """A response whatever happens: errors are in it, a partition each."""
+        """Send a request to one coordinator. Failures are returned as per-partition errors, not raised."""
         if leader == self._node_id:
             return await getattr(self._here, _METHODS[api])(request)
         try:
@@ -94,7 +94,7 @@ class ShareStateRouter:
                 raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
             return await self._peers.request(leader, api, request)
         except KafkaError as error:
-            # The coordinator of this broker coordinates none of these, and says so for each in the right form.
+            # The local coordinator owns none of these partitions, so it returns an error response of the right shape.
             refused = await getattr(self._here, _METHODS[api])(request)
             code, text = error.code, str(error)
             return replace(

@@ -1,9 +1,8 @@
-"""The share partitions that this broker leads: their states are read, written and forgotten here (KIP-932).
+"""The share partitions that this broker leads: loading, persisting and evicting their state (KIP-932).
 
-A share partition is loaded when it is first fetched, from what the share coordinator keeps. A task a partition that has
-something to say writes it, one write at a time; who acknowledged waits for the write that took the acknowledgement
-along. A partition whose state somebody else has taken over (a later leader, offsets that were moved) is forgotten, and
-read anew when it is fetched again.
+A share partition is loaded from the share coordinator on its first fetch. One task per partition persists changes, one
+write at a time, and an acknowledgement waits for the write that includes it. A fenced partition (by a newer leader, or
+by altered offsets) is evicted, and reloaded on the next fetch.
 
 Source: Kafka's `SharePartitionManager` and `SharePartition`.
 """
@@ -40,7 +39,7 @@ log = EventLog("share_partitions")
 
 LATEST_TIMESTAMP: Final = -1
 TICK_S: Final = 0.02
-"""How long locks that are about to end wait for others, as each time all share partitions are looked at."""
+"""Minimum time between checks for expired locks, because each check scans all share partitions."""
 _FOR_A_WHILE: Final = frozenset(
     {
         ErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -50,11 +49,11 @@ _FOR_A_WHILE: Final = frozenset(
         ErrorCode.REQUEST_TIMED_OUT,
     }
 )
-"""What the share coordinator says while it cannot answer; members know no such error of a partition."""
+"""Transient errors of the share coordinator. Clients do not expect them as partition errors."""
 
 
 class WriteOutcome:
-    """What becomes of a write, for all whose acknowledgements it takes along, whenever they ask."""
+    """The future result of a state write, shared by all acknowledgements that it includes."""
 
     __slots__ = ("_error", "_settled")
 
@@ -72,7 +71,7 @@ class WriteOutcome:
 
 
 class LedSharePartition:
-    """A share partition in the memory of its leader."""
+    """A share partition that is loaded on its leader."""
 
     def __init__(
         self,
@@ -91,25 +90,25 @@ class LedSharePartition:
         self.state_epoch = state_epoch
         self.leader_epoch = leader_epoch
         self.is_being_read = False
-        """Somebody reads records of it; others would read the same."""
+        """Whether a fetch is reading the log. A concurrent fetch would read the same records."""
         self.has_letters_written = False
-        """Dead letters of it are being written, or tried."""
+        """Whether a task is writing or retrying its dead letters."""
         self.error: ErrorCode | None = None
-        """Why it is led no more."""
+        """The reason why the partition was evicted; None while it is loaded."""
         self._outcomes: dict[int, WriteOutcome] = {}
-        """Of writes that are not through, where somebody asked."""
+        """The awaited results of pending writes, by write number."""
         self._waiting: dict[trio.Event, None] = {}
-        """Fetches that wait for records of it, longest first."""
+        """Fetches that wait for any record, oldest first."""
         self._choosy: dict[trio.Event, None] = {}
-        """Fetches that wait for many records of it."""
+        """Fetches that wait for `min_bytes`."""
 
-    # Fetches that wait
+    # Waiting fetches
 
     def add_waiting(self, event: trio.Event, *, is_choosy: bool) -> None:
-        """Set an event when there may be records to acquire.
+        """Set `event` when there may be records to acquire.
 
-        Args:
-            is_choosy: A few may not be enough. Others acquire what there is, and have the next one look when they end.
+        A fetch that `needs_min_bytes` may keep waiting, so all such fetches are woken. Of the others only the oldest is
+        woken, and it wakes the next when it finishes.
         """
         if not self._waiting and not self._choosy:
             self.native.watch()
@@ -123,36 +122,36 @@ class LedSharePartition:
                 self.native.watch(False)
 
     def wake(self) -> None:
-        """Have a fetch look again: all would find the same records."""
+        """Wake the oldest waiting fetch, because all would find the same records, and those that need `min_bytes`."""
         for event in self._choosy:
             event.set()
         if self._waiting:
             next(iter(self._waiting)).set()
 
     def wake_all(self) -> None:
-        """Have all fetches look again."""
+        """Wake all waiting fetches."""
         for event in (*self._waiting, *self._choosy):
             event.set()
 
-    # Acknowledgements that wait
+    # Waiting acknowledgements
 
     def is_idle(self) -> bool:
         is_busy = self.machine.is_writing or self.is_being_read or self.has_letters_written
         return not (is_busy or self._waiting or self._choosy)
 
     def outcome(self, number: int) -> WriteOutcome:
-        """What will become of a write that the machine has just named."""
+        """Return the future result of the write that the state machine has just numbered."""
         return self._outcomes.setdefault(number, WriteOutcome())
 
     def on_written(self, write: StateWrite, error: ErrorCode) -> None:
-        """A write is through, or has failed."""
+        """Handle the success or failure of a state write."""
         self.machine.on_written(write, is_kept=error is ErrorCode.NONE, now_ms=now_ms())
         outcome = self._outcomes.pop(write.number, None)
         if outcome is not None:
             outcome.settle(error)
 
     def give_up(self, error: ErrorCode) -> None:
-        """It is led no more: whoever waits is told."""
+        """Mark the partition as evicted, fail its pending writes and wake its fetches."""
         self.error = error
         while self._outcomes:
             self._outcomes.popitem()[1].settle(error)
@@ -167,11 +166,11 @@ class _Loading:
     def __init__(self) -> None:
         self.done = trio.Event()
         self.is_void = False
-        """What is read is not true any more."""
+        """Whether the partition was evicted during the load, which makes the result stale."""
 
 
 class SharePartitions:
-    """The share partitions in memory. Call `on_high_watermark` when a watched partition moved."""
+    """The loaded share partitions. Call `on_high_watermark` when a watched partition advances."""
 
     def __init__(
         self,
@@ -181,21 +180,17 @@ class SharePartitions:
         node_id: int,
         image: Callable[[], MetadataImage],
     ) -> None:
-        """
-        Args:
-            states: The share coordinator.
-            image: The metadata now.
-        """
+        """Initialize with no share partitions. `image` returns the current metadata."""
         self._plane = plane
         self._states = states
         self._node_id = node_id
         self._image = image
         self.has_readers: Callable[[str], bool] = lambda _group_id: True
-        """Whether anybody fetches for a group; whoever serves fetches says so."""
+        """Returns whether a group has a share session. Set by `ShareFetches`."""
         self.write_letters: Callable[[LedSharePartition, Callable[[], None]], Awaitable[None]] | None = None
         """Writes the dead letters of a share partition, and calls back after each step."""
         self.partition_count = 0
-        """Partitions in the cluster."""
+        """The number of partitions in the cluster."""
         self._led: dict[ShareKey, LedSharePartition] = {}
         self._of_partitions: dict[tuple[str, int], dict[ShareKey, LedSharePartition]] = {}
         self._loading: dict[ShareKey, _Loading] = {}
@@ -204,7 +199,7 @@ class SharePartitions:
         self._timer_deadline_ms: int | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep time, and write, until cancelled."""
+        """Expire acquisition locks and run state writes, until cancelled."""
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
@@ -216,14 +211,14 @@ class SharePartitions:
                         if self._timer_deadline_ms is None:
                             await trio.sleep_forever()
                         await trio.sleep_until(trio_time(self._timer_deadline_ms))
-                    self._timer_deadline_ms = 0  # nobody need wake this task: it is about to look for itself
+                    self._timer_deadline_ms = 0  # no wakeup is needed: the loop recomputes the deadline
                     self._tick(now_ms())
                     await trio.sleep(TICK_S)
         finally:
-            self._nursery = None  # connections are closed after this: what their members had is free without a word
+            self._nursery = None  # connections close after this, and the release of their records is not persisted
 
     def _tick(self, now: int) -> None:
-        """Let the locks end that are due."""
+        """Expire the acquisition locks that are due."""
         for led in list(self._led.values()):
             deadline_ms = led.machine.next_deadline_ms()
             if deadline_ms is not None and deadline_ms <= now:
@@ -236,24 +231,24 @@ class SharePartitions:
         return len(self._led)
 
     def get(self, key: ShareKey) -> LedSharePartition | None:
-        """A share partition that is in memory."""
+        """Return a share partition if it is loaded."""
         return self._led.get(key)
 
     def of_group(self, group_id: str) -> list[LedSharePartition]:
         return [led for led in self._led.values() if led.key.group_id == group_id]
 
     def on_high_watermark(self, topic: str, partition: int) -> None:
-        """There are more records."""
+        """Wake waiting fetches, because there are new records."""
         for led in self._of_partitions.get((topic, partition), {}).values():
             led.wake()
 
     def on_log_start(self, topic: str, partition: int) -> None:
-        """The log has lost its beginning: what its members had there keeps others from nothing any more."""
+        """Wake waiting fetches, because locks below the new log start offset no longer block acquisition."""
         for led in self._of_partitions.get((topic, partition), {}).values():
             led.wake()
 
     def on_published(self, published: Published) -> None:
-        """Follow the metadata: topics that are gone, leaderships that ended, and how many partitions there are."""
+        """Evict share partitions whose topic was deleted or whose leader epoch changed, and update the count."""
         if published.delta.base.topics is published.image.topics:
             return
         self.partition_count = sum(len(topic.partitions) for topic in published.image.topics.values())
@@ -265,13 +260,13 @@ class SharePartitions:
         self.forget(moved, ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     def lock_begins(self, led: LedSharePartition) -> None:
-        """A lock may end before all others: the timer must know."""
+        """Wake the timer if the partition now has the earliest lock deadline."""
         deadline_ms = led.machine.next_deadline_ms()
         if deadline_ms is not None and (self._timer_deadline_ms is None or deadline_ms < self._timer_deadline_ms):
             self._timer.cancel()
 
     def forget(self, keys: Iterable[ShareKey], error: ErrorCode) -> None:
-        """Lead share partitions no more; they are read anew when they are fetched again."""
+        """Evict share partitions. The next fetch reloads them."""
         for key in list(keys):
             if key in self._loading:
                 self._loading[key].is_void = True
@@ -285,20 +280,20 @@ class SharePartitions:
             led.give_up(error)
 
     def forget_moved(self, group_id: str, topic_ids: Collection[uuid.UUID]) -> None:
-        """The states of a group in these topics are others now."""
+        """Evict a group's share partitions in these topics, because their state was reinitialized or deleted."""
         keys = [key for key in self._known() if key.group_id == group_id and key.topic_id in topic_ids]
         self.forget(keys, ErrorCode.FENCED_STATE_EPOCH)
 
     def _known(self) -> list[ShareKey]:
-        """In memory, or about to be."""
+        """Return the keys of the share partitions that are loaded or loading."""
         return [*self._led, *self._loading]
 
     def retire(self, group_id: str) -> None:
-        """Nobody fetches for a group any more: what is written of it need not be in memory."""
+        """Evict the idle share partitions of a group that has no sessions left."""
         self._retire(self.of_group(group_id))
 
     def _retire(self, candidates: Iterable[LedSharePartition]) -> None:
-        """Forget those of which nothing is to be written and no lock is to end; the others when the last one has."""
+        """Evict the candidates without pending writes or locks. The others are evicted when they become idle."""
         self.forget(
             [led.key for led in candidates if led.is_idle() and led.machine.next_deadline_ms() is None],
             ErrorCode.NOT_LEADER_OR_FOLLOWER,
@@ -307,10 +302,11 @@ class SharePartitions:
     # Loading
 
     async def load(self, key: ShareKey, settings: ShareGroupSettings) -> LedSharePartition:
-        """A share partition, read from the share coordinator if it is not in memory.
+        """Return a share partition, loading it from the share coordinator if necessary.
 
-        Raises: KafkaError (UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, KAFKA_STORAGE_ERROR,
-        UNKNOWN_SERVER_ERROR: the group has no state there, so it was not told to read there).
+        Raises:
+            KafkaError: UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER or KAFKA_STORAGE_ERROR.
+                UNKNOWN_SERVER_ERROR if the group has no state for the partition, which was therefore not assigned.
         """
         while (led := self._led.get(key)) is None:
             loading = self._loading.get(key)
@@ -352,14 +348,14 @@ class SharePartitions:
             PersistedBatch(b.first_offset, b.last_offset, RecordState(b.delivery_state), b.delivery_count)
             for b in state.state_batches
         ]
-        # The beginning of the log is where it is; any other start would be another one if it were looked for anew, and
-        # what lies between them would never be delivered.
+        # Persist a new start offset unless it is the log start. A second lookup could give a later offset, and the
+        # records in between would never be delivered.
         machine = SharePartition(settings.partitions, start, kept, is_start_new=is_new and settings.start != EARLIEST)
         log.debug("share_partition_loaded", group=key.group_id, topic=topic, partition=key.partition, start=start)
         return LedSharePartition(key, topic, native, machine, state_epoch=state.state_epoch, leader_epoch=leader_epoch)
 
     def find(self, key: ShareKey) -> tuple[str, Partition]:
-        """The topic's name, and the partition of this broker. Raises: KafkaError, as `load`."""
+        """Return the topic name and the local partition. Raise `KafkaError` as `load` does."""
         topic = self._image().topics.get(key.topic_id)
         if topic is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID)
@@ -367,7 +363,7 @@ class SharePartitions:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
         is_led = topic.partitions[key.partition].leader == self._node_id
         native = self._plane.partition(topic.name, key.partition) if is_led else None
-        # One of the same name may have taken its place already, of which the metadata does not tell yet.
+        # The topic may have been recreated under the same name before the metadata shows it.
         if native is None or native.topic_id != key.topic_id.bytes:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         return topic.name, native
@@ -375,7 +371,7 @@ class SharePartitions:
     # Writing
 
     def write(self, led: LedSharePartition) -> None:
-        """Have what was decided of a share partition written."""
+        """Start persisting the pending changes of a share partition."""
         if led.error is not None or self._nursery is None:
             return
         write = led.machine.next_write()
@@ -383,7 +379,7 @@ class SharePartitions:
             start_unless_stopped(self._nursery, self._write_on, led, write)
 
     async def _write_on(self, led: LedSharePartition, write: StateWrite | None) -> None:
-        """Write as long as there is something to write."""
+        """Write until no changes are pending."""
         while write is not None and led.error is None:
             error = await self._write(led, write)
             led.on_written(write, error)
@@ -405,7 +401,7 @@ class SharePartitions:
             self._retire((led,))
 
     def _begin_letters(self, led: LedSharePartition) -> None:
-        """Have dead letters written if any are missing."""
+        """Start writing the pending dead letters, if there are any."""
         if self.write_letters is None or self._nursery is None or led.has_letters_written or led.error is not None:
             return
         if led.machine.dead_letters():
@@ -418,7 +414,7 @@ class SharePartitions:
         try:
             await write(led, partial(self.write, led))
         except Exception as error:
-            # A bug of ours: they are written when the share partition is read anew.
+            # A bug. The dead letters are written after the share partition is reloaded.
             log.error("dead_letters_failed", group=led.key.group_id, topic=led.topic, error=error)
             self.forget((led.key,), ErrorCode.UNKNOWN_SERVER_ERROR)
         finally:
@@ -427,7 +423,7 @@ class SharePartitions:
             self._retire((led,))
 
     def held_record_count(self) -> int:
-        """Records that were given up and have no dead letter yet."""
+        """Return the number of records whose dead letters are pending."""
         return sum(run.size for led in self._led.values() for run in led.machine.dead_letters())
 
     async def _write(self, led: LedSharePartition, write: StateWrite) -> ErrorCode:
@@ -462,7 +458,7 @@ class SharePartitions:
         except KafkaError as error:
             return error.code
         except Exception as error:
-            # A bug of ours: this share partition is read anew, and the others are not touched.
+            # A bug. This share partition is reloaded, and the others are not affected.
             log.error("share_state_write_failed", group=led.key.group_id, topic=led.topic, error=error)
             return ErrorCode.UNKNOWN_SERVER_ERROR
         return response.results[0].partitions[0].error_code
@@ -475,7 +471,7 @@ def _leader_epoch(image: MetadataImage, key: ShareKey) -> int | None:
 
 
 def _first_offset(native: Partition, start: int) -> int:
-    """Where a group begins in a partition that is new to it. SLOW."""
+    """Resolve `share.auto.offset.reset` to a start offset in the partition. Blocking."""
     if start in (LATEST, EARLIEST):
         return native.list_offset(start, isolation_level=0)[1]
     _, offset, _ = native.list_offset(wall_ms() - start, isolation_level=0)

@@ -1,4 +1,4 @@
-"""What is configured for share groups: by the broker, and for single groups."""
+"""Share group settings: the broker's defaults and per-group overrides."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ _KEYS: Final = {
 }
 _DURATION: Final = re.compile(r"by_duration:P(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?)?\Z", re.I)
 LATEST: Final = -1
-"""As a start: behind the last record."""
+"""Start after the last record."""
 EARLIEST: Final = -2
-"""As a start: at the first record."""
+"""Start at the first record."""
 
 
 class ShareGroupSettings(NamedTuple):
-    """What counts for one share group."""
+    """The effective settings of one share group."""
 
     partitions: ShareSettings = ShareSettings()
     committed_only: bool = False
@@ -48,13 +48,13 @@ class ShareGroupSettings(NamedTuple):
     start: int = LATEST
     """`share.auto.offset.reset`: LATEST, EARLIEST, or how many milliseconds before now."""
     dead_letter_topic: str = ""
-    """`errors.deadletterqueue.topic.name`; empty: none, or share.version does not know of them."""
+    """`errors.deadletterqueue.topic.name`; empty if unset, or if share.version does not support dead letters."""
     copies_dead_letters: bool = False
     """`errors.deadletterqueue.copy.record.enable`."""
 
 
 class ShareSettingsTable:
-    """The settings of every share group, as they are now."""
+    """The current settings of every share group."""
 
     def __init__(self, config: BrokerConfig, image: Callable[[], MetadataImage]) -> None:
         self._config = config
@@ -62,17 +62,17 @@ class ShareSettingsTable:
         self._known: dict[str, ShareGroupSettings] = {}
 
     def on_published(self, published: Published) -> None:
-        """Follow the metadata."""
+        """Invalidate the cache if a configuration or a feature level has changed."""
         is_other_version = published.delta.base.features is not published.image.features
         if published.config is not self._config or published.delta.changed_configs or is_other_version:
             self._config = published.config
             self._known.clear()
 
     def of(self, group_id: str) -> ShareGroupSettings:
-        """The settings of a group."""
+        """Return the settings of a group."""
         image = self._image()
         texts = image.configs.get(ConfigResource(GROUP_RESOURCE, group_id))
-        # Whoever makes up names of groups fills no table.
+        # Groups without overrides share one entry, so arbitrary group ids cannot grow the cache.
         known = group_id if texts else ""
         found = self._known.get(known)
         if found is None:
@@ -85,11 +85,7 @@ class ShareSettingsTable:
 def share_group_settings(
     config: BrokerConfig, texts: Mapping[str, str], *, share_version: int = 0
 ) -> ShareGroupSettings:
-    """A group's settings out of the broker's and its own.
-
-    Args:
-        share_version: The finalised level of share.version.
-    """
+    """Combine the broker configuration with a group's overrides, at the finalized level of share.version."""
     dead_letter_topic = texts.get(DEAD_LETTER_TOPIC, "") if share_version >= SHARE_VERSION_MIN else ""
     return ShareGroupSettings(
         ShareSettings(
@@ -108,6 +104,6 @@ def _start(text: str) -> int:
     if text.lower() in ("latest", "earliest"):
         return EARLIEST if text.lower() == "earliest" else LATEST
     match = _DURATION.match(text)
-    assert match is not None, f"{text!r} was let in as a configuration"
+    assert match is not None, f"{text!r} passed configuration validation"
     days, hours, minutes, seconds = match.groups(default="0")
     return (int(days) * 24 * 60 + int(hours) * 60 + int(minutes)) * 60_000 + int(float(seconds) * 1000)

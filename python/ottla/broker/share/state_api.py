@@ -1,8 +1,8 @@
-"""The APIs of the share coordinator, for other brokers: initialise, read, write and delete what share groups have done.
+"""The share coordinator's inter-broker APIs: initialize, read, write and delete share group state.
 
-Without an authorizer everybody may act for the cluster, as in Kafka.
+Without an authorizer, any client may call them, as in Kafka.
 
-Source: Kafka's `KafkaApis` (handleInitializeShareGroupStateRequest and its neighbours).
+Source: Kafka's `KafkaApis` (handleInitializeShareGroupStateRequest and related handlers).
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class ShareStateApi:
 async def _with_epochs(
     epoch: str, request: Any, call: Callable[[Any], Awaitable[Any]], topic_result: type, partition_result: type
 ) -> Any:
-    """Ask the share coordinator about the partitions whose epoch is one; only this broker itself may do without.
+    """Reject partitions with a negative epoch, which only local callers may use, and pass the rest to `call`.
 
     Args:
         epoch: The field that must not be negative.

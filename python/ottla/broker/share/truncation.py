@@ -1,9 +1,9 @@
-"""The state of a share partition as its leader begins with it: not further than the log goes.
+"""Truncation of a share partition's state to the log, when a new leader loads it.
 
-A power failure may take from a log what was not synced, and leave in `__share_group_state` what a group had done with
-it. New records get the same offsets: they would be passed over as done with. Which leader's time a state is of is kept
-with it, and the log knows where each leader's records end (as for followers and consumers, KIP-320): what lies behind
-that is forgotten, however much the log has grown again.
+A power failure can lose unsynced records from a log while `__share_group_state` still marks them as processed. New
+records would reuse those offsets and be skipped. The state includes the leader epoch that wrote it, and the log has the
+end offset of each epoch (as for followers and consumers, KIP-320). State from that offset on is discarded, even if the
+log has grown again.
 """
 
 from __future__ import annotations
@@ -35,18 +35,15 @@ _UNKNOWN: Final = -1
 async def read_state(
     states: ShareStateRouter, key: ShareKey, native: Partition, *, leader_epoch: int
 ) -> PartitionResult:
-    """Read a state for the leader of this epoch; leaders before it cannot write any more.
-
-    Raises: KafkaError: what the share coordinator says.
-    """
+    """Read a share partition's state, and fence leaders with older epochs. May raise the coordinator's `KafkaError`."""
     written_by, start_offset = await _summary(states, key)
     if start_offset != NO_OFFSET and written_by < leader_epoch:
         _, end_offset = native.end_offset_for_epoch(written_by)
         if end_offset == _UNKNOWN:
-            # It had not a single record of that time or before, and none was appended since.
+            # The log has no record of that epoch or an earlier one, and none has been appended since.
             end_offset = native.offsets().log_end_offset
         try:
-            # A read in the writer's epoch changes nothing, so the next leader still cuts if this one dies here.
+            # Reading with the writer's epoch changes nothing, so the next leader still truncates if this one dies.
             state = await _read(states, key, max(written_by, 0))
         except KafkaError as error:
             if error.code is not ErrorCode.FENCED_LEADER_EPOCH:
@@ -64,7 +61,7 @@ async def _cut(
     *,
     leader_epoch: int,
 ) -> None:
-    """Have a state forget what it says of offsets from an end on."""
+    """Discard the state of all offsets from `end_offset` on."""
     if state.start_offset <= end_offset and all(batch.last_offset < end_offset for batch in state.state_batches):
         return
     start_offset = min(state.start_offset, end_offset)
@@ -85,10 +82,10 @@ async def _cut(
         partition=key.partition,
         start_offset=state.start_offset,
         log_end_offset=end_offset,
-        reason="the log has lost records that the group had",
+        reason="the log has lost records that were delivered to the group",
     )
-    # What was written once counts beside all that comes later, so it is begun anew. Should this broker die before the
-    # rest is kept, records are delivered again.
+    # Writes are merged with the existing state, so reinitialize it first. If this broker dies before the remaining
+    # state is written back, records are redelivered.
     begun = initialize_share_group_state.PartitionData(
         partition=key.partition, state_epoch=state.state_epoch, start_offset=start_offset
     )
@@ -120,7 +117,7 @@ async def _cut(
 
 
 async def _summary(states: ShareStateRouter, key: ShareKey) -> tuple[int, int]:
-    """The epoch of the leader that has written a state, and where it starts; offset -1: there is none yet."""
+    """Return the leader epoch that wrote the state, and its start offset (-1 if there is none yet)."""
     wanted = read_share_group_state_summary.PartitionData(partition=key.partition, leader_epoch=NO_EPOCH)
     topic = read_share_group_state_summary.ReadStateSummaryData(topic_id=key.topic_id, partitions=(wanted,))
     request = read_share_group_state_summary.ReadShareGroupStateSummaryRequest(group_id=key.group_id, topics=(topic,))
@@ -137,10 +134,10 @@ async def _read(states: ShareStateRouter, key: ShareKey, leader_epoch: int) -> P
 
 
 def _result(response: Any) -> Any:
-    """What a response says of the one partition that was asked for. Raises: KafkaError."""
+    """Return the result of a single-partition response, or raise its error as `KafkaError`."""
     found = [result for topic in response.results for result in topic.partitions]
     if not found:
-        raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, "The share coordinator knows nothing.")
+        raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, "The share coordinator returned no result.")
     (result,) = found
     if result.error_code is not ErrorCode.NONE:
         raise KafkaError(result.error_code, result.error_message)

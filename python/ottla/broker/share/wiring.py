@@ -88,7 +88,7 @@ class Share:
             return ShareStateApi(self.coordinator)
 
     def on_published(self, published: Published) -> None:
-        """The partitions read the coordinator and the settings, so those come first."""
+        """Apply new metadata. The partitions depend on the coordinator and the settings, so those come first."""
         for part in (self.coordinator, self._settings, self.partitions, self._dead_letters):
             part.on_published(published)
 

@@ -1,4 +1,4 @@
-"""The APIs of the transaction coordinator: steps of a transaction, and what administrators ask.
+"""The transaction coordinator's APIs for producers and administrators.
 
 Source: Kafka's `KafkaApis` and `TransactionCoordinator` (KIP-98, KIP-664, KIP-890).
 """
@@ -42,11 +42,11 @@ if TYPE_CHECKING:
     from ottla.broker.transactions.core.machine import TransactionMachine
 
 _FENCED_KNOWN_FROM_VERSION: Final = 2
-"""Versions of AddPartitionsToTxn, AddOffsetsToTxn and EndTxn from which on clients know PRODUCER_FENCED."""
+"""The first version of AddPartitionsToTxn, AddOffsetsToTxn and EndTxn that supports PRODUCER_FENCED."""
 _BATCHED_FROM_VERSION: Final = 4
 _ADD_BY_NEW_RULES_FROM_VERSION: Final = 5
 _END_BY_NEW_RULES_FROM_VERSION: Final = 5
-"""Versions that clients use where transaction.version 2 is finalised, and nowhere else."""
+"""Clients use these versions only if transaction.version 2 is finalized."""
 _NEW_RULES: Final = 2
 _OLD_RULES: Final = 0
 _DURATION_FROM_VERSION: Final = 1
@@ -84,14 +84,14 @@ class TransactionApi:
     async def _add(
         self, context: RequestContext, asked: AddPartitionsToTxnTransaction
     ) -> tuple[AddPartitionsToTxnTopicResult, ...]:
-        """Add or verify the partitions of one transaction: all that exist, or none.
+        """Add or verify the partitions of one transaction. If any is rejected, none is added.
 
-        Answers that tell the partitions apart name each once; Kafka collects those in a map.
+        A response with per-partition errors lists each partition once, because Kafka collects them in a map.
         """
         partitions = [(topic.name, index) for topic in asked.topics for index in topic.partitions]
         image = self.metadata.image
         refused = {at: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION for at in partitions if image.partition(*at) is None}
-        if context.version < _BATCHED_FROM_VERSION:  # a client must not have markers written into a coordinator's log
+        if context.version < _BATCHED_FROM_VERSION:  # clients must not cause markers in internal topics
             refused |= {at: ErrorCode.TOPIC_AUTHORIZATION_FAILED for at in partitions if is_internal(at[0])}
         if refused:
             return _by_topic((at, refused.get(at, ErrorCode.OPERATION_NOT_ATTEMPTED)) for at in partitions)
@@ -112,7 +112,7 @@ class TransactionApi:
     async def handle_add_offsets_to_txn(
         self, context: RequestContext, request: AddOffsetsToTxnRequest
     ) -> AddOffsetsToTxnResponse:
-        """Make the partition of a group's offsets part of the transaction."""
+        """Add the group's `__consumer_offsets` partition to the transaction."""
         try:
             if not request.transactional_id:
                 raise KafkaError(ErrorCode.INVALID_REQUEST)
@@ -143,7 +143,7 @@ class TransactionApi:
         error = _known(response.error_code, context.version)
         return EndTxnResponse(error_code=error, producer_id=-1, producer_epoch=-1)
 
-    # What administrators ask
+    # Administration
 
     async def handle_describe_transactions(
         self, context: RequestContext, request: DescribeTransactionsRequest
@@ -197,7 +197,7 @@ class TransactionApi:
         return ListTransactionsResponse(unknown_state_filters=tuple(unknown), transaction_states=tuple(found))
 
     def _machines(self) -> list[tuple[TransactionMachine, Instant]]:
-        """Those of all partitions. Raises: KafkaError (COORDINATOR_LOAD_IN_PROGRESS)."""
+        """Return the state machines of all partitions, or raise `KafkaError` (COORDINATOR_LOAD_IN_PROGRESS)."""
         runtime = self.transactions.runtime
         return [runtime.read(p, lambda machine, now: (machine, now)) for p in runtime.partitions()]
 
@@ -208,7 +208,7 @@ def _known(error: ErrorCode, version: int) -> ErrorCode:
 
 
 def _as_asked(asked: AddPartitionsToTxnTransaction, error: ErrorCode) -> tuple[AddPartitionsToTxnTopicResult, ...]:
-    """One error for all: entry for entry, as they were named."""
+    """Return the same error for every entry of the request, in order and including duplicates."""
     return tuple(
         AddPartitionsToTxnTopicResult(
             name=topic.name,
@@ -241,7 +241,7 @@ def _by_topic(
 
 
 def _filter(request: ListTransactionsRequest) -> Callable[[str, Transaction, Instant], bool]:
-    """Whether a transaction is asked for. Raises: KafkaError (INVALID_REGULAR_EXPRESSION)."""
+    """Build the request's transaction filter, or raise `KafkaError` (INVALID_REGULAR_EXPRESSION)."""
     states: Collection[str] = frozenset(request.state_filters)
     producer_ids = frozenset(request.producer_id_filters)
     matches = _pattern(request.transactional_id_pattern)
@@ -260,7 +260,7 @@ def _filter(request: ListTransactionsRequest) -> Callable[[str, Transaction, Ins
 
 
 def _pattern(pattern: str | None) -> Callable[[str], bool]:
-    """Raises: KafkaError (INVALID_REGULAR_EXPRESSION)."""
+    """Compile a transactional id pattern, or raise `KafkaError` (INVALID_REGULAR_EXPRESSION)."""
     if not pattern:
         return lambda transactional_id: True
     try:

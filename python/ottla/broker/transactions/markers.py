@@ -1,8 +1,7 @@
-"""Ends transactions in the partitions that this broker leads: writes their markers and waits until they count.
+"""Writes transaction markers to the partitions that this broker leads, and waits until they are committed.
 
-The transaction coordinator decides; what it decided is carried out here, whether it lives in this broker or asks
-through WriteTxnMarkers. In a partition of `__consumer_offsets` the marker goes through the group coordinator, whose
-machine commits or drops the offsets that are pending.
+The transaction coordinator requests them, directly or through WriteTxnMarkers. A marker for `__consumer_offsets` goes
+through the group coordinator, whose state machine commits or discards the pending offsets.
 
 Source: Kafka's `KafkaApis.handleWriteTxnMarkersRequest`.
 """
@@ -28,15 +27,15 @@ log = EventLog("transaction_markers")
 
 TopicPartition: TypeAlias = tuple[str, int]
 EndOffsets: TypeAlias = Callable[[int, TransactionEnd], Awaitable[None]]
-"""Ends a transaction in a partition of `__consumer_offsets`. Raises: KafkaError."""
+"""Ends a transaction in a partition of `__consumer_offsets`. May raise `KafkaError`."""
 
 COMMIT_TIMEOUT_S: Final = 30
-"""How long a marker may stay above the high watermark before its partition is answered with REQUEST_TIMED_OUT."""
+"""Maximum time for a marker to be committed. After it, the partition's result is REQUEST_TIMED_OUT."""
 
 _TO_BE_TRIED_AGAIN: Final = frozenset(
     {ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR}
 )
-"""What a group coordinator says and transaction coordinators do not expect: they are to look for the leader again."""
+"""Group coordinator errors that a transaction coordinator does not expect. They map to NOT_LEADER_OR_FOLLOWER."""
 
 
 class _Waiting:
@@ -50,14 +49,14 @@ class _Waiting:
         self.pending = pending
         self.settled = trio.Event()
         self.error = ErrorCode.REQUEST_TIMED_OUT
-        """What to say of it now."""
+        """The result to report if the wait ends now."""
 
     def settle(self, error: ErrorCode) -> None:
         self.error = error
         self.settled.set()
 
     def look(self) -> None:
-        """Settle it if it is committed or lost by now."""
+        """Settle the marker if it has been committed or lost."""
         try:
             if self.pending.is_committed():
                 self.settle(ErrorCode.NONE)
@@ -66,7 +65,7 @@ class _Waiting:
 
 
 class TransactionMarkers:
-    """Writes markers. Call `on_high_watermark` when a watched partition moved, `on_published` when metadata changed."""
+    """The marker writer. Call `on_high_watermark` when a watched partition advances, `on_published` on new metadata."""
 
     def __init__(self, plane: DataPlane, end_offsets: EndOffsets) -> None:
         self._plane = plane
@@ -83,19 +82,19 @@ class TransactionMarkers:
         transaction_version: int,
         partitions: Iterable[TopicPartition],
     ) -> Mapping[TopicPartition, ErrorCode]:
-        """End a producer's transaction in each of these partitions; returns what became of each.
+        """End a producer's transaction in these partitions. Writing a marker twice is harmless.
 
-        NONE: the marker is below the high watermark, and for `__consumer_offsets` its offsets are committed or dropped.
-        To be tried again: UNKNOWN_TOPIC_OR_PARTITION (unless the topic is gone), NOT_LEADER_OR_FOLLOWER,
-        KAFKA_STORAGE_ERROR, REQUEST_TIMED_OUT. Final: INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED. A marker
-        that is written again does no harm.
+        Returns:
+            The result of each partition. NONE: the marker is committed, and pending group offsets are committed or
+            discarded. Retriable: UNKNOWN_TOPIC_OR_PARTITION (unless the topic was deleted), NOT_LEADER_OR_FOLLOWER,
+            KAFKA_STORAGE_ERROR, REQUEST_TIMED_OUT. Fatal: INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED.
         """
         end = TransactionEnd(producer_id, producer_epoch, commit, coordinator_epoch, transaction_version)
         results: dict[TopicPartition, ErrorCode] = {}
         appended: list[_Waiting] = []
         of_groups: list[TopicPartition] = []
         try:
-            # All at once: what is appended in one turn of the event loop is written, and committed, together.
+            # Append without yielding: appends in one event loop iteration are written and committed together.
             for at in dict.fromkeys(partitions):
                 results[at] = self._append(at, end, appended, of_groups)
             with trio.move_on_after(COMMIT_TIMEOUT_S):
@@ -110,7 +109,7 @@ class TransactionMarkers:
     def _append(
         self, at: TopicPartition, end: TransactionEnd, appended: list[_Waiting], of_groups: list[TopicPartition]
     ) -> ErrorCode:
-        """Append one marker, or say why not; whatever must be waited for is added to one of the lists."""
+        """Append one marker and return its provisional result. Add pending work to `appended` or `of_groups`."""
         topic, index = at
         partition = self._plane.partition(topic, index)
         if partition is None:
@@ -131,7 +130,7 @@ class TransactionMarkers:
         return waiting.error
 
     def is_open(self, at: TopicPartition, producer_id: int, producer_epoch: int) -> bool:
-        """Whether a transaction of a producer of at most this epoch is open in a partition, or may be."""
+        """Return whether the producer may have an open transaction in the partition, at this or an earlier epoch."""
         partition = self._plane.partition(*at)
         try:
             known = () if partition is None else partition.producers()
@@ -154,7 +153,7 @@ class TransactionMarkers:
                 results[at] = ErrorCode.NOT_LEADER_OR_FOLLOWER if is_passing else error.code
 
         if len(partitions) == 1:
-            await end_one(partitions[0])  # as nearly always: a task would cost more
+            await end_one(partitions[0])  # the common case; avoids the cost of a task
             return
         async with trio.open_nursery() as nursery:
             for at in partitions:
@@ -168,12 +167,12 @@ class TransactionMarkers:
             del self._waiting[waiting.at]
 
     def on_high_watermark(self, topic: str, partition: int) -> None:
-        """A watched partition has moved, or appends to it were lost."""
+        """Handle a change of a watched partition's high watermark, or the loss of appended records."""
         for waiting in self._waiting.get((topic, partition), ()):
             waiting.look()
 
     def on_published(self, published: Published) -> None:
-        """Markers of partitions that are not served any more will not be committed."""
+        """Fail the pending markers of partitions that are no longer served."""
         for at, here in self._waiting.items():
             if self._plane.partition(*at) is None:
                 log.info("marker_abandoned", topic=at[0], partition=at[1])

@@ -1,4 +1,4 @@
-"""Transactions as the partitions see them: WriteTxnMarkers ends them, DescribeProducers shows who has one open.
+"""The partition leader's transaction APIs: WriteTxnMarkers and DescribeProducers.
 
 Source: Kafka's `KafkaApis.handleWriteTxnMarkersRequest` and `handleDescribeProducersRequest` (KIP-98, KIP-664).
 """
@@ -44,7 +44,7 @@ class MarkerApi:
     async def handle_write_txn_markers(
         self, context: RequestContext, request: WriteTxnMarkersRequest
     ) -> WriteTxnMarkersResponse:
-        """As Kafka's, the answer has an entry a producer, and none for markers without partitions."""
+        """Write the markers. As in Kafka, the response has one entry per producer that has partitions."""
         told: dict[int, dict[str, dict[int, ErrorCode]]] = {}
         for marker in request.markers:
             for (topic, index), error in (await self._write(marker)).items():
@@ -69,10 +69,10 @@ class MarkerApi:
         )
 
     async def _write(self, marker: WritableTxnMarker) -> Mapping[tuple[str, int], ErrorCode]:
-        """Write one marker; it is answered when it counts, or cannot."""
+        """Write one marker, and wait until it is committed or has failed."""
         partitions = [(topic.name, p) for topic in marker.topics for p in topic.partition_indexes]
         if marker.transaction_version == UNKNOWN_VERSION:
-            return dict.fromkeys(partitions, ErrorCode.UNKNOWN_SERVER_ERROR)  # what Apache Kafka 4.3.1 answers
+            return dict.fromkeys(partitions, ErrorCode.UNKNOWN_SERVER_ERROR)  # as in Apache Kafka 4.3.1
         if marker.producer_id == NO_PRODUCER_ID:
             return dict.fromkeys(partitions, ErrorCode.INVALID_PRODUCER_ID_MAPPING)
         return await self.transaction_markers.write(

@@ -11,11 +11,11 @@ from ottla.broker.config import BrokerConfig
 from ottla.broker.observability.metrics import Family
 
 LATE_BUFFER_MS: Final = 300_000
-"""How much longer than `transaction.max.timeout.ms` a transaction may be silent before it is late."""
+"""How much longer than `transaction.max.timeout.ms` a transaction may be idle before it counts as late."""
 
 
 def transaction_families(plane: DataPlane, config: BrokerConfig) -> Iterator[Family]:
-    """A transaction is late when its coordinator should have aborted it long ago (Kafka: `hasLateTransaction`)."""
+    """Yield the metrics. A late transaction should have been aborted long ago (Kafka: `hasLateTransaction`)."""
     late_ms = config.integer("transaction.max.timeout.ms") + LATE_BUFFER_MS
     written_ms = plane.oldest_transactions_ms()
     ages_ms = [wall_ms() - at_ms for at_ms in written_ms]
@@ -30,5 +30,5 @@ def transaction_families(plane: DataPlane, config: BrokerConfig) -> Iterator[Fam
     yield Family(
         "ottla_oldest_transaction_age_seconds",
         "gauge",
-        "Since the last write of the open transaction that waits longest.",
+        "Time since the last write of the longest-idle open transaction.",
     ).add(max(ages_ms, default=0) / 1000)

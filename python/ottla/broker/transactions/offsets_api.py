@@ -1,4 +1,4 @@
-"""TxnOffsetCommit: the offsets' partition is made part of the transaction, or found to be, and the group decides.
+"""TxnOffsetCommit: adds or verifies the offsets partition in the transaction, then calls the group coordinator.
 
 Source: Kafka's `KafkaApis.handleTxnOffsetCommitRequest` and `GroupCoordinatorService.commitTransactionalOffsets`.
 """
@@ -36,7 +36,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 _TOPIC_IDS_FROM: Final = 6
 _LOADING_KNOWN_FROM: Final = 2
-"""Version from which on clients know COORDINATOR_LOAD_IN_PROGRESS here."""
+"""The first version of TxnOffsetCommit that supports COORDINATOR_LOAD_IN_PROGRESS."""
 
 
 @dataclass(slots=True)
@@ -67,7 +67,7 @@ class TxnOffsetApi:
     def _sort_out(
         self, context: RequestContext, request: TxnOffsetCommitRequest
     ) -> tuple[TxnOffsetCommitRequest, list[TxnOffsetCommitResponseTopic]]:
-        """The request without partitions that do not exist, its topics named, and the answer for the others."""
+        """Return the request for the existing partitions, with topic names resolved, and the errors for the rest."""
         image = self.metadata.image
         accepted: list[TxnOffsetCommitRequestTopic] = []
         refused: list[TxnOffsetCommitResponseTopic] = []
@@ -93,7 +93,6 @@ class TxnOffsetApi:
         return replace(request, topics=tuple(accepted)), refused
 
     async def _commit(self, context: RequestContext, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse:
-        """Raises: KafkaError."""
         if not request.group_id:
             raise KafkaError(ErrorCode.INVALID_GROUP_ID)
         partition = self.groups.partition_for(request.group_id)
@@ -115,7 +114,7 @@ class TxnOffsetApi:
         return cast(TxnOffsetCommitResponse, answered)
 
     async def _verified(self, context: RequestContext, request: TxnOffsetCommitRequest, partition: int) -> Producer:
-        """The request's producer, once its transaction is known to include the partition. Raises: KafkaError."""
+        """Return the request's producer after verifying that its transaction includes the partition."""
         producer_id, epoch = request.producer_id, request.producer_epoch
         adds = context.version >= OFFSETS_ADD_FROM
         config = self.metadata.broker_config

@@ -1,4 +1,4 @@
-"""Producer ids for idempotent producers, out of blocks that the controller gives this broker."""
+"""Producer ids for idempotent producers, from blocks that the controller allocates to this broker."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ Block = range
 
 
 class ProducerIds:
-    """Hands out ids; the next block is asked for when the last one is used up, by one request at a time."""
+    """The producer id allocator. When a block is exhausted, it requests the next, with one request in flight."""
 
     def __init__(self, allocate: Callable[[], Awaitable[Block]]) -> None:
-        """Args: allocate: Asks the controller for a block that nobody else has or will have."""
+        """Start without a block. `allocate` requests an unused block from the controller."""
         self._allocate = allocate
         self._ids = iter(Block(0))
         self._asking = trio.Lock()
 
     async def take(self) -> int:
-        """Return an id that was never given out. Raises: KafkaError that clients retry, if there is no block."""
+        """Return an unused id. Raise a retriable `KafkaError` if no block can be allocated."""
         producer_id = next(self._ids, None)
         if producer_id is not None:
             return producer_id

@@ -29,7 +29,7 @@ class ProducerIdApi:
     async def handle_init_producer_id(
         self, context: RequestContext, request: InitProducerIdRequest
     ) -> InitProducerIdResponse:
-        """Without a transactional id a new id each time: nothing hangs on one that the client may hold already."""
+        """Initialize a producer. Without a transactional id, it always gets a new id, even if it already has one."""
         if context.version < _OWN_IDS_FROM_VERSION:
             request = replace(request, producer_id=NONE, producer_epoch=NONE)
         if (request.producer_id == NONE) != (request.producer_epoch == NONE):

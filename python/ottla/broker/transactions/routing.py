@@ -1,4 +1,4 @@
-"""Transactions over several brokers: markers go to the leaders of partitions, questions to the coordinator.
+"""Routing of transaction requests: markers to partition leaders, AddPartitionsToTxn to the coordinator.
 
 Each router calls its local counterpart directly for partitions that this broker leads.
 """
@@ -42,7 +42,7 @@ def _indexes(partitions: Iterable[TopicPartition]) -> Mapping[str, tuple[int, ..
 
 
 class MarkerRouter:
-    """Has markers written where the partitions are led (Kafka: TransactionMarkerChannelManager)."""
+    """Sends markers to the leaders of their partitions (Kafka: TransactionMarkerChannelManager)."""
 
     def __init__(
         self, here: TransactionMarkers, peers: BrokerPeers, *, node_id: int, image: Callable[[], MetadataImage]
@@ -53,7 +53,7 @@ class MarkerRouter:
         self._image = image
 
     async def write(self, *, partitions: Iterable[TopicPartition], **marker: Any) -> Mapping[TopicPartition, ErrorCode]:
-        """As `TransactionMarkers.write`. What a broker did not answer is to be tried again."""
+        """Like `TransactionMarkers.write`. Partitions for which a broker did not respond get a retriable error."""
         image = self._image()
         by_leader: dict[int, list[TopicPartition]] = defaultdict(list)
         for at in partitions:
@@ -106,21 +106,21 @@ class MarkerRouter:
             for topic in result.topics
             for partition in topic.partitions
         }
-        # That broker may not know yet that it leads: the topic is there, or nobody would have been asked.
+        # The partition exists in our metadata, so that broker may not have learned of its leadership yet.
         missing = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         return {
             at: ErrorCode.NOT_LEADER_OR_FOLLOWER if found.get(at, missing) is missing else found[at] for at in wanted
         }
 
     def is_open(self, at: TopicPartition, producer_id: int, producer_epoch: int) -> bool:
-        """As `TransactionMarkers.is_open`; another broker's refusal is taken for the last word, as in Kafka."""
+        """Like `TransactionMarkers.is_open`, but False for a remote leader, whose rejection is final, as in Kafka."""
         registration = self._image().partition(*at)
         is_here = registration is not None and registration.leader == self._node_id
         return is_here and self._here.is_open(at, producer_id, producer_epoch)
 
 
 class AddPartitionsRouter:
-    """Asks the coordinator of a transactional id about partitions that are written to here."""
+    """Sends this broker's add and verify requests to the coordinator of the transactional id."""
 
     def __init__(self, here: AddPartitions, topic: CoordinatedTopic, peers: BrokerPeers, *, node_id: int) -> None:
         self._topic = topic
@@ -137,7 +137,7 @@ class AddPartitionsRouter:
         *,
         verify_only: bool,
     ) -> Mapping[TopicPartition, ErrorCode]:
-        """As `transaction_verifier.AddPartitions`. Raises: KafkaError."""
+        """See `verifier.AddPartitions`."""
         leader = self._topic.leader_of(self._topic.partition_for(transactional_id))
         if leader == self._node_id:
             return await self._here(transactional_id, producer_id, producer_epoch, partitions, verify_only=verify_only)

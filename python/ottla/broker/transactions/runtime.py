@@ -1,7 +1,7 @@
 """The transaction coordinator of this broker: transactional ids, in the shards of `__transaction_state`.
 
-The machine decides. What happens here is what it cannot do itself: take producer ids, and have the markers of ended
-transactions written, again and again until each partition has its own.
+The state machine has the logic. This module does its I/O: it allocates producer ids, and writes the markers of prepared
+transactions, retrying until every partition has one.
 """
 
 from __future__ import annotations
@@ -39,19 +39,19 @@ log = EventLog("transaction_coordinator")
 TopicPartition = tuple[str, int]
 
 WRITE_TIMEOUT_MS: Final = 5_000
-"""How long a step may stay uncommitted before its client is told to try again (Kafka: the same, as a constant)."""
+"""Maximum time for a state transition to commit before the client gets a retriable error (a constant in Kafka too)."""
 RETRY_MS_MIN: Final = 20
 RETRY_MS_MAX: Final = 1_000
-"""Pauses between attempts to write markers."""
+"""Backoff between attempts to write markers."""
 ENDED_IN_A_TURN: Final = 16
-"""Transactions that are ended together, where thousands time out at once: each takes a good part of a millisecond."""
+"""Transactions to complete per event loop iteration. Thousands may time out at once, at up to 1 ms each."""
 _REFUSALS: Final = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
 ADDED_BY_BROKERS: Final = 2
-"""The transaction.version of clients that have partitions added by producing to them (KIP-890)."""
+"""The transaction.version at which a Produce request adds its partitions to the transaction (KIP-890)."""
 
 
 class TransactionCoordinator:
-    """Transactional ids on this broker."""
+    """The transaction coordinator of this broker."""
 
     def __init__(
         self,
@@ -65,13 +65,14 @@ class TransactionCoordinator:
         config: BrokerConfig,
         is_alone: Callable[[], bool],
     ) -> None:
-        """
+        """Initialize with no shards.
+
         Args:
-            markers: Writes markers into partitions.
-            image: The metadata now.
-            create_topics: Has topics made; returns when they are served.
-            config: This broker's; later changes come with `on_published`.
-            is_alone: Whether there is one broker and none can join, so that one replica is all there can be.
+            markers: Writes markers to partitions.
+            image: Returns the current metadata.
+            create_topics: Creates topics and waits until they are served.
+            config: The initial broker configuration; `on_published` updates it.
+            is_alone: Returns whether this is a single-broker cluster that cannot grow, so topics have one replica.
         """
         self._markers = markers
         self._producer_ids = producer_ids
@@ -93,20 +94,20 @@ class TransactionCoordinator:
         )
 
     def _new_machine(self) -> TransactionMachine:
-        # Imported here, as most brokers start without a transaction.
+        # Imported lazily, because most brokers start without transactions.
         from ottla.broker.transactions.core.machine import TransactionMachine
 
         return TransactionMachine(self._machine_config)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Coordinate until cancelled."""
+        """Run the coordinator until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             await nursery.start(self.runtime.run)
             task_status.started()
 
     def on_published(self, published: Published) -> None:
-        """Follow the metadata, once its partitions are served: lead, resign, take settings."""
+        """Apply new metadata after its partitions are served: leadership and settings."""
         self._config = published.config
         changed = transaction_config(published.config, published.image)
         if changed != self._machine_config:
@@ -115,14 +116,14 @@ class TransactionCoordinator:
         if published.delta.base.topics is not published.image.topics or published.is_retry:
             self.topic.follow(published, compression="none")
 
-    # Finding the way
+    # Routing
 
     def partition_for(self, transactional_id: str) -> int:
-        """Where a transactional id lives. Raises: KafkaError (NOT_COORDINATOR: there is no topic yet, so nobody is)."""
+        """Return the id's partition. Raise `KafkaError` (NOT_COORDINATOR) if the topic does not exist yet."""
         return self.topic.partition_for(transactional_id)
 
     async def ensure_topic(self) -> None:
-        """Make `__transaction_state` unless it is there. Raises: KafkaError (COORDINATOR_NOT_AVAILABLE)."""
+        """Create `__transaction_state` unless it exists. On failure, raise `KafkaError` (COORDINATOR_NOT_AVAILABLE)."""
         config = self._config
         replicas = 1 if self._is_alone() else config.integer("transaction.state.log.replication.factor")
         await self.topic.ensure(
@@ -137,10 +138,10 @@ class TransactionCoordinator:
             },
         )
 
-    # Requests
+    # Requests. Each may raise `KafkaError`; see `CoordinatorRuntime.write_nowait`.
 
     async def init_producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
-        """Start a transactional producer. Raises: KafkaError."""
+        """Initialize a transactional producer."""
         transactional_id = request.transactional_id or ""
         partition = self.partition_for(transactional_id)
         spare = await self._spare_producer_id(partition, transactional_id)
@@ -151,7 +152,7 @@ class TransactionCoordinator:
         return cast("InitProducerIdResponse", answered)
 
     async def end(self, request: EndTxnRequest, *, client_version: int) -> EndTxnResponse:
-        """Commit or abort a transaction. Raises: KafkaError."""
+        """Commit or abort a transaction."""
         partition = self.partition_for(request.transactional_id)
         spare = await self._spare_producer_id(partition, request.transactional_id)
         answered = await self.runtime.ask(
@@ -163,7 +164,7 @@ class TransactionCoordinator:
         return cast("EndTxnResponse", answered)
 
     async def _spare_producer_id(self, partition: int, transactional_id: str) -> int | None:
-        """A fresh producer id, if the next step of the transactional id may need one."""
+        """Return a new producer id if the next transition of the transactional id may need one."""
         if not self.runtime.read(partition, lambda machine, _: machine.needs_producer_id(transactional_id)):
             return None
         return await self._producer_ids.take()
@@ -177,7 +178,7 @@ class TransactionCoordinator:
         *,
         client_version: int,
     ) -> ErrorCode:
-        """Add partitions to a transaction, all or none. Raises: KafkaError."""
+        """Add partitions to a transaction, all or none."""
         answered = await self.runtime.ask(
             self.partition_for(transactional_id),
             lambda machine, token, now: machine.add_partitions(
@@ -189,7 +190,7 @@ class TransactionCoordinator:
     def verify(
         self, transactional_id: str, producer_id: int, producer_epoch: int, partitions: Collection[TopicPartition]
     ) -> Mapping[TopicPartition, ErrorCode]:
-        """Whether partitions are part of a transaction. Raises: KafkaError."""
+        """Check for each partition that it is part of the transaction."""
         return self.runtime.read(
             self.partition_for(transactional_id),
             lambda machine, _: machine.verify_partitions(transactional_id, producer_id, producer_epoch, partitions),
@@ -204,7 +205,7 @@ class TransactionCoordinator:
         *,
         verify_only: bool,
     ) -> Mapping[TopicPartition, ErrorCode]:
-        """As `coordinators.transaction_verifier` asks, for partitions that are being written to. Raises: KafkaError."""
+        """Add or verify the partitions that a producer is writing to. Implements `verifier.AddPartitions`."""
         if verify_only:
             return self.verify(transactional_id, producer_id, producer_epoch, partitions)
         error = await self.add(
@@ -231,19 +232,20 @@ class TransactionCoordinator:
         if is_written:
             self.runtime.command(partition, lambda machine, now: machine.complete(ending, now))
         else:
-            # This broker may coordinate it again by now, and was told of it while it was still seen to here.
+            # This broker may have regained the shard, and skipped the transaction because this task was still running.
             self.runtime.command(partition, lambda machine, now: machine.retry_ending(ending, now))
 
     async def _take_turn(self) -> None:
-        """Return in a turn of the event loop in which few others do. Who waits for the limiter comes in a later one."""
+        """Wait for an event loop iteration with spare capacity. Tasks that the limiter blocks run in a later one."""
         async with self._turn:
             pass
 
     async def _write_markers(self, partition: int, ending: Ending, epoch: int) -> bool:
-        """Write the markers of a transaction; returns when each of its partitions has one or can do without.
+        """Write a transaction's markers, retrying until each partition has one or no longer needs one.
 
-        Returns: False if the coordinator's epoch has ended. Another coordinator may have completed the transaction
-        since, and a marker with a newer epoch would then end the producer's next one.
+        Returns:
+            False if the coordinator epoch has ended. Another coordinator may have completed the transaction since, and
+            a marker with a newer epoch would then end the producer's next transaction.
         """
         left = set(ending.partitions)
         told: Mapping[TopicPartition, ErrorCode] = {}
@@ -270,20 +272,20 @@ class TransactionCoordinator:
         return True
 
     def _is_settled(self, at: TopicPartition, error: ErrorCode, ending: Ending) -> bool:
-        """Whether a partition needs no marker any more."""
+        """Return whether a partition no longer needs a marker."""
         if error is ErrorCode.NONE:
             return True
         if error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and self._image().partition(*at) is None:
             return True  # it was deleted
         if error in _REFUSALS:
-            # The partition has seen a later end of a transaction of this producer, so that this one is not open there;
-            # or a marker of a coordinator that there never was, sent by hand, and the transaction stands open.
+            # Either the partition has a later marker of this producer, so the transaction is closed there, or a
+            # manually sent marker had a bogus coordinator epoch, and the transaction is still open.
             return not self._markers.is_open(at, ending.producer_id, ending.producer_epoch)
         return False
 
 
 def transaction_config(config: BrokerConfig, image: MetadataImage) -> TransactionConfig:
-    """The machine's settings out of the broker's and the cluster's."""
+    """Build the state machine's settings from the broker configuration and the cluster's features."""
     return TransactionConfig(
         transaction_max_timeout_ms=config.integer("transaction.max.timeout.ms"),
         transactional_id_expiration_ms=config.integer("transactional.id.expiration.ms"),

@@ -1,8 +1,8 @@
-"""Asks the transaction coordinator about Produce requests that the native session holds back.
+"""Verification of the transactional Produce requests that the data plane holds back.
 
-The first batch of a transaction in a partition waits until the coordinator knows that the partition is part of it:
-clients before Produce 12 have said so themselves and are checked, later ones have it added (KIP-890). Records never
-come here; while a transaction is open in a partition, neither do requests.
+A transaction's first batch in a partition waits until the coordinator confirms that the partition is part of the
+transaction. Before Produce v12, the client adds the partition and the broker verifies it; from v12 on, the broker adds
+it (KIP-890). Records never reach this module, and later requests of the open transaction need no verification.
 
 Source: Kafka's `ReplicaManager.handleProduceAppend` and `AddPartitionsToTxnManager`.
 """
@@ -28,11 +28,11 @@ log = EventLog("transaction_verifier")
 TopicPartition: TypeAlias = tuple[str, int]
 
 PRODUCE_ADDS_FROM: Final = 12
-"""Version of Produce from which on partitions are added by producing to them."""
+"""The first version of Produce that implicitly adds its partitions to the transaction."""
 PRODUCE_ABORTABLE_FROM: Final = 11
-"""Version of Produce from which on clients know TRANSACTION_ABORTABLE."""
+"""The first version of Produce that supports TRANSACTION_ABORTABLE."""
 OFFSETS_ADD_FROM: Final = 5
-"""As `PRODUCE_ADDS_FROM`, of TxnOffsetCommit."""
+"""Like `PRODUCE_ADDS_FROM`, for TxnOffsetCommit."""
 OFFSETS_ABORTABLE_FROM: Final = 4
 
 _TRANSIENT: Final = frozenset(
@@ -41,13 +41,13 @@ _TRANSIENT: Final = frozenset(
         ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
         ErrorCode.COORDINATOR_NOT_AVAILABLE,
         ErrorCode.NOT_COORDINATOR,
-        ErrorCode.OPERATION_NOT_ATTEMPTED,  # the coordinator has not heard of another new partition of the request
+        ErrorCode.OPERATION_NOT_ATTEMPTED,  # the coordinator does not know another new partition of the request yet
     }
 )
 
 
 class AddPartitions(Protocol):
-    """The transaction coordinator, as far as it is asked here."""
+    """The interface that verification needs from the transaction coordinator."""
 
     async def __call__(
         self,
@@ -58,13 +58,13 @@ class AddPartitions(Protocol):
         *,
         verify_only: bool,
     ) -> Mapping[TopicPartition, ErrorCode]:
-        """Add partitions to a transaction, or find out whether they are part of it. Raises: KafkaError."""
+        """Add partitions to a transaction, or verify that they are part of it. May raise `KafkaError`."""
 
 
 def transaction_error(error: ErrorCode, *, knows_abortable: bool) -> ErrorCode:
-    """What the coordinator's answer about a partition means to whoever wants to write there."""
+    """Map the coordinator's error for a partition to the error for the producer."""
     if error is ErrorCode.PRODUCER_FENCED:
-        return ErrorCode.INVALID_PRODUCER_EPOCH  # the one that producers expect here
+        return ErrorCode.INVALID_PRODUCER_EPOCH  # producers expect this error here
     if error is ErrorCode.TRANSACTION_ABORTABLE and not knows_abortable:
         return ErrorCode.INVALID_TXN_STATE
     if error is ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
@@ -73,19 +73,19 @@ def transaction_error(error: ErrorCode, *, knows_abortable: bool) -> ErrorCode:
 
 
 def produce_error(error: ErrorCode, *, version: int) -> tuple[ErrorCode, str | None]:
-    """How a client of a version of Produce is told of the coordinator's answer: code and words."""
+    """Map the coordinator's error to the error code and message for a Produce response of this version."""
     known = transaction_error(error, knows_abortable=version >= PRODUCE_ABORTABLE_FROM)
     if known is ErrorCode.INVALID_TXN_STATE:
         return known, "The partition was not added to the transaction."
     is_concurrent = known is ErrorCode.CONCURRENT_TRANSACTIONS and version < PRODUCE_ADDS_FROM
     if known in _TRANSIENT or is_concurrent:
-        # Older clients retry this one right, and do not look for the partition's leader first.
+        # Older clients retry this error correctly, without first refreshing their metadata.
         return ErrorCode.NOT_ENOUGH_REPLICAS, f"The transaction could not be verified: {known.name}."
     return known, None
 
 
 class TransactionVerifier:
-    """Answers the requests of the data plane's queue, one task each."""
+    """Serves the data plane's verification requests, each in a separate task."""
 
     def __init__(
         self,
@@ -94,14 +94,14 @@ class TransactionVerifier:
         *,
         config: Callable[[], BrokerConfig],
     ) -> None:
-        """Args: config: This broker's configuration now."""
+        """Initialize the verifier. `config` returns the current broker configuration."""
         self._plane = plane
         self._add_partitions = add_partitions
         self._config = config
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Answer until cancelled."""
+        """Serve until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             self.configure(self._config())
@@ -109,12 +109,12 @@ class TransactionVerifier:
             await trio.sleep_forever()
 
     def configure(self, config: BrokerConfig) -> None:
-        """Take settings that have changed."""
+        """Apply changed settings."""
         if self._nursery is not None:
             self._plane.verify_transactions(verifies=config.boolean("transaction.partition.verification.enable"))
 
     def start(self, unverified: Iterable[Unverified]) -> None:
-        """Take requests that the data plane holds back."""
+        """Start verifying the requests that the data plane holds back."""
         assert self._nursery is not None, "nothing is held back before the verifier runs"
         for request in unverified:
             start_unless_stopped(self._nursery, self._verify, request)
@@ -153,10 +153,10 @@ async def ask_coordinator(
     adds: bool,
     config: BrokerConfig,
 ) -> Mapping[TopicPartition, ErrorCode]:
-    """Add partitions to a transaction, or (`adds` is False) have it verified; returns an answer for each.
+    """Add partitions to a transaction, or only verify them if `adds` is False. Return the result of each.
 
-    An earlier transaction that is still being ended is waited for a moment when partitions are added: the client has
-    sent its records, and sending them again would cost it more.
+    Adding retries briefly while the previous transaction is still completing, which is cheaper than making the client
+    resend its records.
     """
     patience_ms = config.integer("add.partitions.to.txn.retry.backoff.max.ms")
     backoff_ms = config.integer("add.partitions.to.txn.retry.backoff.ms")

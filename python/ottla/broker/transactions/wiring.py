@@ -34,7 +34,7 @@ class Transactions:
         allocate_producer_ids: Callable[[], Awaitable[range]],
         verify_with: AddPartitions | None = None,
     ) -> None:
-        """Args: verify_with: For tests: verifies transactional writes in place of the coordinator."""
+        """Register the APIs. In tests, `verify_with` verifies transactional writes instead of the coordinator."""
 
         def image() -> MetadataImage:
             return metadata.image

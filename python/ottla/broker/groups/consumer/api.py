@@ -36,7 +36,7 @@ class ConsumerGroupApi:
     coordinator: GroupCoordinator
 
     def _is_enabled(self) -> bool:
-        """Whether the cluster and this broker's configuration have consumer groups."""
+        """Return whether both the cluster and this broker's configuration enable consumer groups."""
         level = self.metadata.image.features.get(GROUP_VERSION_FEATURE, 0)
         return level > 0 and self.coordinator.serves_consumer_groups
 

@@ -1,6 +1,6 @@
 """Share groups (KIP-932): ShareGroupHeartbeat, ShareGroupDescribe, and the offsets of share groups.
 
-Source: Kafka's `KafkaApis` (handleShareGroupHeartbeat and its neighbours).
+Source: Kafka's `KafkaApis` (handleShareGroupHeartbeat and related handlers).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import PendingReply
 from ottla.errors import ErrorCode, KafkaError
 
-NO_GROUP: Final = "There is no group id."
+NO_GROUP: Final = "The group id is empty."
 
 
 @dataclass(slots=True)
@@ -48,7 +48,7 @@ class ShareGroupApi:
     share_groups: ShareGroups
 
     def _is_enabled(self) -> bool:
-        """Whether the cluster has share groups."""
+        """Return whether the cluster enables share groups."""
         return self.metadata.image.features.get(SHARE_VERSION_FEATURE, 0) > 0
 
     def handle_share_group_heartbeat(

@@ -1,10 +1,10 @@
-"""Share groups on this broker: what passes between the group coordinator and the share coordinator (KIP-932).
+"""Share group operations that involve both the group coordinator and the share coordinator (KIP-932).
 
-The group coordinator decides which partitions a group reads; the share coordinator keeps where it is in them. Each
-change is decided by the first, carried out by the second, and noted by the first again. If the broker dies in between,
-the note of what was about to be done is in the log, and the next heartbeat, or request, does it again.
+The group coordinator decides which partitions a group consumes, and the share coordinator stores its progress in them.
+For each change, the group coordinator logs the intent, the share coordinator executes it, and the group coordinator
+logs the result. After a crash in between, the next heartbeat or request repeats the logged intent.
 
-Source: Kafka's `GroupCoordinatorService` (persisterInitialize and its neighbours).
+Source: Kafka's `GroupCoordinatorService` (persisterInitialize and related methods).
 """
 
 from __future__ import annotations
@@ -60,11 +60,11 @@ if TYPE_CHECKING:
 log = EventLog("share_groups")
 
 Errors = dict[tuple[uuid.UUID, int], ErrorCode]
-"""What was wrong with a partition, by topic id and number."""
+"""Errors by topic id and partition index."""
 
 
 class ShareGroups:
-    """Keeps the two coordinators in step."""
+    """Keeps the group coordinator and the share coordinator consistent."""
 
     def __init__(
         self,
@@ -75,10 +75,11 @@ class ShareGroups:
         image: Callable[[], MetadataImage],
         on_moved: Callable[[str, Collection[uuid.UUID]], None],
     ) -> None:
-        """
+        """Attach to the group coordinator.
+
         Args:
-            image: The metadata now.
-            on_moved: Told of a group and topics in which its states were begun anew or forgotten.
+            image: Returns the current metadata.
+            on_moved: Called with a group and the topics in which its state was reinitialized or deleted.
         """
         self._on_moved = on_moved
         self._leaders = leaders
@@ -95,7 +96,7 @@ class ShareGroups:
             task_status.started()
             await trio.sleep_forever()
 
-    # Beginning states
+    # State initialization
 
     def _start_initializing(self, partition: int, asked: StatesInitializing) -> None:
         if self._nursery is not None:
@@ -109,7 +110,7 @@ class ShareGroups:
     async def _initialize(
         self, group_id: str, state_epoch: int, offsets: Mapping[uuid.UUID, Mapping[int, int]]
     ) -> Errors:
-        """Begin states at offsets (-1: where the group's configuration says)."""
+        """Initialize share partitions at the given offsets. -1 means the group's `share.auto.offset.reset`."""
         topics = tuple(
             InitializeStateData(
                 topic_id=topic_id,
@@ -129,7 +130,7 @@ class ShareGroups:
         return _errors(response.results)
 
     def _note(self, partition: int, group_id: str, topics: Mapping[uuid.UUID, NamedSet], errors: Errors) -> None:
-        """Tell the group coordinator which states have begun."""
+        """Report to the group coordinator which share partitions were initialized."""
         begun, failed = _begun_and_failed(group_id, topics, errors)
         self._groups.runtime.command(
             partition, lambda machine, _: machine.share_heartbeats.initialized(group_id, begun, failed)
@@ -138,7 +139,7 @@ class ShareGroups:
     async def _note_and_wait(
         self, partition: int, group_id: str, topics: Mapping[uuid.UUID, NamedSet], errors: Errors
     ) -> None:
-        """As `_note`; returns when those who ask see it. Raises: KafkaError."""
+        """Report the result to the group coordinator, and wait until it is committed."""
         begun, failed = _begun_and_failed(group_id, topics, errors)
         await self._groups.runtime.ask(
             partition,
@@ -147,12 +148,12 @@ class ShareGroups:
             ),
         )
 
-    # Moving
+    # Altering offsets
 
     async def alter_offsets(
         self, request: AlterShareGroupOffsetsRequest, caller: Caller
     ) -> AlterShareGroupOffsetsResponse:
-        """Let a group begin elsewhere. Raises: KafkaError."""
+        """Set the start offsets of a share group. May raise `KafkaError`."""
         partition = self._groups.partition_for(request.group_id)
         moved = cast(
             "Moved",
@@ -169,12 +170,12 @@ class ShareGroups:
             moved.response, responses=tuple(_with_errors(topic, errors) for topic in moved.response.responses)
         )
 
-    # Forgetting
+    # Deleting offsets
 
     async def delete_offsets(
         self, request: DeleteShareGroupOffsetsRequest, caller: Caller
     ) -> DeleteShareGroupOffsetsResponse:
-        """Let a group forget where it is in topics. Raises: KafkaError."""
+        """Delete a share group's offsets in the requested topics. May raise `KafkaError`."""
         group_id = request.group_id
         partition = self._groups.partition_for(group_id)
         names = list(dict.fromkeys(topic.topic_name for topic in request.topics))
@@ -209,10 +210,7 @@ class ShareGroups:
         return DeleteShareGroupOffsetsResponse(responses=(*answers, *found.refused))
 
     async def forget(self, group_id: str, caller: Caller) -> ErrorCode:
-        """Have the states of a group that is to be deleted forgotten; of one that is no share group there are none.
-
-        Raises: KafkaError.
-        """
+        """Delete the share state, if any, of a group that is being deleted. May raise `KafkaError`."""
         found = cast(
             "Forgotten",
             await self._groups.runtime.ask(
@@ -239,15 +237,12 @@ class ShareGroups:
         self._on_moved(group_id, topics.keys())
         return _errors(response.results)
 
-    # Telling
+    # Describing offsets
 
     async def describe_offsets(
         self, asked: DescribeShareGroupOffsetsRequestGroup
     ) -> DescribeShareGroupOffsetsResponseGroup:
-        """Tell where a group is in partitions; in all of which there are states if the request names none.
-
-        Raises: KafkaError.
-        """
+        """Describe a group's offsets in the requested partitions (default: all). May raise `KafkaError`."""
         image = self._image()
         wanted: dict[uuid.UUID, tuple[int, ...]] = {}
         unknown = []
@@ -304,7 +299,7 @@ class ShareGroups:
 def _begun_and_failed(
     group_id: str, topics: Mapping[uuid.UUID, NamedSet], errors: Errors
 ) -> tuple[dict[uuid.UUID, NamedSet], dict[uuid.UUID, NamedSet]]:
-    """Partitions whose states have begun, and those whose states have not, of which the log tells."""
+    """Split the partitions into initialized and failed ones, and log the failures."""
     failed = {
         topic_id: topic._replace(partitions=bad)
         for topic_id, topic in topics.items()

@@ -31,7 +31,7 @@ class StreamsGroupApi:
     coordinator: GroupCoordinator
 
     def _is_enabled(self) -> bool:
-        """Whether the cluster and this broker's configuration have streams groups."""
+        """Return whether both the cluster and this broker's configuration enable streams groups."""
         level = self.metadata.image.features.get(STREAMS_VERSION_FEATURE, 0)
         return level > 0 and self.coordinator.serves_streams_groups
 

@@ -23,12 +23,12 @@ _IMPLY: Final[Mapping[int, frozenset[int]]] = {
     ),
     Operation.DESCRIBE_CONFIGS: frozenset({Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS}),
 }
-"""An operation, and those whose ALLOW allows it, too."""
+"""For each operation, the operations whose ALLOW implies it."""
 
 
 @lru_cache(maxsize=4096)
 def plain_address(host: str) -> str:
-    """One text for each address, however it is written; other texts as they are."""
+    """Return the canonical form of an IP address. Other strings are returned unchanged."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
@@ -38,7 +38,7 @@ def plain_address(host: str) -> str:
 
 
 class Decision(Struct, frozen=True, kw_only=True):
-    """Whether something is allowed, and why: an ACL, or one of the rules around them."""
+    """An authorization result and its reason: the matching ACL, or a default rule."""
 
     is_allowed: bool
     acl: Acl | None = None
@@ -57,7 +57,7 @@ NOT_ALLOWED: Final = Decision(is_allowed=False, rule="no ACL of the resource all
 
 
 class Authorizer:
-    """Decides by a fixed set of ACLs. A lookup costs as much as there are ACLs of the name and lengths of prefixes."""
+    """An authorizer for a fixed set of ACLs. Lookup is linear in the matching ACLs and the distinct prefix lengths."""
 
     def __init__(
         self,
@@ -66,10 +66,7 @@ class Authorizer:
         super_users: Collection[str] = (),
         allow_everyone_if_no_acl_found: bool = False,
     ) -> None:
-        """
-        Args:
-            super_users: Principals, `User:name`.
-        """
+        """Index the ACLs. `super_users` are principals such as `User:name`."""
         self.acls: Final = tuple(acls)
         self._super_users = frozenset(super_users)
         self._without_acl = NO_ACL_OPEN if allow_everyone_if_no_acl_found else NO_ACL
@@ -88,12 +85,7 @@ class Authorizer:
         return principal in self._super_users
 
     def decide(self, principal: str, host: str, operation: int, resource_type: int, name: str) -> Decision:
-        """
-        Args:
-            principal: `User:name`.
-            host: The address that the client connects from.
-            name: Of one resource; no pattern.
-        """
+        """Authorize an operation on one resource. `host` is the client's IP address, and `name` is not a pattern."""
         if principal in self._super_users:
             return SUPER_USER
         allowing, has_acls = None, False
@@ -109,7 +101,7 @@ class Authorizer:
         return NOT_ALLOWED if has_acls else self._without_acl
 
     def allows_any(self, principal: str, host: str, operation: int, resource_type: int) -> bool:
-        """Whether there is any resource of the type on which the operation is allowed."""
+        """Return whether the operation is allowed on at least one resource of the type."""
         if self.decide(principal, host, operation, resource_type, "hardcode").is_allowed:
             return True
         allowed: list[Acl] = []
