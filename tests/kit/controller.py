@@ -17,7 +17,7 @@ from ottla._protocol.messages.broker_registration import (
 from ottla.broker.config import BrokerConfig
 from ottla.broker.controller.core.controller import Controller
 from ottla.broker.controller.core.feature_control import bootstrap_records
-from ottla.broker.controller.core.result import Refused
+from ottla.broker.controller.core.result import Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import supported_feature_ranges
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration
@@ -94,7 +94,7 @@ class Cluster:
         response: BrokerRegistrationResponse
         try:
             response = self.call(BrokerRegistrationRequest(**request))
-        except Refused as refused:
+        except Rejected as refused:
             response = BrokerRegistrationResponse(error_code=refused.code)
         if response.broker_epoch >= 0:
             self.epochs[broker_id] = response.broker_epoch

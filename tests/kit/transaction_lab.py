@@ -10,7 +10,7 @@ from ottla.broker.coordinator.core.shard import CoordinatorRecord, Instant, Load
 from ottla.broker.coordinator.runtime import LOST_WRITE_PAUSE_MS
 from ottla.broker.transactions.core import records
 from ottla.broker.transactions.core.config import TransactionConfig
-from ottla.broker.transactions.core.ending import Ending
+from ottla.broker.transactions.core.ending import PendingCompletion
 from ottla.broker.transactions.core.machine import TransactionMachine
 from ottla.broker.transactions.core.records import RecordContent
 from ottla.broker.transactions.core.transaction import TopicPartition, Transaction
@@ -33,7 +33,7 @@ class TransactionBench:
         self.machine = TransactionMachine(config or TransactionConfig())
         self.shard = Shard(self.machine, write_timeout_ms=WRITE_TIMEOUT_MS)
         self.replies: dict[int, Reply] = {}
-        self.endings: list[Ending] = []
+        self.completions: list[PendingCompletion] = []
         self.holding = False
         self.high_watermark = len(self.log)
         self.append_error: ErrorCode | None = None
@@ -67,7 +67,7 @@ class TransactionBench:
             if not self.holding:
                 self.high_watermark = len(self.log)
                 replies = self.shard.on_high_watermark(self.high_watermark, self.now)
-        self.endings += self.machine.take_endings()
+        self.completions += self.machine.take_completions()
 
     def _submit(self, outcome: Outcome) -> None:
         self._take(self.shard.submit(outcome, self.now))
@@ -142,11 +142,11 @@ class TransactionBench:
         self._submit(outcome)
         return token
 
-    def complete(self, ending: Ending) -> None:
+    def complete(self, completion: PendingCompletion) -> None:
         """Report the markers as written."""
-        if ending in self.endings:
-            self.endings.remove(ending)
-        self._submit(self.machine.complete(ending, self.now))
+        if completion in self.completions:
+            self.completions.remove(completion)
+        self._submit(self.machine.complete(completion, self.now))
 
     # Variants for requests that get an immediate response
 

@@ -29,7 +29,7 @@ class Topic:
             self.state.replay(key, value)
             self.log.pop(key, None)
             self.log[key] = value
-        return change.answer
+        return change.response
 
     def register(self, subject: str, schema: str, **how: Any) -> tuple[int, int]:
         record = self.apply(changes.register(self.state, subject, SchemaRequest(schema, **how)))

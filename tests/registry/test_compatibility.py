@@ -6,7 +6,8 @@ import json
 
 import pytest
 
-from ottla.registry.formats import FORMATS, SchemaError
+from ottla.registry.formats import FORMATS
+from ottla.registry.formats.base import SchemaError
 
 
 def reads(kind: str, new: object, old: object, references: dict[str, str] | None = None) -> bool:

@@ -32,7 +32,7 @@ from ottla.broker.groups.core.machine import GroupMachine
 from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.broker.storage.data_dirs import open_data_dirs
 from ottla.broker.transactions.core.config import TransactionConfig
-from ottla.broker.transactions.core.ending import Ending
+from ottla.broker.transactions.core.ending import PendingCompletion
 from ottla.broker.transactions.core.machine import TransactionMachine
 from ottla.broker.transactions.verifier import PRODUCE_ADDS_FROM, produce_error, transaction_error
 from ottla.errors import ErrorCode, KafkaError
@@ -112,7 +112,7 @@ class SimBroker:
         self.plane = DataPlane(broker_id=1, log_dirs=[str(self._path)], options={})
         self.plane.verify_transactions(verifies=True)
         self.connections: dict[object, Connection] = {}
-        self.endings: dict[Ending, set[tuple[str, int]]] = {}
+        self.completions: dict[PendingCompletion, set[tuple[str, int]]] = {}
         """Transactions that are decided, with the partitions that have no marker yet."""
         outputs = [
             (OUTPUT, index) for index in range(len(self._topics.topics[self._topics.topic_ids[OUTPUT]].partitions))
@@ -125,7 +125,7 @@ class SimBroker:
         groups = GroupMachine(EAGER)
         groups.follow(Topics(self._topics))
         self.groups = self._load(groups, GROUPS_AT)
-        self._take_endings()
+        self._take_completions()
 
     def _open(self, topic: str, index: int) -> Partition:
         topic_id = self._topics.topic_ids.get(topic)
@@ -195,7 +195,7 @@ class SimBroker:
             self.transactions.tick()
             self.groups.tick()
         self.now_ms = until_ms
-        self._take_endings()
+        self._take_completions()
 
     # Requests
 
@@ -206,7 +206,7 @@ class SimBroker:
     def _ask(self, shard: SimShard[Any], decide: Callable[[Any, int, Instant], Outcome]) -> Answer:
         answer = Answer()
         shard.ask(decide, answer.give)
-        self._take_endings()
+        self._take_completions()
         return answer
 
     def _spare_producer_id(self, transactional_id: str) -> int | None:
@@ -391,34 +391,38 @@ class SimBroker:
 
     # Ending transactions
 
-    def _take_endings(self) -> None:
-        for ending in self.transactions.machine.take_endings():
-            self.endings.setdefault(ending, set(ending.partitions))
+    def _take_completions(self) -> None:
+        for completion in self.transactions.machine.take_completions():
+            self.completions.setdefault(completion, set(completion.partitions))
 
-    def write_marker(self, ending: Ending, at: tuple[str, int]) -> None:
+    def write_marker(self, completion: PendingCompletion, at: tuple[str, int]) -> None:
         """Write the marker of one partition. The last marker completes the transaction."""
         end = TransactionEnd(
-            ending.producer_id, ending.producer_epoch, ending.commit, self.lives, ending.transaction_version
+            completion.producer_id,
+            completion.producer_epoch,
+            completion.commit,
+            self.lives,
+            completion.transaction_version,
         )
-        partition, left = self._partitions[at], self.endings[ending]
+        partition, left = self._partitions[at], self.completions[completion]
         try:
             if at == GROUPS_AT:
                 self.groups.end_transaction(end)
             else:
                 partition.append_marker(**end._asdict(), wall_ms=self._clock().wall_ms)
         except KafkaError as error:
-            if error.code not in REFUSALS or self._is_open(partition, ending):
+            if error.code not in REFUSALS or self._is_open(partition, completion):
                 return
         left.discard(at)
         if not left:
-            del self.endings[ending]
-            self.transactions.command(lambda machine, now: machine.complete(ending, now))
+            del self.completions[completion]
+            self.transactions.command(lambda machine, now: machine.complete(completion, now))
         self._settle()
-        self._take_endings()
+        self._take_completions()
 
-    def _is_open(self, partition: Partition, ending: Ending) -> bool:
+    def _is_open(self, partition: Partition, completion: PendingCompletion) -> bool:
         return any(
-            found == ending.producer_id and epoch <= ending.producer_epoch and start_offset >= 0
+            found == completion.producer_id and epoch <= completion.producer_epoch and start_offset >= 0
             for found, epoch, _, _, _, start_offset in partition.producers()
         )
 

@@ -94,9 +94,9 @@ class World:
         """One ordinary event."""
         rng, broker = self.rng, self.broker
         chance = rng.random()
-        if chance < self.markers_share and broker.endings:
-            ending = rng.choice(list(broker.endings))
-            broker.write_marker(ending, rng.choice(sorted(broker.endings[ending])))
+        if chance < self.markers_share and broker.completions:
+            completion = rng.choice(list(broker.completions))
+            broker.write_marker(completion, rng.choice(sorted(broker.completions[completion])))
         elif chance < 0.25:
             broker.advance(rng.choice((1, 20, 200)))
         elif chance < 0.3 and self.zombies:
@@ -160,7 +160,7 @@ class World:
         return {p.partition_index: max(p.committed_offset, 0) for p in topic.partitions}
 
     def is_done(self) -> bool:
-        return not self.broker.endings and set(self.seen.values()) == set(self.positions.values()) == {INPUTS}
+        return not self.broker.completions and set(self.seen.values()) == set(self.positions.values()) == {INPUTS}
 
 
 @pytest.mark.seeds

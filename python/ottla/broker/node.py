@@ -196,7 +196,7 @@ class BrokerServer:
             request_batch=request_batch,
             leaders=leaders,
             share_states=self._share.states,
-            on_share_states_moved=self._share.partitions.forget_moved,
+            on_share_states_moved=self._share.partitions.evict_topics,
         )
         self._transactions = Transactions(
             handlers,

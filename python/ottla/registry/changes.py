@@ -14,7 +14,7 @@ from ottla.registry.errors import (
     schema_not_found,
     subject_not_found,
 )
-from ottla.registry.formats import ParsedSchema
+from ottla.registry.formats.base import ParsedSchema
 from ottla.registry.records import (
     CONFIG,
     DELETE_SUBJECT,
@@ -38,7 +38,7 @@ Records = list[tuple[bytes, bytes | None]]
 class Change:
     """Records to write together and in order, and the response to send after they are written."""
 
-    answer: Any
+    response: Any
     records: Records = field(default_factory=list)
 
 
@@ -91,7 +91,7 @@ def lookup(
 ) -> SchemaRecord:
     """Return the version of the subject that has this schema, or raise `RegistryError`."""
     versions = state.existing(subject, deleted=deleted)
-    request = replace(request, references=state.dated(request.references))
+    request = replace(request, references=state.resolve_latest(request.references))
     parsed = state.parsed(request.schema_type, request.schema, request.references)
     found = _same(state, versions, request, parsed, normalize=normalize or state.normalizes(subject))
     if found is None:
@@ -140,7 +140,7 @@ def register(state: Subjects, subject: str, request: SchemaRequest, *, normalize
         wanted = "import" if request.id >= 0 else "read-write"
         raise not_permitted(f"Subject {subject} is not in {wanted} mode")
     normalize = normalize or state.normalizes(subject)
-    request = replace(request, references=state.dated(request.references))
+    request = replace(request, references=state.resolve_latest(request.references))
     parsed = state.parsed(request.schema_type, request.schema, request.references)
     versions = state.of(subject)
     same = _same(state, versions, request, parsed, normalize=normalize)
@@ -199,12 +199,12 @@ def delete_version(state: Subjects, subject: str, version: int, *, permanent: bo
     if record.deleted and not permanent:
         text = f"Subject '{subject}' Version {record.version} was soft deleted.Set permanent=true to delete permanently"
         raise RegistryError(40406, text)
-    _refuse_if_referenced(state, [record], permanent=permanent)
+    _reject_if_referenced(state, [record], permanent=permanent)
     if not permanent:
         return Change(record.version, [record.as_deleted().encode()])
     records: Records = [(encode_key(SCHEMA, subject, record.version), None)]
     last = len(state.of(subject, deleted=True)) == 1
-    return Change(record.version, records + (_forget_settings(state, subject) if last else []))
+    return Change(record.version, records + (_delete_settings(state, subject) if last else []))
 
 
 def delete_subject(state: Subjects, subject: str, *, permanent: bool = False) -> Change:
@@ -219,17 +219,17 @@ def delete_subject(state: Subjects, subject: str, *, permanent: bool = False) ->
     if not permanent and not alive:
         raise RegistryError(40404, f"Subject '{subject}' was soft deleted.Set permanent=true to delete permanently")
     gone = everything if permanent else alive
-    _refuse_if_referenced(state, gone, permanent=permanent, within=subject)
+    _reject_if_referenced(state, gone, permanent=permanent, within=subject)
     if permanent:
         records: Records = [(encode_key(SCHEMA, subject, r.version), None) for r in reversed(gone)]
-        records += _forget_settings(state, subject)
+        records += _delete_settings(state, subject)
     else:
         value = to_json({"subject": subject, "version": gone[-1].version}).encode()
         records = [(encode_key(DELETE_SUBJECT, subject), value)]
     return Change([r.version for r in gone], records)
 
 
-def _refuse_if_referenced(
+def _reject_if_referenced(
     state: Subjects, records: Sequence[SchemaRecord], *, permanent: bool, within: str | None = None
 ) -> None:
     for record in records:
@@ -239,7 +239,7 @@ def _refuse_if_referenced(
             raise RegistryError(42206, text)
 
 
-def _forget_settings(state: Subjects, subject: str) -> Records:
+def _delete_settings(state: Subjects, subject: str) -> Records:
     found: Records = [(encode_key(CONFIG, subject), None)] if subject in state.configs else []
     return found + ([(encode_key(MODE, subject), None)] if subject in state.modes else [])
 
@@ -265,11 +265,11 @@ def set_config(state: Subjects, subject: str | None, body: object) -> Change:
     if unknown := [k for k in settings if k not in known]:
         raise RegistryError(422, f"Unrecognized field: {unknown[0]}")
     value = state.configs.get(subject, {}) | settings
-    answer = dict(settings)
+    response = dict(settings)
     if level is not None:
-        value["compatibilityLevel"] = answer["compatibility"] = str(level).upper()
+        value["compatibilityLevel"] = response["compatibility"] = str(level).upper()
     stored = ({} if subject is None else {"subject": subject}) | value
-    return Change(answer, [(encode_key(CONFIG, subject), to_json(stored).encode())])
+    return Change(response, [(encode_key(CONFIG, subject), to_json(stored).encode())])
 
 
 def delete_config(state: Subjects, subject: str | None) -> Change:

@@ -30,11 +30,11 @@ BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 T = TypeVar("T")
 
 
-def answer(content: object, status: int = 200) -> Response:
+def json_response(content: object, status: int = 200) -> Response:
     return Response(to_json(content), status, media_type=CONTENT_TYPE)
 
 
-def _whole(text: str) -> int:
+def _parse_int(text: str) -> int:
     """Parse an integer in a URL, or raise `RegistryError` (404)."""
     if not re.fullmatch(r"-?[0-9]{1,10}", text):
         raise RegistryError(404, "HTTP 404 Not Found")
@@ -43,7 +43,7 @@ def _whole(text: str) -> int:
 
 def _number(request: Request, name: str, default: int) -> int:
     text = request.query_params.get(name, "")
-    return _whole(text) if text else default
+    return _parse_int(text) if text else default
 
 
 def _page(request: Request, items: Iterable[T]) -> list[T]:
@@ -67,7 +67,7 @@ def _schema_type(record: SchemaRecord) -> dict[str, object]:
     return {} if record.schema_type == "AVRO" else {"schemaType": record.schema_type}
 
 
-class Pages:
+class Resources:
     """The request handlers, one for each resource. A `RegistryError` becomes the error response."""
 
     def __init__(self, topic: SchemasTopic) -> None:
@@ -99,19 +99,21 @@ class Pages:
         )
 
     async def root(self, request: Request) -> Response:
-        return answer({})
+        return json_response({})
 
     async def types(self, request: Request) -> Response:
-        return answer(list(FORMATS))
+        return json_response(list(FORMATS))
 
     async def contexts(self, request: Request) -> Response:
-        return answer(["."])
+        return json_response(["."])
 
     async def metadata_id(self, request: Request) -> Response:
-        return answer({"scope": {"path": [], "clusters": {"schema-registry-cluster": "schema-registry"}}, "id": ""})
+        return json_response(
+            {"scope": {"path": [], "clusters": {"schema-registry-cluster": "schema-registry"}}, "id": ""}
+        )
 
     async def metadata_version(self, request: Request) -> Response:
-        return answer({"version": version_of("ottla"), "commitId": ""})
+        return json_response({"version": version_of("ottla"), "commitId": ""})
 
     async def subjects(self, request: Request) -> Response:
         only_deleted, prefix = (
@@ -121,13 +123,13 @@ class Pages:
         alive = {r.subject for r in self._state.records()}
         names = sorted({r.subject for r in self._state.records(deleted=flag(request, "deleted") or only_deleted)})
         chosen = (n for n in names if n.startswith(prefix) and not (only_deleted and n in alive))
-        return answer(_page(request, chosen))
+        return json_response(_page(request, chosen))
 
     async def lookup(self, request: Request) -> Response:
         wanted = SchemaRequest.from_dict(await _body(request))
         deleted, normalize = flag(request, "deleted"), flag(request, "normalize")
         found = changes.lookup(self._state, _subject(request), wanted, normalize=normalize, deleted=deleted)
-        return answer(self._described(request, found))
+        return json_response(self._described(request, found))
 
     async def delete_subject(self, request: Request) -> Response:
         subject, permanent = _subject(request), flag(request, "permanent")
@@ -136,7 +138,7 @@ class Pages:
     async def versions(self, request: Request) -> Response:
         only_deleted = flag(request, "deletedOnly")
         found = self._state.existing(_subject(request), deleted=flag(request, "deleted") or only_deleted)
-        return answer(_page(request, (r.version for r in found if r.deleted or not only_deleted)))
+        return json_response(_page(request, (r.version for r in found if r.deleted or not only_deleted)))
 
     async def register(self, request: Request) -> Response:
         subject, normalize = _subject(request), flag(request, "normalize")
@@ -144,14 +146,16 @@ class Pages:
         record = await self._topic.change(lambda s: changes.register(s, subject, wanted, normalize=normalize))
         # Omit the schema text: confluent-kafka would cache it instead of the serialized form that it needs for
         # Protobuf.
-        return answer({"id": record.id, "version": record.version, "guid": guid_of(record)} | _schema_type(record))
+        return json_response(
+            {"id": record.id, "version": record.version, "guid": guid_of(record)} | _schema_type(record)
+        )
 
     def _version(self, request: Request) -> SchemaRecord:
         wanted = parse_version(unquote(request.path_params["version"]))
         return self._state.version(_subject(request), wanted, deleted=flag(request, "deleted"))
 
     async def version(self, request: Request) -> Response:
-        return answer(self._described(request, self._version(request)))
+        return json_response(self._described(request, self._version(request)))
 
     async def version_schema(self, request: Request) -> Response:
         return Response(self._text(request, self._version(request)), media_type=CONTENT_TYPE)
@@ -159,7 +163,7 @@ class Pages:
     async def referenced_by(self, request: Request) -> Response:
         record = self._version(request)
         found = self._state.referring_to(record.subject, record.version, deleted=flag(request, "deleted"))
-        return answer(_page(request, sorted({r.id for r in found})))
+        return json_response(_page(request, sorted({r.id for r in found})))
 
     async def delete_version(self, request: Request) -> Response:
         subject, permanent = _subject(request), flag(request, "permanent")
@@ -171,10 +175,10 @@ class Pages:
         found = [r for r in self._state.records(deleted=flag(request, "deleted")) if r.subject.startswith(prefix)]
         if latest:
             found = list({r.subject: r for r in found}.values())
-        return answer([self._described(request, r) for r in _page(request, found)])
+        return json_response([self._described(request, r) for r in _page(request, found)])
 
     def _with_id(self, request: Request) -> list[SchemaRecord]:
-        found = self._state.with_id(_whole(request.path_params["id"]))
+        found = self._state.with_id(_parse_int(request.path_params["id"]))
         subject = request.query_params.get("subject")
         return [r for r in found if r.subject == subject] or found
 
@@ -187,26 +191,28 @@ class Pages:
         return found | ({"maxId": self._state.max_id} if flag(request, "fetchMaxId") else {})
 
     async def schema_by_id(self, request: Request) -> Response:
-        return answer(self._by_id(request, self._with_id(request)[0]))
+        return json_response(self._by_id(request, self._with_id(request)[0]))
 
     async def schema_text_by_id(self, request: Request) -> Response:
         return Response(self._text(request, self._with_id(request)[0]), media_type=CONTENT_TYPE)
 
     async def schema_by_guid(self, request: Request) -> Response:
-        return answer(self._by_id(request, self._state.with_guid(request.path_params["guid"])))
+        return json_response(self._by_id(request, self._state.with_guid(request.path_params["guid"])))
 
     async def ids_of_guid(self, request: Request) -> Response:
-        return answer([{"context": ".", "id": self._state.with_guid(request.path_params["guid"]).id}])
+        return json_response([{"context": ".", "id": self._state.with_guid(request.path_params["guid"]).id}])
 
     def _using_id(self, request: Request) -> Sequence[SchemaRecord]:
-        found, subject = self._state.with_id(_whole(request.path_params["id"])), request.query_params.get("subject")
+        found, subject = self._state.with_id(_parse_int(request.path_params["id"])), request.query_params.get("subject")
         return [r for r in found if (flag(request, "deleted") or not r.deleted) and subject in (None, r.subject)]
 
     async def subjects_of_id(self, request: Request) -> Response:
-        return answer(_page(request, sorted({r.subject for r in self._using_id(request)})))
+        return json_response(_page(request, sorted({r.subject for r in self._using_id(request)})))
 
     async def versions_of_id(self, request: Request) -> Response:
-        return answer(_page(request, ({"subject": r.subject, "version": r.version} for r in self._using_id(request))))
+        return json_response(
+            _page(request, ({"subject": r.subject, "version": r.version} for r in self._using_id(request)))
+        )
 
     async def test_compatibility(self, request: Request) -> Response:
         version = request.path_params.get("version")
@@ -218,10 +224,12 @@ class Pages:
             if error.code != 42201 or not flag(request, "verbose"):
                 raise
             problems = [error.message]
-        return answer({"is_compatible": not problems} | ({"messages": problems} if flag(request, "verbose") else {}))
+        return json_response(
+            {"is_compatible": not problems} | ({"messages": problems} if flag(request, "verbose") else {})
+        )
 
     async def _change(self, decide: Callable[[Subjects], Change]) -> Response:
-        return answer(await self._topic.change(decide))
+        return json_response(await self._topic.change(decide))
 
     async def config(self, request: Request) -> Response:
         subject = _subject(request) if "subject" in request.path_params else None
@@ -233,7 +241,7 @@ class Pages:
         found = self._state.configs.get(subject)
         if found is None and subject is not None and not flag(request, "defaultToGlobal"):
             raise RegistryError(40408, f"Subject '{subject}' does not have subject-level compatibility configured")
-        return answer({"compatibilityLevel": DEFAULT_LEVEL} | self._state.configs.get(None, {}) | (found or {}))
+        return json_response({"compatibilityLevel": DEFAULT_LEVEL} | self._state.configs.get(None, {}) | (found or {}))
 
     async def mode(self, request: Request) -> Response:
         subject = _subject(request) if "subject" in request.path_params else None
@@ -244,36 +252,36 @@ class Pages:
             return await self._change(lambda s: changes.delete_mode(s, subject))
         if subject is not None and subject not in self._state.modes and not flag(request, "defaultToGlobal"):
             raise RegistryError(40409, f"Subject '{subject}' does not have subject-level mode configured")
-        return answer({"mode": self._state.mode(subject or "")})
+        return json_response({"mode": self._state.mode(subject or "")})
 
 
-def _routes(pages: Pages) -> list[Route]:
+def _routes(resources: Resources) -> list[Route]:
     versions, one = "/subjects/{subject}/versions", "/subjects/{subject}/versions/{version}"
     table: dict[str, dict[str, Handler]] = {
-        "/": {"GET": pages.root, "POST": pages.root},
-        "/contexts": {"GET": pages.contexts},
-        "/v1/metadata/id": {"GET": pages.metadata_id},
-        "/v1/metadata/version": {"GET": pages.metadata_version},
-        "/subjects": {"GET": pages.subjects},
-        "/subjects/{subject}": {"POST": pages.lookup, "DELETE": pages.delete_subject},
-        versions: {"GET": pages.versions, "POST": pages.register},
-        one: {"GET": pages.version, "DELETE": pages.delete_version},
-        one + "/schema": {"GET": pages.version_schema},
-        one + "/referencedby": {"GET": pages.referenced_by},
-        "/schemas": {"GET": pages.schemas},
-        "/schemas/types": {"GET": pages.types},
-        "/schemas/ids/{id}": {"GET": pages.schema_by_id},
-        "/schemas/ids/{id}/schema": {"GET": pages.schema_text_by_id},
-        "/schemas/ids/{id}/subjects": {"GET": pages.subjects_of_id},
-        "/schemas/ids/{id}/versions": {"GET": pages.versions_of_id},
-        "/schemas/guids/{guid}": {"GET": pages.schema_by_guid},
-        "/schemas/guids/{guid}/ids": {"GET": pages.ids_of_guid},
-        "/compatibility/subjects/{subject}/versions": {"POST": pages.test_compatibility},
-        "/compatibility/subjects/{subject}/versions/{version}": {"POST": pages.test_compatibility},
-        "/config": dict.fromkeys(("GET", "PUT", "DELETE"), pages.config),
-        "/config/{subject}": dict.fromkeys(("GET", "PUT", "DELETE"), pages.config),
-        "/mode": dict.fromkeys(("GET", "PUT", "DELETE"), pages.mode),
-        "/mode/{subject}": dict.fromkeys(("GET", "PUT", "DELETE"), pages.mode),
+        "/": {"GET": resources.root, "POST": resources.root},
+        "/contexts": {"GET": resources.contexts},
+        "/v1/metadata/id": {"GET": resources.metadata_id},
+        "/v1/metadata/version": {"GET": resources.metadata_version},
+        "/subjects": {"GET": resources.subjects},
+        "/subjects/{subject}": {"POST": resources.lookup, "DELETE": resources.delete_subject},
+        versions: {"GET": resources.versions, "POST": resources.register},
+        one: {"GET": resources.version, "DELETE": resources.delete_version},
+        one + "/schema": {"GET": resources.version_schema},
+        one + "/referencedby": {"GET": resources.referenced_by},
+        "/schemas": {"GET": resources.schemas},
+        "/schemas/types": {"GET": resources.types},
+        "/schemas/ids/{id}": {"GET": resources.schema_by_id},
+        "/schemas/ids/{id}/schema": {"GET": resources.schema_text_by_id},
+        "/schemas/ids/{id}/subjects": {"GET": resources.subjects_of_id},
+        "/schemas/ids/{id}/versions": {"GET": resources.versions_of_id},
+        "/schemas/guids/{guid}": {"GET": resources.schema_by_guid},
+        "/schemas/guids/{guid}/ids": {"GET": resources.ids_of_guid},
+        "/compatibility/subjects/{subject}/versions": {"POST": resources.test_compatibility},
+        "/compatibility/subjects/{subject}/versions/{version}": {"POST": resources.test_compatibility},
+        "/config": dict.fromkeys(("GET", "PUT", "DELETE"), resources.config),
+        "/config/{subject}": dict.fromkeys(("GET", "PUT", "DELETE"), resources.config),
+        "/mode": dict.fromkeys(("GET", "PUT", "DELETE"), resources.mode),
+        "/mode/{subject}": dict.fromkeys(("GET", "PUT", "DELETE"), resources.mode),
     }
 
     return routes(table)
@@ -281,12 +289,12 @@ def _routes(pages: Pages) -> list[Route]:
 
 async def _on_registry_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, RegistryError)
-    return answer({"error_code": error.code, "message": error.message}, error.status)
+    return json_response({"error_code": error.code, "message": error.message}, error.status)
 
 
 async def _on_http_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
-    return answer(
+    return json_response(
         {"error_code": error.status_code, "message": f"HTTP {error.status_code} {error.detail}"}, error.status_code
     )
 
@@ -301,4 +309,4 @@ def application(topic: SchemasTopic) -> ASGIApp:
         HTTPException: _on_http_error,
         RecursionError: _on_deep_nesting,
     }
-    return KeepEncodedPaths(Starlette(routes=_routes(Pages(topic)), exception_handlers=handlers))
+    return KeepEncodedPaths(Starlette(routes=_routes(Resources(topic)), exception_handlers=handlers))

@@ -18,7 +18,8 @@ from ottla.registry.errors import (
     subject_not_found,
     version_not_found,
 )
-from ottla.registry.formats import FORMATS, ParsedSchema, SchemaError
+from ottla.registry.formats import FORMATS
+from ottla.registry.formats.base import ParsedSchema, SchemaError
 from ottla.registry.records import CLEAR_SUBJECT, CONFIG, DELETE_SUBJECT, MODE, SCHEMA, SchemaRecord, SchemaReference
 
 LATEST: Final = -1
@@ -167,7 +168,7 @@ class Subjects:
         except SchemaError as error:
             raise invalid_schema(f"Invalid schema of type {schema_type}: {error}") from error
 
-    def dated(self, references: Iterable[SchemaReference]) -> tuple[SchemaReference, ...]:
+    def resolve_latest(self, references: Iterable[SchemaReference]) -> tuple[SchemaReference, ...]:
         """Resolve "latest" (-1) to the current version, so that a stored reference never changes its meaning."""
         return tuple(replace(r, version=self._referred(r).version) if r.version == LATEST else r for r in references)
 

@@ -38,7 +38,7 @@ class SchemasTopic:
         self._lock = anyio.Lock()
         self._applied = anyio.Event()
         self._next_offset = 0
-        self._is_behind = True
+        self._needs_barrier = True
         """Whether there may be a write with an unknown outcome."""
         self._producer: Producer
 
@@ -87,7 +87,7 @@ class SchemasTopic:
         while not self.ready.is_set():
             try:
                 async with self._lock:
-                    await self._settle()
+                    await self._write_barrier()
                 self.ready.set()
             except RegistryError as error:
                 log.warning("still reading %s: %s", self._topic, error.message)
@@ -95,20 +95,20 @@ class SchemasTopic:
     async def change(self, decide: Callable[[Subjects], Change]) -> Any:
         """Run `decide` on the up-to-date state, write its records and return its response, or raise `RegistryError`."""
         async with self._lock:
-            if self._is_behind:
-                await self._settle()
+            if self._needs_barrier:
+                await self._write_barrier()
             change = decide(self.subjects)
             if change.records:
                 await self._write(change.records)
-            return change.answer
+            return change.response
 
-    async def _settle(self) -> None:
+    async def _write_barrier(self) -> None:
         await self._write([NOOP])
-        self._is_behind = False
+        self._needs_barrier = False
 
     async def _write(self, records: Records) -> None:
         """Write the records and wait until they have been replayed."""
-        self._is_behind = True
+        self._needs_barrier = True
         try:
             with anyio.fail_after(self._timeout_ms / 1000):
                 deliveries = [
@@ -123,4 +123,4 @@ class SchemasTopic:
         except KafkaError as error:
             code = 42209 if error.code in (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE) else 50001
             raise RegistryError(code, f"Write to {self._topic} failed: {error}") from error
-        self._is_behind = False
+        self._needs_barrier = False

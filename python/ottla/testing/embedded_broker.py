@@ -19,7 +19,7 @@ import trio
 from ottla.broker.clock import MovableClock
 from ottla.broker.node import Ready, Server, unwrap_error
 from ottla.client._environment import embedded_plaintext
-from ottla.testing.faults import Faults, Front
+from ottla.testing.faults import FaultProxy, Faults
 from ottla.testing.fork import Owner, is_file_in, is_socket_on
 from ottla.testing.inspector import Inspector
 from ottla.testing.memory import new_directory
@@ -75,7 +75,7 @@ class Clock:
         for broker in self._brokers:
             broker.check_process()
             if broker.is_serving:
-                broker._run_there(broker._movable_clock.advance, ms)
+                broker._run_on_loop(broker._movable_clock.advance, ms)
             else:  # a stopped or frozen broker sees the new time when it resumes
                 broker._movable_clock.move(ms)
 
@@ -120,8 +120,8 @@ class EmbeddedBroker(Owner, Inspector):
         self.data_dir: Path = new_directory() if data_dir is None else Path(data_dir)
         self._is_temporary = data_dir is None
         self._faults = faults if isinstance(faults, Faults) else Faults(self._topic_id)
-        self._front: Front | None = None
-        self._has_front, self._front_port = bool(faults), port
+        self._proxy: FaultProxy | None = None
+        self._has_proxy, self._proxy_port = bool(faults), port
         listeners = {"listeners": _listener(0 if faults else port)}
         self._settings = {"log.dirs": str(self.data_dir), **listeners, **(settings or {})}
         self.server: Server = Server(self._settings)
@@ -154,7 +154,7 @@ class EmbeddedBroker(Owner, Inspector):
             BrokerFailed: The broker has never started.
         """
         bound = self.ready.port
-        return self._front_port if self._has_front else bound
+        return self._proxy_port if self._has_proxy else bound
 
     @property
     def faults(self) -> Faults:
@@ -163,7 +163,7 @@ class EmbeddedBroker(Owner, Inspector):
         Raises:
             ValueError: The broker was created without `faults=True`.
         """
-        if not self._has_front:
+        if not self._has_proxy:
             raise ValueError("fault injection is disabled: use ottla.embedded(faults=True)")
         return self._faults
 
@@ -198,10 +198,10 @@ class EmbeddedBroker(Owner, Inspector):
         self.check_process()
         if self._thread is not None:
             raise BrokerFailed("the broker is already running")
-        if self._has_front:
-            self._front = Front(self._faults, self._front_port)
-            self._front_port = self._front.port
-            advertised = [_listener(self._front_port), *self._settings["listeners"].split(",")[1:]]
+        if self._has_proxy:
+            self._proxy = FaultProxy(self._faults, self._proxy_port)
+            self._proxy_port = self._proxy.port
+            advertised = [_listener(self._proxy_port), *self._settings["listeners"].split(",")[1:]]
             self.server = Server({**self._settings, "advertised.listeners": ",".join(advertised)})
         elif self._ready is not None:
             bound = self.ready.listeners
@@ -215,8 +215,8 @@ class EmbeddedBroker(Owner, Inspector):
         outcome = self._outcome.get(timeout=START_TIMEOUT_S)
         if not isinstance(outcome, Ready):
             self._thread = None
-            if self._front is not None:
-                self._front.close()
+            if self._proxy is not None:
+                self._proxy.close()
             raise BrokerFailed(f"the broker did not start: {outcome}") from outcome
         self._ready = outcome
         if next(iter(outcome.listeners), None) == "PLAINTEXT":
@@ -254,11 +254,11 @@ class EmbeddedBroker(Owner, Inspector):
         self.check_process()
         if self._thawed.is_set():
             frozen, thawed = threading.Event(), threading.Event()
-            self._call_soon(partial(self._rest, frozen, thawed))
+            self._call_soon(partial(self._block_loop, frozen, thawed))
             self._thawed = thawed
             frozen.wait(STOP_TIMEOUT_S)
 
-    def _rest(self, frozen: threading.Event, thawed: threading.Event) -> None:
+    def _block_loop(self, frozen: threading.Event, thawed: threading.Event) -> None:
         plane = self.server.plane  # None on a controller-only node
         if plane is not None:
             plane.pause(True)
@@ -283,8 +283,8 @@ class EmbeddedBroker(Owner, Inspector):
             self._token.run_sync_soon(end)
         outcome = self._outcome.get(timeout=STOP_TIMEOUT_S)
         thread.join()
-        if self._front is not None:
-            self._front.close()  # not earlier: the broker's thread may be accepting on it
+        if self._proxy is not None:
+            self._proxy.close()  # not earlier: the broker's thread may be accepting on it
         if isinstance(outcome, BaseException):
             raise BrokerFailed("the broker failed") from outcome
 
@@ -343,8 +343,8 @@ class EmbeddedBroker(Owner, Inspector):
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             ready: Ready = await nursery.start(self.server.run)
-            if self._front is not None:
-                nursery.start_soon(self._front.run, ready.port)
+            if self._proxy is not None:
+                nursery.start_soon(self._proxy.run, ready.port)
                 nursery.start_soon(self._end_with_server, nursery)
             self._outcome.put(ready)
 
@@ -352,7 +352,7 @@ class EmbeddedBroker(Owner, Inspector):
         await self.server.wait_stopped()
         nursery.cancel_scope.cancel()
 
-    def _run_there(self, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+    def _run_on_loop(self, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         """Run a function on the broker's event loop and return its result, or raise its exception."""
         self.check_process()
         future: Future[T] = Future()

@@ -123,13 +123,13 @@ class EmbeddedCluster(Inspector):
             with contextlib.ExitStack() as each:  # wait for all brokers, even if one fails
                 for broker in self.brokers.values():
                     each.callback(broker._wait_started)
-            self._wait_acquainted()
+            self._wait_for_metadata()
         except BaseException:
             self.__exit__(None, None, None)
             raise
         return self
 
-    def _wait_acquainted(self) -> None:
+    def _wait_for_metadata(self) -> None:
         deadline_s = time.monotonic() + START_TIMEOUT_S
         for broker in self.brokers.values():
             while len(broker.admin.describe_cluster().brokers) < len(self.brokers):

@@ -31,7 +31,7 @@ from ottla.errors import ErrorCode, NotFoundError
 __all__ = ["Fault", "Faults"]
 
 RECEIVE_BYTES: Final = 256 * 1024
-READING: Final = frozenset(
+READ_ONLY: Final = frozenset(
     {
         *(ApiKey.FETCH, ApiKey.METADATA, ApiKey.LIST_OFFSETS, ApiKey.FIND_COORDINATOR, ApiKey.OFFSET_FETCH),
         *(ApiKey.OFFSET_FOR_LEADER_EPOCH, ApiKey.DESCRIBE_GROUPS, ApiKey.DESCRIBE_CONFIGS),
@@ -55,7 +55,7 @@ class Fault:
     delay_s: float = 0
     drops: Literal["", "request", "answer"] = ""
 
-    def fits(self, request: RequestFrame) -> bool:
+    def matches(self, request: RequestFrame) -> bool:
         """Return whether the fault applies to a request."""
         if self.left <= 0 or request.api is not self.api or self.client_id not in (None, request.client_id):
             return False
@@ -175,7 +175,7 @@ class Faults:
         """Return the first fault that matches a request, if any, and count it as triggered. Called by the proxy."""
         with self._lock:
             for fault in self.waiting:
-                if fault.fits(request):
+                if fault.matches(request):
                     fault.left -= 1
                     if not fault.left:
                         self.waiting.remove(fault)
@@ -192,7 +192,7 @@ class _Expected:
     answer: bytes | None = None
 
 
-class Front:
+class FaultProxy:
     """The proxy. It binds its port when created, and forwards connections while `run` is running."""
 
     def __init__(self, faults: Faults, port: int) -> None:
@@ -210,7 +210,7 @@ class Front:
         async def serve(client: trio.SocketStream) -> None:
             try:
                 async with client, await trio.open_tcp_stream("127.0.0.1", broker_port) as broker:
-                    await self._pass_on(client, broker)
+                    await self._forward(client, broker)
             except OSError:
                 await client.aclose()
 
@@ -218,7 +218,7 @@ class Front:
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(self._listening))
         await trio.serve_listeners(serve, [listener])
 
-    async def _pass_on(self, client: trio.abc.Stream, broker: trio.abc.Stream) -> None:
+    async def _forward(self, client: trio.abc.Stream, broker: trio.abc.Stream) -> None:
         send, receive = trio.open_memory_channel[_Expected](math.inf)
         async with trio.open_nursery() as nursery:
 
@@ -256,8 +256,8 @@ class Front:
             await trio.sleep(fault.delay_s)
             if fault.drops == "request" or (fault.error is not None and not is_answered):
                 return False  # under acks=0, a broker reports an error by closing the connection
-            if fault.error is not None and request.api not in READING:
-                answer = _refusal(request, fault.error)
+            if fault.error is not None and request.api not in READ_ONLY:
+                answer = _error_response(request, fault.error)
                 await send.send(_Expected(request, fault, answer))
                 return True
         await broker.send_all(struct.pack(">i", len(frame)) + frame)
@@ -310,7 +310,7 @@ def _partitions(message: Any) -> Iterator[tuple[object, int | None]]:
                 yield from ((name, index) for name in names)
 
 
-def _refusal(request: RequestFrame, code: ErrorCode) -> bytes:
+def _error_response(request: RequestFrame, code: ErrorCode) -> bytes:
     """Build the error response to a request that is not forwarded."""
     answer = failure(request.api, request.version, code, "injected fault")
     if isinstance(answer, CloseConnection):  # this response has no top-level error code

@@ -68,7 +68,7 @@ def is_file_in(directory: Path, descriptor: int) -> bool:
     return Path(os.readlink(f"{DESCRIPTORS}/{descriptor}")).is_relative_to(directory)
 
 
-def _let_go() -> None:
+def _release_descriptors() -> None:
     """In the child, replace each broker descriptor with /dev/null, so that closing its number later is harmless."""
     inherited = [owner.holds for owner in _owners if owner.is_inherited]
     if not inherited or not os.path.isdir(DESCRIPTORS):
@@ -89,4 +89,4 @@ def _is_held(holders: Iterable[Callable[[int], bool]], descriptor: int) -> bool:
         return False
 
 
-os.register_at_fork(after_in_child=_let_go)
+os.register_at_fork(after_in_child=_release_descriptors)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 __all__ = ["Inspector"]
 
 TIMEOUT_S: Final = 5.0
-LOOK_AGAIN_S: Final = 0.005
+POLL_INTERVAL_S: Final = 0.005
 
 T = TypeVar("T")
 
@@ -155,14 +155,14 @@ class Inspector:
             raise TypeError(f"expected is a list of records: did you mean [{expected!r}]?")
         wanted = list(expected)
 
-        def look() -> tuple[list[str], list[str], list[ConsumerRecord]]:
-            found = _if_there(lambda: self.records(topic, read_committed=read_committed)) or []
+        def check() -> tuple[list[str], list[str], list[ConsumerRecord]]:
+            found = _if_exists(lambda: self.records(topic, read_committed=read_committed)) or []
             is_loose = in_any_order
             if is_loose is None:
                 is_loose = len({record.partition for record in found}) > 1
             return *as_lines(wanted, found, in_any_order=is_loose), found
 
-        return _wait_equal(look, f"the records of {topic}", timeout_s)
+        return _wait_equal(check, f"the records of {topic}", timeout_s)
 
     def assert_committed(
         self, group_id: str, expected: Mapping[str | tuple[str, int], int | None], *, timeout_s: float = TIMEOUT_S
@@ -180,8 +180,8 @@ class Inspector:
         """
         __tracebackhide__ = True
 
-        def look() -> tuple[list[str], list[str], None]:
-            offsets = _if_there(lambda: self.admin.offsets.committed(group_id, None)) or {}
+        def check() -> tuple[list[str], list[str], None]:
+            offsets = _if_exists(lambda: self.admin.offsets.committed(group_id, None)) or {}
             found: dict[str | tuple[str, int], int | None] = dict.fromkeys(expected)
             for at, committed in offsets.items():
                 if at.topic in expected:
@@ -190,7 +190,7 @@ class Inspector:
                     found[at.topic, at.partition] = committed.offset
             return _fields(expected), _fields(found), None
 
-        _wait_equal(look, f"the committed offsets of {group_id}", timeout_s)
+        _wait_equal(check, f"the committed offsets of {group_id}", timeout_s)
 
     def assert_group(
         self,
@@ -220,8 +220,8 @@ class Inspector:
         expected = {"state": state, "members": members, "topics": None if topics is None else sorted(topics)}
         expected = {name: value for name, value in expected.items() if value is not None}
 
-        def look() -> tuple[list[str], list[str], GroupDescription | None]:
-            group = _if_there(lambda: self.admin.groups.describe(group_id))
+        def check() -> tuple[list[str], list[str], GroupDescription | None]:
+            group = _if_exists(lambda: self.admin.groups.describe(group_id))
             found = {
                 "state": group.state if group else "Dead",
                 "members": len(group.members) if group else 0,
@@ -229,31 +229,31 @@ class Inspector:
             }
             return _fields(expected), _fields({name: found[name] for name in expected}), group
 
-        return _wait_equal(look, f"the group {group_id}", timeout_s)
+        return _wait_equal(check, f"the group {group_id}", timeout_s)
 
 
-def _if_there(ask: Callable[[], T]) -> T | None:
+def _if_exists(query: Callable[[], T]) -> T | None:
     """Return the result of a query, or None if its topic or group does not exist yet."""
     try:
-        return ask()
+        return query()
     except KafkaError as error:
         if error.code not in (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.GROUP_ID_NOT_FOUND):
             raise
         return None
 
 
-def _wait_equal(look: Callable[[], tuple[list[str], list[str], T]], what: str, timeout_s: float) -> T:
+def _wait_equal(check: Callable[[], tuple[list[str], list[str], T]], what: str, timeout_s: float) -> T:
     """Poll until the expected and found lines are equal. On timeout, raise AssertionError with the diff."""
     __tracebackhide__ = True
     deadline_s = time.monotonic() + timeout_s
     while True:
-        expected, found, result = look()
+        expected, found, result = check()
         if expected == found:
             return result
         if time.monotonic() >= deadline_s:
             lines = [line.rstrip("\n") for line in difflib.ndiff(expected, found) if not line.startswith("?")]
             raise AssertionError("\n".join([f"{what} differ (- expected, + found):", *(lines or ["  nothing"])]))
-        time.sleep(LOOK_AGAIN_S)
+        time.sleep(POLL_INTERVAL_S)
 
 
 def _fields(values: Mapping[Any, Any]) -> list[str]:

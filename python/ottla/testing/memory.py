@@ -13,7 +13,7 @@ from typing import Final
 from ottla.broker.storage.data_dirs import InvalidDataDirectory, lock_directory
 
 SHARED_MEMORY: Final = Path("/dev/shm")
-ROOM_BYTES_MIN: Final = 256 * 1024 * 1024
+FREE_BYTES_MIN: Final = 256 * 1024 * 1024
 """Minimum free space in /dev/shm (containers default to 64 MiB). With less, the temporary directory is used."""
 PREFIX: Final = "ottla-embedded-"
 ORPHAN_AGE_S: Final = 60.0
@@ -22,17 +22,17 @@ ORPHAN_AGE_S: Final = 60.0
 
 def new_directory() -> Path:
     """Return an unused path for a data directory, in shared memory if it has enough free space."""
-    parent = SHARED_MEMORY if _has_room(SHARED_MEMORY) else Path(tempfile.gettempdir())
+    parent = SHARED_MEMORY if _has_free_space(SHARED_MEMORY) else Path(tempfile.gettempdir())
     _remove_orphans(parent)
     return parent / f"{PREFIX}{uuid.uuid4().hex}"
 
 
-def _has_room(parent: Path) -> bool:
+def _has_free_space(parent: Path) -> bool:
     try:
         found = os.statvfs(parent)
     except OSError:
         return False
-    return os.access(parent, os.W_OK) and found.f_bavail * found.f_frsize >= ROOM_BYTES_MIN
+    return os.access(parent, os.W_OK) and found.f_bavail * found.f_frsize >= FREE_BYTES_MIN
 
 
 def _remove_orphans(parent: Path) -> None:

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ottla.broker.controller.core.placement import UsableBroker, place_replicas
-from ottla.broker.controller.core.result import Refused
+from ottla.broker.controller.core.result import Rejected
 from ottla.errors import ErrorCode
 
 
@@ -55,12 +55,12 @@ def test_a_fenced_broker_holds_but_never_leads() -> None:
 
 
 def test_too_few_brokers_are_refused() -> None:
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(Rejected) as refused:
         place(brokers(None, None), 1, 3)
     assert refused.value.code is ErrorCode.INVALID_REPLICATION_FACTOR
-    with pytest.raises(Refused):
+    with pytest.raises(Rejected):
         place(brokers(None, fenced=frozenset({0})), 1, 1)
-    with pytest.raises(Refused):
+    with pytest.raises(Rejected):
         place([], 1, 1)
 
 

@@ -48,7 +48,7 @@ class Shell:
         assert self.runtime.is_ready(0)
 
     async def commit(self, offset: int) -> Any:
-        return await self.runtime.ask(0, self.committing(offset))
+        return await self.runtime.write(0, self.committing(offset))
 
     @staticmethod
     def committing(offset: int) -> Callable[[GroupMachine, int, Any], Outcome]:
@@ -485,7 +485,7 @@ def test_deadlines_pass_by_themselves() -> None:
         def state() -> str:
             return shell.runtime.read(0, lambda m, _: m.directory.describe(GROUP, api_version=5).group_state)
 
-        joined: Any = await shell.runtime.ask(0, join)
+        joined: Any = await shell.runtime.write(0, join)
         assert joined.generation_id == 1
         await trio.sleep(9.9)
         assert state() == "CompletingRebalance"

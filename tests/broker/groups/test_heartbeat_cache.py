@@ -105,14 +105,14 @@ def test_another_request_is_owed_and_ends_nothing(world: World) -> None:
 
 def test_the_machine_is_told_once_of_whom_was_heard_when_it_asks(world: World) -> None:
     world.cache_response()
-    world.cache.hear(MEMBER.partition)
+    world.cache.report_heartbeats(MEMBER.partition)
     assert world.runtime.heard == []
     world.is_answered()
     world.is_answered()
-    world.cache.hear(MEMBER.partition + 1)
+    world.cache.report_heartbeats(MEMBER.partition + 1)
     assert world.runtime.heard == []
-    world.cache.hear(MEMBER.partition)
-    world.cache.hear(MEMBER.partition)
+    world.cache.report_heartbeats(MEMBER.partition)
+    world.cache.report_heartbeats(MEMBER.partition)
     assert world.runtime.heard == [("group", "member")]
 
 

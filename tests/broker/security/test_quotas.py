@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.broker.metadata.core.held_records import ClientQuotaRecord, QuotaEntity
-from ottla.broker.security.core.quotas import PRODUCER_BYTE_RATE, Meter, QuotaGroupCache, Quotas, Sharer
+from ottla.broker.security.core.quotas import PRODUCER_BYTE_RATE, Meter, QuotaGroup, QuotaGroupCache, Quotas
 
 
 def quota(value: float, **names: str | None) -> ClientQuotaRecord:
@@ -57,10 +57,10 @@ def test_a_client_waits_until_its_mean_is_at_the_quota() -> None:
 
 
 def test_new_client_ids_displace_old_ones_but_not_a_sharer_in_use() -> None:
-    recent, steady = QuotaGroupCache[object](bytes_max=100_000), Sharer("key", "alice", "")
+    recent, steady = QuotaGroupCache[object](bytes_max=100_000), QuotaGroup("key", "alice", "")
     meter = recent.get(steady, object)
     for number in range(1_000):
         recent.trim()
-        recent.get(Sharer("key", "", f"{number:10000}"), object)
+        recent.get(QuotaGroup("key", "", f"{number:10000}"), object)
         assert recent.get(steady, object) is meter
         assert len(recent.values) <= 11

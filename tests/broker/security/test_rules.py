@@ -10,13 +10,13 @@ from ottla._auth.acl import Acl, Operation, PatternType, Permission, ResourceTyp
 from ottla._protocol.messages import streams_group_describe as streams
 from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from ottla._protocol.versions import ApiKey
-from ottla.broker.security.core.authorization import Asked
+from ottla.broker.security.core.authorization import AuthorizationContext
 from ottla.broker.security.core.authorizer import Authorizer
 from ottla.broker.security.core.rules import rule_of
 from ottla.errors import ErrorCode
 
 
-def by_ann(api: ApiKey, version: int) -> Asked:
+def by_ann(api: ApiKey, version: int) -> AuthorizationContext:
     """Ann may describe the group and the topic `open`. The broker knows no topic."""
     acls = [
         Acl(
@@ -31,7 +31,7 @@ def by_ann(api: ApiKey, version: int) -> Asked:
         for kind in (ResourceType.GROUP, ResourceType.TOPIC)
     ]
     authorizer = Authorizer(acls, super_users=frozenset(), allow_everyone_if_no_acl_found=False)
-    return Asked(
+    return AuthorizationContext(
         api=api,
         version=version,
         principal="User:ann",

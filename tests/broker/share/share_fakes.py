@@ -115,7 +115,7 @@ class World:
         assert led.machine.acquire(
             "m", at, batches, max_records=count, batch_size=1, is_limit_strict=False, now_ms=now_ms()
         )
-        self.partitions.lock_begins(led)
+        self.partitions.arm_lock_timer(led)
 
     def accept(self, led: LedSharePartition, offset: int) -> WriteOutcome:
         number = led.machine.acknowledge("m", [Acknowledgement(offset, offset, ACCEPT)], now_ms())

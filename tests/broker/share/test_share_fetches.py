@@ -14,7 +14,7 @@ import trio.testing
 from ottla.broker.clock import now_ms
 from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
 from ottla.broker.share.core.sessions import SessionKey, ShareSession
-from ottla.broker.share.fetches import Fetched, ShareFetches, Wanted
+from ottla.broker.share.fetches import Fetched, FetchParams, ShareFetches
 from ottla.broker.share.metrics import ShareCounters
 from ottla.errors import ErrorCode
 from tests.broker.share.share_fakes import SETTINGS, TOPIC, World, run
@@ -51,7 +51,7 @@ class Member:
         )
 
     async def fetch(self, *, min_bytes: int = 1) -> dict[Any, Fetched]:
-        wanted = Wanted(
+        wanted = FetchParams(
             may_read=lambda _: True,
             max_wait_ms=60_000,
             min_bytes=min_bytes,

@@ -40,7 +40,7 @@ def test_offsets_that_move_while_they_are_read_are_read_again() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(load)
             await trio.testing.wait_all_tasks_blocked()
-            world.partitions.forget_moved("g", [TOPIC])
+            world.partitions.evict_topics("g", [TOPIC])
             world.start_offset = 9
             world.may_answer.set()
         assert len(world.reads) == 2
@@ -105,7 +105,7 @@ def test_a_state_that_others_have_taken_over_is_read_again() -> None:
         led = await world.load()
         world.acquire(led, 2)
         waiting = trio.Event()
-        led.add_waiting(waiting, is_choosy=False)
+        led.add_waiting(waiting, needs_min_bytes=False)
         assert world.native.watchers == 1
         world.write_error = ErrorCode.FENCED_STATE_EPOCH
         first = world.accept(led, 5)

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 from ottla.broker.transactions.core.config import TransactionConfig
-from ottla.broker.transactions.core.ending import Ending
+from ottla.broker.transactions.core.ending import PendingCompletion
 from ottla.broker.transactions.core.machine import EVENTS_IN_A_TICK
 from ottla.broker.transactions.core.transaction import TransactionState
 from ottla.errors import ErrorCode
@@ -28,13 +28,15 @@ def test_a_commit_is_answered_when_decided_and_carried_out_when_the_decision_is_
     bench.holding = True
     token = bench.send_end(producer, commit=True)
     assert token not in bench.replies
-    assert not bench.endings
+    assert not bench.completions
     bench.let_go()
     assert bench.ended(token) == (NONE, producer[0], producer[1] + 1)
-    assert bench.endings == [Ending("tx", producer[0], producer[1] + 1, True, 2, frozenset({A, B}), bench.now.wall_ms)]
+    assert bench.completions == [
+        PendingCompletion("tx", producer[0], producer[1] + 1, True, 2, frozenset({A, B}), bench.now.wall_ms)
+    ]
     assert bench.state().state is TransactionState.PREPARE_COMMIT
     bench.holding = False
-    bench.complete(bench.endings[0])
+    bench.complete(bench.completions[0])
     assert bench.state().state is TransactionState.COMPLETE_COMMIT
     assert not bench.state().partitions
 
@@ -44,8 +46,10 @@ def test_old_clients_keep_their_epoch() -> None:
     _, producer_id, epoch = bench.init()
     assert bench.add((producer_id, epoch), A, client_version=0) is NONE
     assert bench.end((producer_id, epoch), commit=False, client_version=0)[0] is NONE
-    assert bench.endings == [Ending("tx", producer_id, epoch, False, 0, frozenset({A}), bench.now.wall_ms)]
-    bench.complete(bench.endings[0])
+    assert bench.completions == [
+        PendingCompletion("tx", producer_id, epoch, False, 0, frozenset({A}), bench.now.wall_ms)
+    ]
+    bench.complete(bench.completions[0])
     assert bench.add((producer_id, epoch), B, client_version=0) is NONE
 
 
@@ -55,7 +59,7 @@ def test_what_comes_while_a_transaction_is_being_ended_waits_for_its_end() -> No
     first = bench.send_add((producer_id, epoch), A)
     second = bench.send_add((producer_id, epoch), B)
     assert not {first, second} & bench.replies.keys()
-    bench.complete(bench.endings[0])
+    bench.complete(bench.completions[0])
     assert bench.added(first) is NONE
     assert bench.added(second) is NONE
     assert bench.state().state is TransactionState.ONGOING
@@ -69,10 +73,10 @@ def test_the_end_of_the_next_transaction_waits_for_the_end_of_this_one() -> None
     abort = bench.send_end((producer_id, epoch), commit=False)
     again = bench.send_end((producer_id, epoch), commit=False)
     assert not {abort, again} & bench.replies.keys()
-    bench.complete(bench.endings[0])
+    bench.complete(bench.completions[0])
     assert bench.ended(abort) == (NONE, producer_id, epoch + 1)
     assert bench.state().state is TransactionState.PREPARE_ABORT
-    bench.complete(bench.endings[0])
+    bench.complete(bench.completions[0])
     assert bench.ended(again) == (NONE, producer_id, epoch + 1), "a repetition"
     assert bench.ended(bench.send_end((producer_id, epoch - 1), commit=False))[0] is ErrorCode.PRODUCER_FENCED
 
@@ -97,7 +101,7 @@ def test_nobody_waits_longer_than_the_configured_time() -> None:
     assert bench.added(add) is ErrorCode.CONCURRENT_TRANSACTIONS
     assert bench.initialised(init)[0] is ErrorCode.CONCURRENT_TRANSACTIONS
     assert later not in bench.replies
-    bench.complete(bench.endings[0])
+    bench.complete(bench.completions[0])
     assert bench.added(later) is NONE
 
 
@@ -107,11 +111,13 @@ def test_a_transaction_that_takes_too_long_is_aborted_and_its_producer_fenced(ve
     bench.advance(TIMEOUT_MS // 2)
     bench.send_add(producer, ("c", 0))
     bench.advance(TIMEOUT_MS // 2 - 1)
-    assert not bench.endings, "adding partitions gives no more time, but all of it"
+    assert not bench.completions, "adding partitions gives no more time, but all of it"
     bench.advance(1)
     partitions = frozenset({A, B, ("c", 0)})
-    assert bench.endings == [Ending("tx", producer[0], producer[1] + 1, False, version, partitions, bench.now.wall_ms)]
-    bench.complete(bench.endings[0])
+    assert bench.completions == [
+        PendingCompletion("tx", producer[0], producer[1] + 1, False, version, partitions, bench.now.wall_ms)
+    ]
+    bench.complete(bench.completions[0])
     assert bench.add(producer) is ErrorCode.PRODUCER_FENCED
     assert bench.init() == (NONE, producer[0], producer[1] + 2)
 
@@ -120,11 +126,11 @@ def test_the_time_that_was_left_is_what_a_restart_leaves() -> None:
     bench, _ = opened()
     bench.advance(TIMEOUT_MS - 1_000)
     loaded = bench.again()
-    assert not loaded.endings
+    assert not loaded.completions
     loaded.advance(999)
-    assert not loaded.endings
+    assert not loaded.completions
     loaded.advance(1)
-    assert [ending.commit for ending in loaded.endings] == [False]
+    assert [completion.commit for completion in loaded.completions] == [False]
 
 
 @pytest.mark.parametrize("jump_ms", [-(10**9), 10**9])
@@ -132,7 +138,7 @@ def test_a_jump_of_the_wall_clock_takes_at_most_the_time_that_was_given(jump_ms:
     bench, _ = opened()
     loaded = TransactionBench(bench.log, now_ms=bench.now.now_ms + jump_ms)
     loaded.advance(TIMEOUT_MS)
-    assert [ending.commit for ending in loaded.endings] == [False]
+    assert [completion.commit for completion in loaded.completions] == [False]
 
 
 def test_a_decision_in_the_log_is_carried_out_after_a_restart() -> None:
@@ -140,10 +146,10 @@ def test_a_decision_in_the_log_is_carried_out_after_a_restart() -> None:
     bench.end(producer, commit=True)
     loaded = bench.again()
     loaded.advance(0)
-    assert loaded.endings == bench.endings
-    loaded.complete(loaded.endings[0])
+    assert loaded.completions == bench.completions
+    loaded.complete(loaded.completions[0])
     assert loaded.state().state is TransactionState.COMPLETE_COMMIT
-    assert not loaded.again().endings
+    assert not loaded.again().completions
 
 
 def test_a_decision_that_is_lost_leaves_the_transaction_open() -> None:
@@ -154,10 +160,10 @@ def test_a_decision_that_is_lost_leaves_the_transaction_open() -> None:
     assert bench.replies[token].error is not NONE
     bench.holding = False
     bench.advance(1_000)
-    assert not bench.endings
+    assert not bench.completions
     assert bench.state().state is TransactionState.ONGOING
     bench.advance(TIMEOUT_MS)
-    assert [ending.commit for ending in bench.endings] == [False], "and it times out as before"
+    assert [completion.commit for completion in bench.completions] == [False], "and it times out as before"
 
 
 def test_a_decision_that_cannot_be_written_leaves_the_transaction_open() -> None:
@@ -167,7 +173,7 @@ def test_a_decision_that_cannot_be_written_leaves_the_transaction_open() -> None
     assert bench.replies[token].error is ErrorCode.KAFKA_STORAGE_ERROR
     bench.append_error = None
     assert bench.end(producer, commit=True)[0] is NONE
-    assert len(bench.endings) == 1
+    assert len(bench.completions) == 1
 
 
 def test_a_decision_that_is_committed_late_is_carried_out() -> None:
@@ -178,30 +184,30 @@ def test_a_decision_that_is_committed_late_is_carried_out() -> None:
     assert bench.replies[token].error is ErrorCode.REQUEST_TIMED_OUT
     bench.let_go()
     bench.advance(1_000)
-    assert [ending.commit for ending in bench.endings] == [True]
+    assert [completion.commit for completion in bench.completions] == [True]
 
 
 def test_an_end_that_is_lost_is_carried_out_again() -> None:
     bench, producer = opened()
     bench.end(producer, commit=True)
-    (ending,) = bench.endings
+    (completion,) = bench.completions
     bench.holding = True
-    bench.complete(ending)
+    bench.complete(completion)
     bench.lose()
     bench.holding = False
     bench.advance(1_000)
-    assert ending in bench.endings
-    bench.complete(ending)
+    assert completion in bench.completions
+    bench.complete(completion)
     assert bench.state().state is TransactionState.COMPLETE_COMMIT
 
 
 def test_markers_of_an_earlier_transaction_end_nothing() -> None:
     bench, producer = opened()
     bench.end(producer, commit=True)
-    (ending,) = bench.endings
-    bench.complete(ending)
+    (completion,) = bench.completions
+    bench.complete(completion)
     bench.add((producer[0], producer[1] + 1))
-    bench.complete(ending)
+    bench.complete(completion)
     assert bench.state().state is TransactionState.ONGOING
 
 
@@ -209,9 +215,9 @@ def test_the_last_epoch_is_followed_by_a_new_producer_id() -> None:
     bench = with_epoch(LAST)
     assert bench.add((7, LAST)) is NONE
     assert bench.end((7, LAST), commit=True) == (NONE, 100, 0)
-    (ending,) = bench.endings
-    assert (ending.producer_id, ending.producer_epoch) == (7, LAST + 1), "the one that is kept for fencing"
-    bench.complete(ending)
+    (completion,) = bench.completions
+    assert (completion.producer_id, completion.producer_epoch) == (7, LAST + 1), "the one that is kept for fencing"
+    bench.complete(completion)
     assert bench.end((7, LAST), commit=True) == (NONE, 100, 0), "the answer may have been lost"
     assert bench.add((7, LAST)) is ErrorCode.INVALID_PRODUCER_ID_MAPPING
     assert bench.add((100, 0)) is NONE
@@ -224,7 +230,7 @@ def test_a_client_goes_on_with_its_new_producer_id_while_the_last_transaction_is
     assert bench.end((7, LAST), commit=True) == (NONE, 100, 0)
     add = bench.send_add((100, 0), B)
     assert add not in bench.replies
-    bench.complete(bench.endings[0])
+    bench.complete(bench.completions[0])
     assert bench.added(add) is NONE
     assert bench.state().partitions == {B}
 
@@ -235,9 +241,9 @@ def test_a_client_gives_up_with_its_new_producer_id_while_the_last_transaction_i
     assert bench.end((7, LAST), commit=True) == (NONE, 100, 0)
     abort, init = bench.send_end((100, 0), commit=False), bench.send_init(producer=(100, 1))
     assert not {abort, init} & bench.replies.keys()
-    bench.complete(bench.endings[0])
+    bench.complete(bench.completions[0])
     assert bench.ended(abort) == (NONE, 100, 1)
-    bench.complete(bench.endings[0])
+    bench.complete(bench.completions[0])
     assert bench.initialised(init) == (NONE, 100, 2)
 
 
@@ -245,7 +251,7 @@ def test_after_fencing_the_last_epoch_a_producer_gets_a_new_id() -> None:
     bench = with_epoch(LAST)
     assert bench.add((7, LAST)) is NONE
     assert bench.init()[0] is ErrorCode.CONCURRENT_TRANSACTIONS
-    bench.complete(bench.endings[0])
+    bench.complete(bench.completions[0])
     assert bench.state().producer_epoch == LAST + 1
     error, producer_id, epoch = bench.init(producer=(7, LAST))
     assert (error, epoch) == (NONE, 0)
@@ -256,12 +262,12 @@ def test_after_a_timeout_in_the_last_epoch_a_client_goes_on_and_may_repeat_what_
     bench = with_epoch(LAST)
     assert bench.add((7, LAST)) is NONE
     bench.advance(TIMEOUT_MS)
-    bench.complete(bench.endings[0])
+    bench.complete(bench.completions[0])
     assert bench.end((7, LAST), commit=False) == (NONE, 7, LAST + 1)
     assert bench.add((7, LAST + 1)) is NONE
     assert bench.end((7, LAST + 1), commit=True) == (NONE, 101, 0)
     assert bench.end((7, LAST + 1), commit=True)[0] is ErrorCode.CONCURRENT_TRANSACTIONS
-    bench.complete(bench.endings[0])
+    bench.complete(bench.completions[0])
     assert bench.end((7, LAST + 1), commit=True) == (NONE, 101, 0), "the answer may have been lost"
 
 
@@ -279,13 +285,13 @@ def test_only_unused_ids_at_rest_expire() -> None:
     _, producer_id, epoch = bench.init("open")
     bench.send_add((producer_id, epoch), name="open")
     bench.advance(TIMEOUT_MS)
-    (ending,) = bench.endings  # timed out, and its markers cannot be written
+    (completion,) = bench.completions  # timed out, and its markers cannot be written
     bench.send_init("young")
     bench.advance(50_000)
     assert {name for name, _ in bench.machine.transactions()} == {"open", "young"}
     assert bench.log[-1].value is None
     assert {name for name, _ in bench.again().machine.transactions()} == {"open", "young"}
-    bench.complete(ending)
+    bench.complete(completion)
     bench.advance(200_000)
     assert not list(bench.machine.transactions())
 
@@ -339,10 +345,10 @@ class TestThousandsAtOnce:
         """Advance until nothing is due. Return the numbers of records written and transactions ended per tick."""
         written, ended = [], []
         while (due_ms := bench.shard.next_deadline_ms()) is not None and due_ms <= bench.now.now_ms:
-            before = len(bench.log), len(bench.endings)
+            before = len(bench.log), len(bench.completions)
             bench.tick()
             written.append(len(bench.log) - before[0])
-            ended.append(len(bench.endings) - before[1])
+            ended.append(len(bench.completions) - before[1])
         return written, ended
 
     def test_transactions_time_out_a_few_at_a_time_the_oldest_first(self) -> None:
@@ -350,24 +356,26 @@ class TestThousandsAtOnce:
         bench.jump(TIMEOUT_MS)
         written, _ = self.parts(bench)
         assert max(written) <= EVENTS_IN_A_TICK
-        assert [ending.transactional_id for ending in bench.endings] == [str(number) for number in range(100)]
+        assert [completion.transactional_id for completion in bench.completions] == [
+            str(number) for number in range(100)
+        ]
 
     def test_what_a_restart_finds_decided_is_ended_a_few_at_a_time(self) -> None:
         bench = self.begin(100)
         bench.jump(TIMEOUT_MS)
         self.parts(bench)
         loaded = bench.again()
-        assert not loaded.endings
+        assert not loaded.completions
         _, ended = self.parts(loaded)
         assert max(ended) <= EVENTS_IN_A_TICK
-        assert set(loaded.endings) == set(bench.endings)
+        assert set(loaded.completions) == set(bench.completions)
 
     def test_ids_expire_a_few_at_a_time_but_not_one_that_is_used_meanwhile(self) -> None:
         bench = self.begin(100)
         bench.jump(TIMEOUT_MS)
         self.parts(bench)
-        for ending in list(bench.endings):
-            bench.complete(ending)
+        for completion in list(bench.completions):
+            bench.complete(completion)
         bench.jump(10 * TIMEOUT_MS)
         bench.tick()
         assert bench.init("99")[0] is NONE
@@ -382,7 +390,7 @@ def test_a_transaction_that_times_out_while_appends_fail_is_aborted_afterwards()
     assert bench.added(bench.send_add((producer_id, epoch))) is NONE
     bench.append_error = ErrorCode.KAFKA_STORAGE_ERROR
     bench.advance(TIMEOUT_MS + 1_000)
-    assert bench.endings == []
+    assert bench.completions == []
     bench.append_error = None
     bench.advance(1_000)
-    assert {ending.commit for ending in bench.endings} == {False}
+    assert {completion.commit for completion in bench.completions} == {False}

@@ -11,7 +11,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from ottla.broker.transactions.core.ending import Ending
+from ottla.broker.transactions.core.ending import PendingCompletion
 from ottla.broker.transactions.core.transaction import PREPARED, TransactionState
 from ottla.errors import ErrorCode
 from tests.kit.transaction_lab import TIMEOUT_MS, TransactionBench
@@ -41,9 +41,9 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         self.given: set[Producer] = set()
         self.committed: dict[tuple[str, Producer], set[tuple[str, int]]] = {}
         """The partitions of each transaction whose commit was acknowledged to a KIP-890 client."""
-        self.seen: dict[tuple[str, int, int], Ending] = {}
+        self.seen: dict[tuple[str, int, int], PendingCompletion] = {}
         """Endings by the epoch of their markers."""
-        self.marked: set[Ending] = set()
+        self.marked: set[PendingCompletion] = set()
 
     # Clients
 
@@ -139,12 +139,12 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
     def fail_appends(self, *, fails: bool) -> None:
         self.bench.append_error = ErrorCode.KAFKA_STORAGE_ERROR if fails else None
 
-    @precondition(lambda self: self.bench.endings)
+    @precondition(lambda self: self.bench.completions)
     @rule(data=st.data())
     def markers_are_written(self, data: st.DataObject) -> None:
-        ending = data.draw(st.sampled_from(self.bench.endings))
-        self.marked.add(ending)
-        self.bench.complete(ending)
+        completion = data.draw(st.sampled_from(self.bench.completions))
+        self.marked.add(completion)
+        self.bench.complete(completion)
         self.hear()
 
     @rule(milliseconds=st.sampled_from([1, 100, 1_000, TIMEOUT_MS]))
@@ -163,22 +163,22 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
 
     @invariant()
     def endings_are_decided_once_and_from_committed_records(self) -> None:
-        for ending in self.bench.endings:
-            at = (ending.transactional_id, ending.producer_id, ending.producer_epoch)
-            if ending.transaction_version == 2:
+        for completion in self.bench.completions:
+            at = (completion.transactional_id, completion.producer_id, completion.producer_epoch)
+            if completion.transaction_version == 2:
                 # Old clients end one transaction after another with the same epoch.
-                assert self.seen.setdefault(at, ending) == ending, "decided twice"
-            found = self.bench.machine.describe(ending.transactional_id)
+                assert self.seen.setdefault(at, completion) == completion, "decided twice"
+            found = self.bench.machine.describe(completion.transactional_id)
             assert found is not None
-            assert found.state in PREPARED or ending in self.marked
+            assert found.state in PREPARED or completion in self.marked
 
     @invariant()
     def what_was_acknowledged_is_carried_out(self) -> None:
         for (name, (producer_id, epoch)), partitions in self.committed.items():
-            ending = self.seen.get((name, producer_id, epoch + 1))
-            if ending is not None:
-                assert ending.commit
-                assert partitions <= ending.partitions
+            completion = self.seen.get((name, producer_id, epoch + 1))
+            if completion is not None:
+                assert completion.commit
+                assert partitions <= completion.partitions
 
     def teardown(self) -> None:
         """Run until idle. No transaction may hang."""
@@ -190,8 +190,8 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         for _ in range(10):
             bench.advance(TIMEOUT_MS)
             self.endings_are_decided_once_and_from_committed_records()
-            for ending in list(bench.endings):
-                bench.complete(ending)
+            for completion in list(bench.completions):
+                bench.complete(completion)
         self.what_was_acknowledged_is_carried_out()
         for name, transaction in bench.machine.transactions():
             assert transaction.state not in {*PREPARED, TransactionState.ONGOING}, name

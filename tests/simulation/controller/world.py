@@ -27,7 +27,7 @@ from ottla._protocol.messages.elect_leaders import ElectLeadersRequest
 from ottla.broker.config import BrokerConfig
 from ottla.broker.controller.core.controller import Controller
 from ottla.broker.controller.core.feature_control import bootstrap_records
-from ottla.broker.controller.core.result import Refused
+from ottla.broker.controller.core.result import Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration
@@ -161,7 +161,7 @@ class World:
         def arrive() -> None:
             try:
                 result = self.controller.handle(request, now_ms=self.now_ms, next_offset=len(self.log))
-            except Refused as refused:
+            except Rejected as refused:
                 assert isinstance(request, BrokerRegistrationRequest)
                 self.carry((0, broker.node), come_back, BrokerRegistrationResponse(error_code=refused.code))
                 return

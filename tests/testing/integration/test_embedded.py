@@ -169,7 +169,7 @@ def test_what_a_killed_process_left_in_memory_is_removed(tmp_path: Path, monkeyp
 
 
 def test_a_small_shared_memory_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(memory, "ROOM_BYTES_MIN", 1 << 62)
+    monkeypatch.setattr(memory, "FREE_BYTES_MIN", 1 << 62)
     monkeypatch.setattr(memory.tempfile, "tempdir", str(tmp_path))
     assert memory.new_directory().parent == tmp_path
 

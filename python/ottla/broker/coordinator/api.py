@@ -47,24 +47,24 @@ class FindCoordinatorApi:
         )
 
     async def _find(self, context: RequestContext, key_type: int, key: str) -> Coordinator:
-        def nobody(error: ErrorCode, reason: str = "") -> Coordinator:
+        def failed(error: ErrorCode, reason: str = "") -> Coordinator:
             return Coordinator(key=key, node_id=-1, port=-1, error_code=error, error_message=reason)
 
         if key_type == KEY_TYPE_SHARE and _BATCHED_KEYS_VERSION <= context.version < _SHARE_KEYS_VERSION:
-            return nobody(ErrorCode.INVALID_REQUEST)
+            return failed(ErrorCode.INVALID_REQUEST)
         if key_type not in range(len(self.coordinators)):
-            return nobody(ErrorCode.INVALID_REQUEST, f"there is no coordinator for keys of type {key_type}")
+            return failed(ErrorCode.INVALID_REQUEST, f"there is no coordinator for keys of type {key_type}")
         if key_type == KEY_TYPE_SHARE and not self.is_share_key(key):
-            return nobody(ErrorCode.INVALID_REQUEST, "the key of a share partition is group:topic id:partition")
+            return failed(ErrorCode.INVALID_REQUEST, "the key of a share partition is group:topic id:partition")
         coordinator = self.coordinators[key_type]
         try:
             await coordinator.ensure_topic()
             partition = coordinator.topic.partition_for(key)
             leader = coordinator.topic.leader_of(partition)
         except KafkaError as error:
-            return nobody(error.code, "the coordinator's topic cannot be created now")
+            return failed(error.code, "the coordinator's topic cannot be created now")
         address = self.endpoints.of(leader, context.connection)
         if address is None or (coordinator.topic.name, partition) in self.metadata.in_offline_dirs:
-            return nobody(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the key's partition has no leader")
+            return failed(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the key's partition has no leader")
         host, port = address
         return Coordinator(key=key, node_id=leader, host=host, port=port, error_message="")

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 log = EventLog("coordinated_topic")
 
 CREATE_TIMEOUT_MS: Final = 30_000
-HEARING_S: Final = 2.0
-HEARING_CHECK_S: Final = 0.01
+METADATA_WAIT_S: Final = 2.0
+METADATA_POLL_S: Final = 0.01
 
 
 class NativePartitionLog:
@@ -188,9 +188,9 @@ class CoordinatedTopic:
             (result,) = response.topics
             if result.error_code is ErrorCode.TOPIC_ALREADY_EXISTS:
                 # Another broker has just created it. Wait for the metadata update.
-                with trio.move_on_after(HEARING_S):
+                with trio.move_on_after(METADATA_WAIT_S):
                     while not self._partition_count:  # noqa: ASYNC110  # as rare as it is short
-                        await trio.sleep(HEARING_CHECK_S)
+                        await trio.sleep(METADATA_POLL_S)
             if result.error_code not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS) or not self._partition_count:
                 code, reason = result.error_code.name, result.error_message
                 log.warning("internal_topic_not_created", topic=self.name, error=code, reason=reason)

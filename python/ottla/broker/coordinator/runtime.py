@@ -52,7 +52,7 @@ M = TypeVar("M", bound=Machine)
 R = TypeVar("R")
 
 LOAD_BYTES: Final = 1 << 18
-REPLAY_RECORDS_PER_TURN: Final = 500
+REPLAY_RECORDS_PER_SLICE: Final = 500
 """Records to replay before yielding to other tasks: about a millisecond of work."""
 LOADS_AT_ONCE: Final = 2
 LOAD_RETRY_S: Final = 5.0
@@ -92,7 +92,7 @@ class LostTail(NamedTuple):
     """Whether the log went through recovery, so that its content is known only by reading it."""
 
 
-class _Parked(PendingReply):
+class _HeldReply(PendingReply):
     """A reply that the shard has not released yet."""
 
     __slots__ = ("partition",)
@@ -185,7 +185,7 @@ class CoordinatorRuntime(Generic[M]):
         self._clock = clock
         self._to_trio_time = to_trio_time
         self._served: dict[int, _Served[M]] = {}
-        self._parked: dict[int, _Parked] = {}
+        self._parked: dict[int, _HeldReply] = {}
         """Pending replies by token."""
         self._last_token = 0
         self._nursery: trio.Nursery | None = None
@@ -199,7 +199,7 @@ class CoordinatorRuntime(Generic[M]):
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 task_status.started()
-                await self._keep_deadlines()
+                await self._run_timers()
         finally:
             for partition in list(self._served):
                 self.stop(partition)
@@ -275,7 +275,7 @@ class CoordinatorRuntime(Generic[M]):
         served.settled.set()
 
     def _finish_loading(self, served: _Served[M]) -> None:
-        self._carry_out(served, partial(served.shard.finish_loading, self._clock()))
+        self._execute(served, partial(served.shard.finish_loading, self._clock()))
         for decide in served.commands:
             self.command(served.partition, decide)
         served.commands.clear()
@@ -301,38 +301,38 @@ class CoordinatorRuntime(Generic[M]):
                     raise ValueError(f"a batch claims to end at {batch.last_offset} where {offset} or more is expected")
                 turn += [record for record in to_replay(batch) if record.offset >= offset]
                 offset = next_offset
-                if len(turn) >= REPLAY_RECORDS_PER_TURN or batch is batches[-1]:
-                    for start in range(0, max(1, len(turn)), REPLAY_RECORDS_PER_TURN):
+                if len(turn) >= REPLAY_RECORDS_PER_SLICE or batch is batches[-1]:
+                    for start in range(0, max(1, len(turn)), REPLAY_RECORDS_PER_SLICE):
                         # These records are committed, so the shard keeps no undo history for them.
-                        part = turn[start : start + REPLAY_RECORDS_PER_TURN]
+                        part = turn[start : start + REPLAY_RECORDS_PER_SLICE]
                         shard.load(part, end_offset=offset, high_watermark=offset)
                         await trio.lowlevel.checkpoint()
                     turn.clear()
 
-    def _give_up(self, served: _Served[M], error: Exception) -> None:
+    def _reload_after_failure(self, served: _Served[M], error: Exception) -> None:
         """Discard a failed state machine and reload it from the log."""
         log.error("coordinator_failed", topic=self._topic, partition=served.partition, error=error)
         if self._served.get(served.partition) is served:
             self.start(served.partition, served.log)
 
-    def _notice_cut(self, served: _Served[M]) -> bool:
+    def _handle_lost_tail(self, served: _Served[M]) -> bool:
         """Roll back state that depends on lost appends. Return False if the shard was restarted or stopped instead."""
-        cut = served.log.take_lost_tail()
-        if cut is None:
+        lost = served.log.take_lost_tail()
+        if lost is None:
             return True
-        if cut.is_reloaded or not served.shard.loaded:
+        if lost.is_reloaded or not served.shard.loaded:
             # Recovery may have kept records that were reported as lost.
-            log.warning("coordinator_reloads", topic=self._topic, partition=served.partition)
+            log.warning("coordinator_reloading", topic=self._topic, partition=served.partition)
             self.start(served.partition, served.log)
             return False
         served.on_write_lost()
         error = ErrorCode.KAFKA_STORAGE_ERROR
-        self._carry_out(served, partial(served.shard.on_rolled_back, cut.offset, error, self._clock()))
+        self._execute(served, partial(served.shard.on_rolled_back, lost.offset, error, self._clock()))
         return self._served.get(served.partition) is served
 
     # Requests
 
-    async def ask(self, partition: int, decide: Callable[[M, int, Instant], Outcome]) -> object:
+    async def write(self, partition: int, decide: Callable[[M, int, Instant], Outcome]) -> object:
         """Like `write_nowait`, but wait for the reply."""
         found = self.write_nowait(partition, decide)
         return await found.wait() if isinstance(found, PendingReply) else found
@@ -353,8 +353,8 @@ class CoordinatorRuntime(Generic[M]):
         now = now or self._clock()
         self._last_token = token = self._last_token + 1
         outcome = decide(served.shard.machine, token, now)
-        parked = self._parked[token] = _Parked(partition, partial(self._parked.pop, token, None))
-        self._carry_out(served, partial(served.shard.submit, outcome, now))
+        parked = self._parked[token] = _HeldReply(partition, partial(self._parked.pop, token, None))
+        self._execute(served, partial(served.shard.submit, outcome, now))
         return parked if parked.outcome is None else parked.outcome()
 
     async def end_transaction(self, partition: int, end: TransactionEnd) -> None:
@@ -364,7 +364,7 @@ class CoordinatorRuntime(Generic[M]):
             KafkaError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, INVALID_PRODUCER_EPOCH,
                 TRANSACTION_COORDINATOR_FENCED or a write error.
         """
-        await self.ask(partition, lambda _, token, __: Outcome(writes=[Write((), (Reply(token),), marker=end)]))
+        await self.write(partition, lambda _, token, __: Outcome(writes=[Write((), (Reply(token),), marker=end)]))
 
     def read(self, partition: int, read: Callable[[M, Instant], R]) -> R:
         """Query the state machine without waiting. Use it only for committed or non-durable state.
@@ -394,7 +394,7 @@ class CoordinatorRuntime(Generic[M]):
             served.commands.append(decide)
             return
         now = self._clock()
-        self._carry_out(served, partial(served.shard.submit, decide(served.shard.machine, now), now))
+        self._execute(served, partial(served.shard.submit, decide(served.shard.machine, now), now))
 
     def _serving(self, partition: int) -> _Served[M]:
         served = self._served.get(partition)
@@ -407,21 +407,21 @@ class CoordinatorRuntime(Generic[M]):
             )
         return served
 
-    def _carry_out(self, served: _Served[M], decide: Callable[[], list[Reply]]) -> None:
+    def _execute(self, served: _Served[M], decide: Callable[[], list[Reply]]) -> None:
         """Run a shard operation, and handle its effects immediately or at the end of the request batch.
 
         Replies are delivered last, because their callbacks can run arbitrary code.
         """
         shard = served.shard
-        is_seen_to = shard.has_decided
+        is_scheduled = shard.has_decided
         replies: list[Reply] = []
         try:
             replies = decide()
             if shard.is_due:
                 replies += self._append(served)
         except Exception as error:
-            self._give_up(served, error)
-        if shard.has_decided and not is_seen_to:
+            self._reload_after_failure(served, error)
+        if shard.has_decided and not is_scheduled:
             self._request_batch.before_end(partial(self._finish, served))
         if replies:
             self._deliver(replies)
@@ -438,7 +438,7 @@ class CoordinatorRuntime(Generic[M]):
             if self._on_decided is not None:
                 self._on_decided(served.partition, served.shard.machine)
         except Exception as error:
-            self._give_up(served, error)
+            self._reload_after_failure(served, error)
         self._deliver(replies)
 
     def _append(self, served: _Served[M]) -> list[Reply]:
@@ -476,8 +476,8 @@ class CoordinatorRuntime(Generic[M]):
         served = self._served.get(partition)
         if served is None:
             return
-        if self._notice_cut(served) and served.shard.loaded:
-            self._carry_out(served, partial(served.shard.on_high_watermark, high_watermark, self._clock()))
+        if self._handle_lost_tail(served) and served.shard.loaded:
+            self._execute(served, partial(served.shard.on_high_watermark, high_watermark, self._clock()))
         else:
             served.moved.set()
             served.moved = trio.Event()
@@ -487,7 +487,7 @@ class CoordinatorRuntime(Generic[M]):
             self._armed_ms = deadline_ms
             self._timer.deadline = self._to_trio_time(int(deadline_ms))
 
-    async def _keep_deadlines(self) -> None:
+    async def _run_timers(self) -> None:
         while True:
             self._armed_ms = min((served.deadline_ms() for served in self._served.values()), default=math.inf)
             is_set = self._armed_ms < math.inf
@@ -502,7 +502,7 @@ class CoordinatorRuntime(Generic[M]):
                 served.ticked_ms = now.now_ms
                 with self._request_batch:
                     self._before_tick(served.partition)
-                    self._carry_out(served, partial(served.shard.on_tick, now))
+                    self._execute(served, partial(served.shard.on_tick, now))
                 if self._clock().now_ms - now.now_ms > TICKS_MS:
                     await trio.lowlevel.checkpoint()
                     now = self._clock()

@@ -71,7 +71,7 @@ class GroupApi:
         self, context: RequestContext, group_id: str, decide: Callable[[GroupMachine, Caller, Instant], Outcome]
     ) -> Any:
         """Like `write_to_group`, but for async handlers, in which `context.now` may be stale."""
-        return await self.coordinator.runtime.ask(
+        return await self.coordinator.runtime.write(
             self.coordinator.partition_for(group_id),
             lambda machine, token, now: decide(machine, caller_of(context, token, is_named=True), now),
         )
@@ -83,7 +83,7 @@ class GroupApi:
     ) -> OffsetCommitResponse | PendingReply:
         image = self.metadata.image
         uses_ids = context.version >= _TOPIC_IDS_VERSION
-        refused: list[OffsetCommitResponseTopic] = []
+        rejected: list[OffsetCommitResponseTopic] = []
         accepted: list[OffsetCommitRequestTopic] = []
         for asked in request.topics:
             if uses_ids:
@@ -96,7 +96,7 @@ class GroupApi:
             if unknown or topic is None:
                 missing = ErrorCode.UNKNOWN_TOPIC_ID if uses_ids else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 error = missing if topic is None else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-                refused.append(
+                rejected.append(
                     OffsetCommitResponseTopic(
                         name=asked.name,
                         topic_id=asked.topic_id,
@@ -111,14 +111,14 @@ class GroupApi:
                 accepted.append(OffsetCommitRequestTopic(name=topic.name, topic_id=topic.topic_id, partitions=known))
 
         def merge(found: Sequence[OffsetCommitResponseTopic]) -> OffsetCommitResponse:
-            return OffsetCommitResponse(topics=merged(refused, found, lambda t: t.topic_id if uses_ids else t.name))
+            return OffsetCommitResponse(topics=merged(rejected, found, lambda t: t.topic_id if uses_ids else t.name))
 
         def finish(get: Get) -> OffsetCommitResponse:
             try:
                 response = cast(OffsetCommitResponse, get())
             except KafkaError as failure:
                 response = commit_error(accepted, failure.code)
-            return merge(response.topics) if refused else response
+            return merge(response.topics) if rejected else response
 
         def commit(machine: GroupMachine, caller: Caller, now: Instant) -> Outcome:
             return machine.offsets.commit(request, caller, now, accepted)
@@ -139,7 +139,7 @@ class GroupApi:
                 OffsetFetchRequestTopics(name=t.name, partition_indexes=t.partition_indexes) for t in request.topics
             )
         asked = OffsetFetchRequestGroup(group_id=request.group_id, topics=topics)
-        return _as_before_groups(context, await self._fetch(context, asked, is_stable=request.require_stable))
+        return _single_group_response(context, await self._fetch(context, asked, is_stable=request.require_stable))
 
     async def _fetch(
         self, context: RequestContext, asked: OffsetFetchRequestGroup, *, is_stable: bool
@@ -186,7 +186,7 @@ class GroupApi:
 
     async def handle_offset_delete(self, context: RequestContext, request: OffsetDeleteRequest) -> OffsetDeleteResponse:
         image = self.metadata.image
-        refused: list[OffsetDeleteResponseTopic] = []
+        rejected: list[OffsetDeleteResponseTopic] = []
         accepted: list[OffsetDeleteRequestTopic] = []
         for asked in request.topics:
             topic = image.topic(asked.name)
@@ -199,7 +199,7 @@ class GroupApi:
                 if p.partition_index not in existing
             )
             if unknown or topic is None:
-                refused.append(OffsetDeleteResponseTopic(name=asked.name, partitions=unknown))
+                rejected.append(OffsetDeleteResponseTopic(name=asked.name, partitions=unknown))
             known = tuple(p for p in asked.partitions if p.partition_index in existing)
             if known:
                 accepted.append(replace(asked, partitions=known))
@@ -212,7 +212,7 @@ class GroupApi:
         )
         if response.error_code is not ErrorCode.NONE:
             return response
-        return replace(response, topics=merged(refused, response.topics, lambda topic: topic.name))
+        return replace(response, topics=merged(rejected, response.topics, lambda topic: topic.name))
 
     # Administration
 
@@ -257,7 +257,7 @@ class GroupApi:
         results: list[DeletableGroupResult] = []
         for group_id in dict.fromkeys(request.groups_names):
             try:
-                error = await self._forget_states(context, group_id)
+                error = await self._delete_share_state(context, group_id)
                 if error is not ErrorCode.NONE:
                     results.append(DeletableGroupResult(group_id=group_id, error_code=error))
                     continue
@@ -270,15 +270,15 @@ class GroupApi:
                 results.append(DeletableGroupResult(group_id=group_id, error_code=failure.code))
         return DeleteGroupsResponse(results=tuple(results))
 
-    async def _forget_states(self, context: RequestContext, group_id: str) -> ErrorCode:
+    async def _delete_share_state(self, context: RequestContext, group_id: str) -> ErrorCode:
         """Delete a share group's state from the share coordinator, before the group itself is deleted."""
         partition = self.coordinator.partition_for(group_id)
         if self.coordinator.runtime.read(partition, lambda machine, _: machine.table.shares.get(group_id)) is None:
             return ErrorCode.NONE
-        return await self.share_groups.forget(group_id, caller_of(context, 0))
+        return await self.share_groups.delete_state(group_id, caller_of(context, 0))
 
 
-def _as_before_groups(context: RequestContext, group: OffsetFetchResponseGroup) -> OffsetFetchResponse:
+def _single_group_response(context: RequestContext, group: OffsetFetchResponseGroup) -> OffsetFetchResponse:
     """Convert to the single-group response of versions before 8. Version 1 reports errors only per partition."""
     is_in_partitions = context.version < 2 and group.error_code is not ErrorCode.NONE
 

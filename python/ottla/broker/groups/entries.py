@@ -11,14 +11,14 @@ TopicT = TypeVar("TopicT", bound=Struct)
 
 
 def merged(
-    refused: Sequence[TopicT], answered: Sequence[TopicT], key: Callable[[TopicT], object]
+    rejected: Sequence[TopicT], answered: Sequence[TopicT], key: Callable[[TopicT], object]
 ) -> tuple[TopicT, ...]:
     """Merge into one entry per topic, rejected partitions first. Without rejections, nothing is merged, as in Kafka."""
-    if not refused:
+    if not rejected:
         return tuple(answered)
     found: dict[object, Any] = {}
     topic: Any
-    for topic in (*refused, *answered):
+    for topic in (*rejected, *answered):
         before = found.get(key(topic))
         partitions = topic.partitions if before is None else before.partitions + topic.partitions
         found[key(topic)] = structs.replace(topic if before is None else before, partitions=partitions)

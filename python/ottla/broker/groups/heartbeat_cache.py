@@ -66,13 +66,13 @@ class HeartbeatCache:
         """Evict all responses, after a change that may affect any group."""
         self._withdraw(list(self._members))
 
-    def hear(self, partition: int) -> None:
+    def report_heartbeats(self, partition: int) -> None:
         """Report the heartbeats served from the cache to the partition's state machine."""
         for of_group in list(self._of_partitions.get(partition, {}).values()):
             for answer in list(of_group):
                 heard_ms = answer.take_last_sent_ms()
                 if heard_ms is not None:
-                    self._tell(self._members[answer], heard_ms)
+                    self._report_heartbeat(self._members[answer], heard_ms)
 
     def _withdraw(self, answers: Iterable[CachedResponseHandle]) -> None:
         for answer in answers:
@@ -87,9 +87,9 @@ class HeartbeatCache:
                 if not groups:
                     del self._of_partitions[member.partition]
             if heard_ms is not None:
-                self._tell(member, heard_ms)
+                self._report_heartbeat(member, heard_ms)
 
-    def _tell(self, member: GroupMember, heard_ms: int) -> None:
+    def _report_heartbeat(self, member: GroupMember, heard_ms: int) -> None:
         self._runtime.notify(
             member.partition, lambda machine: machine.on_heard(member.group_id, member.member_id, heard_ms)
         )

@@ -94,7 +94,7 @@ class GroupCoordinator:
             CONSUMER_OFFSETS,
             self._new_machine,
             write_timeout_ms=config.integer("offsets.commit.timeout.ms"),
-            on_decided=self._hand_out,
+            on_decided=self._dispatch_effects,
             on_stopped=self._on_stopped,
             before_tick=self._before_tick,
             request_batch=request_batch,
@@ -118,7 +118,7 @@ class GroupCoordinator:
             self._topics = Topics(self._image())
         return GroupMachine(self._group_config, self._topics)
 
-    def _hand_out(self, partition: int, machine: GroupMachine) -> None:
+    def _dispatch_effects(self, partition: int, machine: GroupMachine) -> None:
         changed = machine.table.take_changed()
         if changed:
             self.heartbeat_cache.withdraw_groups(partition, changed)
@@ -148,13 +148,13 @@ class GroupCoordinator:
             response = await self._create_topics(request)
             for result in response.topics:
                 if result.error_code not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
-                    log.warning("internal_topic_refused", topic=result.name, error=result.error_code.name)
+                    log.warning("internal_topic_rejected", topic=result.name, error=result.error_code.name)
 
     def _on_stopped(self, partition: int) -> None:
         self.heartbeat_cache.withdraw_partition(partition)
 
     def _before_tick(self, partition: int) -> None:
-        self.heartbeat_cache.hear(partition)
+        self.heartbeat_cache.report_heartbeats(partition)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         async with trio.open_nursery() as nursery:

@@ -61,7 +61,7 @@ class AclApi:
             permission_type=request.permission_type,
         )
         resources: dict[tuple[int, str, int], list[AclDescription]] = {}
-        for acl in self.metadata.image.held_by(AccessControlEntryRecord):
+        for acl in self.metadata.image.records_of_type(AccessControlEntryRecord):
             if meant.matches(acl.as_acl()):
                 resources.setdefault((acl.resource_type, acl.resource_name, acl.pattern_type), []).append(
                     AclDescription(

@@ -73,7 +73,7 @@ _LIFETIME_MAX_MS: Final = 100 * 365 * 24 * 3600 * 1000
 """Java clients store the session lifetime as 64-bit nanoseconds, which must not overflow."""
 
 
-class _Answered(AuthenticationFailed):
+class _FailureWithResponse(AuthenticationFailed):
     """An authentication failure with a response to send before closing the connection."""
 
     def __init__(self, answer: bytes, reason: str) -> None:
@@ -167,7 +167,9 @@ class Authentication:
         held = image.records_by_key(UserScramCredentialRecord)
         seen, typical = self._typical.get(mechanism, (None, self._decoy))
         if seen is not held:
-            users = [u for u in image.held_by(UserScramCredentialRecord) if u.mechanism == MECHANISMS[mechanism]]
+            users = [
+                u for u in image.records_of_type(UserScramCredentialRecord) if u.mechanism == MECHANISMS[mechanism]
+            ]
             shapes = Counter((u.iterations, len(u.salt)) for u in users)
             if users:
                 typical = _stored(min(users, key=lambda u: (-shapes[u.iterations, len(u.salt)], u.name)))
@@ -195,7 +197,7 @@ async def expire_tokens(
     while True:
         await trio.sleep(config.integer("delegation.token.expiry.check.interval.ms") / 1000)
         now = wall_ms()
-        if any(token.expiration_timestamp < now for token in image().held_by(DelegationTokenRecord)):
+        if any(token.expiration_timestamp < now for token in image().records_of_type(DelegationTokenRecord)):
             try:
                 await controller.handle(ExpireTokensRequest(wall_ms=now))
             except KafkaError as error:
@@ -273,11 +275,11 @@ class SaslAuthenticator:
                 self._asked_versions = version <= API_VERSIONS[ApiKey.API_VERSIONS][1]
                 return await answer_versions()
             if key == ApiKey.SASL_HANDSHAKE:
-                return self._shake_hands(connection, version, correlation_id, body)
+                return self._handshake(connection, version, correlation_id, body)
             raise AuthenticationFailed(f"a request with API key {key} came before authentication")
         except (AuthenticationFailed, MalformedMessage) as failure:
             await self._fail(connection, str(failure))
-            if isinstance(failure, _Answered):
+            if isinstance(failure, _FailureWithResponse):
                 return FinalResponse(failure.answer, "authentication failed")
             return CloseConnection("authentication failed")
 
@@ -296,9 +298,7 @@ class SaslAuthenticator:
         )
         await trio.sleep(self._authentication.config().integer("connection.failed.authentication.delay.ms") / 1000)
 
-    def _shake_hands(
-        self, connection: AuthenticatingConnection, version: int, correlation_id: int, body: bytes
-    ) -> bytes:
+    def _handshake(self, connection: AuthenticatingConnection, version: int, correlation_id: int, body: bytes) -> bytes:
         low, high = API_VERSIONS[ApiKey.SASL_HANDSHAKE]
         if not low <= version <= high:
             raise AuthenticationFailed(f"SaslHandshake version {version} is not supported")
@@ -310,7 +310,7 @@ class SaslAuthenticator:
             return encode_response_frame(ApiKey.SASL_HANDSHAKE, version, response, correlation_id=correlation_id)
 
         if message.mechanism not in enabled:
-            raise _Answered(
+            raise _FailureWithResponse(
                 encoded(ErrorCode.UNSUPPORTED_SASL_MECHANISM), f"mechanism {message.mechanism!r} is not enabled"
             )
         if self._previous is not None and message.mechanism != self.mechanism:
@@ -339,7 +339,7 @@ class SaslAuthenticator:
         except AuthenticationFailed as failure:
             text = f"Authentication failed: invalid credentials for SASL mechanism {self.mechanism}"
             response = SaslAuthenticateResponse(error_code=ErrorCode.SASL_AUTHENTICATION_FAILED, error_message=text)
-            raise _Answered(encoded(response), str(failure)) from None
+            raise _FailureWithResponse(encoded(response), str(failure)) from None
         return encoded(SaslAuthenticateResponse(auth_bytes=token, session_lifetime_ms=lifetime_ms))
 
     async def _on_token(self, connection: AuthenticatingConnection, token: bytes) -> tuple[bytes, int]:

@@ -18,9 +18,9 @@ from ottla.broker.security.core.quotas import (
     PRODUCER_BYTE_RATE,
     REQUEST_PERCENTAGE,
     Meter,
+    QuotaGroup,
     QuotaGroupCache,
     Quotas,
-    Sharer,
 )
 
 if TYPE_CHECKING:
@@ -52,15 +52,15 @@ class ClientQuotas:
         if records is self._records or (self._records is None and not records):
             return
         self._records = records
-        self._quotas = Quotas(published.image.held_by(ClientQuotaRecord))
-        self._tell_plane()
+        self._quotas = Quotas(published.image.records_of_type(ClientQuotaRecord))
+        self._update_plane()
 
-    def _tell_plane(self) -> None:
+    def _update_plane(self) -> None:
         """Send the limits to the data plane. It drops all other meters, and queries each connection's quotas again."""
         limits = []
-        for sharer, number in self._numbers.values.items():
-            found = self._quotas.find(*sharer)
-            if found is not None and found[0] == sharer:
+        for group, number in self._numbers.values.items():
+            found = self._quotas.find(*group)
+            if found is not None and found[0] == group:
                 limits.append((number, _rate(*found)))
         self._plane.set_quotas(limits, is_on=bool(self._quotas), windows=self._windows, window_ms=self._window_ms)
 
@@ -69,7 +69,7 @@ class ClientQuotas:
         limit = self._quotas.connections_per_second(address)
         if limit is None:
             return True
-        meter = self._meter(Sharer(CONNECTION_CREATION_RATE, address, ""))
+        meter = self._meter(QuotaGroup(CONNECTION_CREATION_RATE, address, ""))
         if meter.wait_ms(limit, now_ms):
             return False
         meter.record(1, now_ms)
@@ -78,7 +78,7 @@ class ClientQuotas:
     def charge(self, session_id: int, principal: str, client_id: str) -> None:
         """Assign a connection to the data plane's meters for its principal and client id."""
         if self._numbers.trim():
-            self._tell_plane()
+            self._update_plane()
         self._plane.charge_to(
             session_id,
             self._number(PRODUCER_BYTE_RATE, principal, client_id),
@@ -90,9 +90,9 @@ class ClientQuotas:
         found = self._quotas.find(key, split_principal(principal)[1], client_id)
         if found is None:
             return _NONE
-        sharer, limit = found
-        number = self._numbers.get(sharer, self._new_numbers.__next__)
-        self._plane.add_quota(number, _rate(sharer, limit))
+        group, limit = found
+        number = self._numbers.get(group, self._new_numbers.__next__)
+        self._plane.add_quota(number, _rate(group, limit))
         return number
 
     def on_request(self, principal: str, client_id: str | None, *, duration_us: int, now_ms: int) -> int:
@@ -100,7 +100,7 @@ class ClientQuotas:
         if not self._quotas:
             return 0
         if self._numbers.trim():
-            self._tell_plane()
+            self._update_plane()
         number = self._number(REQUEST_PERCENTAGE, principal, client_id or "")
         return 0 if number == _NONE else self._plane.count_time(number, duration_us, now_ms)
 
@@ -109,17 +109,17 @@ class ClientQuotas:
         found = self._quotas.find(CONTROLLER_MUTATION_RATE, split_principal(principal)[1], client_id or "")
         if found is None:
             return 0
-        sharer, limit = found
-        meter = self._meter(sharer)
+        group, limit = found
+        meter = self._meter(group)
         if partitions:
             meter.record(partitions, now_ms)
         return meter.wait_ms(limit, now_ms)
 
-    def _meter(self, sharer: Sharer) -> Meter:
+    def _meter(self, group: QuotaGroup) -> Meter:
         self._meters.trim()
-        return self._meters.get(sharer, lambda: Meter(windows=self._windows, window_ms=self._window_ms))
+        return self._meters.get(group, lambda: Meter(windows=self._windows, window_ms=self._window_ms))
 
 
-def _rate(sharer: Sharer, limit: float) -> float:
+def _rate(group: QuotaGroup, limit: float) -> float:
     """Convert a limit to the data plane's unit: bytes or microseconds per second."""
-    return limit * 10_000 if sharer.key == REQUEST_PERCENTAGE else limit
+    return limit * 10_000 if group.key == REQUEST_PERCENTAGE else limit

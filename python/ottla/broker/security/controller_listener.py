@@ -169,7 +169,7 @@ class ControllerListeners:
         if request.key == ApiKey.API_VERSIONS or (request.key < messages.HELLO and self.is_caught_up):
             return serve(caller, request)  # `AdminApi` applies the ACLs of each API
         if not self.acls.may_act_for_cluster(caller.principal, caller.address[0]):
-            self._refuse(caller, request)
+            self._reject(caller, request)
             return None
         caller.frames.buffer.bytes_max = FRAME_BYTES_MAX
         return serve(caller, request)
@@ -210,7 +210,7 @@ class ControllerListeners:
             self._unauthenticated.pop(caller, None)
         return answer
 
-    def _refuse(self, caller: Caller, request: RequestFrame) -> None:
+    def _reject(self, caller: Caller, request: RequestFrame) -> None:
         reason = f"{caller.principal} lacks CLUSTER_ACTION on the cluster: add it to the controllers' super.users"
         welcome = encode_value(messages.Welcome(node_id=-1, refusal=reason, may_pass=True))
         is_hello = request.key == messages.HELLO

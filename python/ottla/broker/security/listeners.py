@@ -14,7 +14,7 @@ from ottla.broker.network.connection import EVERYTHING, NOTHING, UNIDENTIFIED
 from ottla.broker.security.authentication import Authentication, SaslAuthenticator
 from ottla.broker.security.client_quotas import ClientQuotas
 from ottla.broker.security.listener_security import ListenerSecurity, protocol_map
-from ottla.broker.security.runtime import COUNT, AccessControl, read_question
+from ottla.broker.security.runtime import COUNT, AccessControl, decode_query
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane, TlsSettings
@@ -81,7 +81,7 @@ class SecuredListener:
     def permissions(self, client: Connection, query: bytes) -> list[tuple[int, str, bool]]:
         """Authorize each action and resource name in a query from the data plane."""
         decided = []
-        for action, name in read_question(query):
+        for action, name in decode_query(query):
             if action == COUNT:
                 self._quotas.charge(client.session_id, client.principal, name)
             decided.append((action, name, self._access.may(client.principal, client.peer[0], action, name)))

@@ -61,7 +61,7 @@ class NodeCredentials:
             try:
                 self._login = _login(self.security, config)
             except InvalidConfig as error:
-                log.error("login_not_changed", listener=self.security.name, reason=str(error))
+                log.error("login_not_reloaded", listener=self.security.name, reason=str(error))
         mechanism, begin = self._login
         return mechanism, await trio.to_thread.run_sync(begin, host, limiter=self._threads, abandon_on_cancel=True)
 

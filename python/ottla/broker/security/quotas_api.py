@@ -45,7 +45,7 @@ class QuotaApi:
         except KafkaError as error:
             return DescribeClientQuotasResponse(error_code=error.code, error_message=error.message, entries=None)
         entries: dict[frozenset[tuple[str, str | None]], list[ValueData]] = {}
-        for quota in self.metadata.image.held_by(ClientQuotaRecord):
+        for quota in self.metadata.image.records_of_type(ClientQuotaRecord):
             entity = {part.entity_type: part.entity_name for part in quota.entity}
             if request.strict and len(entity) != len(request.components):
                 continue

@@ -24,7 +24,7 @@ from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.network.connection import EVERYTHING
 from ottla.broker.network.forwarding import Requester
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.security.core.authorization import Asked, Verdict
+from ottla.broker.security.core.authorization import AuthorizationContext, Verdict
 from ottla.broker.security.core.authorizer import Authorizer
 from ottla.broker.security.core.rules import rule_of
 
@@ -93,18 +93,18 @@ def _names(value: Any, field: str = "") -> Iterator[str]:
         yield str(value)
 
 
-def read_question(question: bytes) -> list[tuple[int, str]]:
+def decode_query(query: bytes) -> list[tuple[int, str]]:
     """Decode a data plane query into (action, name) pairs. Each is one byte, a 4-byte name length, and the name."""
     found, at = [], 0
-    while at < len(question):
-        action, length = struct.unpack_from(">BI", question, at)
+    while at < len(query):
+        action, length = struct.unpack_from(">BI", query, at)
         at += 5 + length
-        found.append((action, question[at - length : at].decode()))
+        found.append((action, query[at - length : at].decode()))
     return found
 
 
 @dataclass(slots=True)
-class _Known:
+class _PrincipalEntry:
     """The data plane's number for a (principal, address) pair, and the pair's connection count."""
 
     number: int
@@ -133,7 +133,7 @@ class AclView:
             return False
         self._acls = acls
         self.authorizer = Authorizer(
-            (record.as_acl() for record in image.held_by(AccessControlEntryRecord)),
+            (record.as_acl() for record in image.records_of_type(AccessControlEntryRecord)),
             super_users=self._super_users,
             allow_everyone_if_no_acl_found=self._opens,
         )
@@ -156,7 +156,7 @@ class AclView:
         """Authorize a request. Return None if all of it is allowed. `logged` adds fields to the audit log."""
         if self.authorizer is None:
             return None
-        asked = Asked(
+        authorization = AuthorizationContext(
             api=requester.api,
             version=requester.version,
             principal=requester.principal,
@@ -166,13 +166,27 @@ class AclView:
             exists=lambda name: self._image.topic(name) is not None,
             creates_topics=self._creates_topics,
         )
-        verdict = rule_of(asked.api)(asked, request)
-        for operation, kind, name, decision in asked.denials:
-            _log_denied(asked.principal, asked.host, operation, kind, name, str(decision), api=asked.api.name, **logged)
-        if asked.api in _AUDITED and (verdict is None or verdict.request is not None):
+        verdict = rule_of(authorization.api)(authorization, request)
+        for operation, kind, name, decision in authorization.denials:
+            _log_denied(
+                authorization.principal,
+                authorization.host,
+                operation,
+                kind,
+                name,
+                str(decision),
+                api=authorization.api.name,
+                **logged,
+            )
+        if authorization.api in _AUDITED and (verdict is None or verdict.request is not None):
             names = ",".join(dict.fromkeys(_names(request if verdict is None else verdict.request)))[:_NAMES_CHARS_MAX]
             log.audit(
-                "administered", principal=asked.principal, host=asked.host, api=asked.api.name, names=names, **logged
+                "administered",
+                principal=authorization.principal,
+                host=authorization.host,
+                api=authorization.api.name,
+                names=names,
+                **logged,
             )
         return verdict
 
@@ -189,7 +203,7 @@ class AccessControl(AclView):
         super().__init__(config)
         self._plane = plane
         self._on_changed = on_changed
-        self._known: dict[tuple[str, str], _Known] = {}
+        self._known: dict[tuple[str, str], _PrincipalEntry] = {}
         self._last_number = 0
 
     def on_published(self, published: Published) -> None:
@@ -216,7 +230,7 @@ class AccessControl(AclView):
         known = self._known.get((principal, host))
         if known is None:
             self._last_number += 1
-            known = self._known[principal, host] = _Known(self._last_number)
+            known = self._known[principal, host] = _PrincipalEntry(self._last_number)
         known.connections += 1
         return known.number
 

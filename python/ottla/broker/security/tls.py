@@ -54,7 +54,7 @@ class ListenerTls:
         """Load the key stores (blocking), or raise `InvalidConfig`."""
         self.security = security
         self._warned_ms = 0
-        self._seen = _look(self.security, config)
+        self._seen = _fingerprint(self.security, config)
         self.settings, self.expires_wall_ms = self._load(config)
 
     def principal_of(self, certificate: bytes) -> str:
@@ -67,7 +67,7 @@ class ListenerTls:
     def refresh(self, config: BrokerConfig) -> bool:
         """Reload if a file or a setting has changed, and return whether the TLS settings were replaced. Blocking."""
         before = self.settings
-        seen = _look(self.security, config)
+        seen = _fingerprint(self.security, config)
         if seen != self._seen:
             self._seen = seen
             try:
@@ -119,12 +119,12 @@ class ClientTls:
     def __init__(self, security: ListenerSecurity, config: BrokerConfig) -> None:
         """Load the key stores (blocking), or raise `InvalidConfig`."""
         self._security = security
-        self._seen = _look(security, config)
+        self._seen = _fingerprint(security, config)
         self._settings = self._load(config)
 
     def current(self, config: BrokerConfig) -> TlsClientSettings:
         """Return the settings, reloading them if a file or the configuration has changed. Blocking."""
-        if (seen := _look(self._security, config)) != self._seen:
+        if (seen := _fingerprint(self._security, config)) != self._seen:
             self._seen = seen
             try:
                 self._settings = self._load(config)
@@ -152,7 +152,7 @@ def _values(security: ListenerSecurity, config: BrokerConfig) -> dict[str, Any]:
     return {key: security.value(config, key) for key in _KEYS}
 
 
-def _look(security: ListenerSecurity, config: BrokerConfig) -> tuple[object, ...]:
+def _fingerprint(security: ListenerSecurity, config: BrokerConfig) -> tuple[object, ...]:
     """Return a fingerprint of the TLS settings and the store files, to detect changes."""
     values = {key: security.text(config, key) for key in _KEYS}
     files: list[tuple[int, int, int] | None] = []

@@ -50,7 +50,7 @@ class TokenApi:
         requester = context.connection.principal
         owner = owner_of(request, requester)
         error = ErrorCode.NONE
-        if not _may_ask(context):
+        if not _may_use_token_apis(context):
             error = ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
         elif owner != requester and not self._allows(context, Operation.CREATE_TOKENS, ResourceType.USER, owner):
             error = ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED
@@ -75,7 +75,7 @@ class TokenApi:
     async def handle_renew_delegation_token(
         self, context: RequestContext, request: RenewDelegationTokenRequest
     ) -> RenewDelegationTokenResponse:
-        if not _may_ask(context):
+        if not _may_use_token_apis(context):
             return RenewDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
         response: RenewDelegationTokenResponse = await self._decide(context, "renew", request)
         return response
@@ -83,7 +83,7 @@ class TokenApi:
     async def handle_expire_delegation_token(
         self, context: RequestContext, request: ExpireDelegationTokenRequest
     ) -> ExpireDelegationTokenResponse:
-        if not _may_ask(context):
+        if not _may_use_token_apis(context):
             return ExpireDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
         response: ExpireDelegationTokenResponse = await self._decide(context, "expire", request)
         return response
@@ -92,19 +92,19 @@ class TokenApi:
         self, context: RequestContext, request: DescribeDelegationTokenRequest
     ) -> DescribeDelegationTokenResponse:
         secret = self.metadata.config.text(SECRET)
-        if not _may_ask(context):
+        if not _may_use_token_apis(context):
             return DescribeDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
         if not secret:
             return DescribeDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED)
         owners = None if request.owners is None else {f"{o.principal_type}:{o.principal_name}" for o in request.owners}
-        asker = context.connection.principal
+        principal = context.connection.principal
         found = []
-        for token in self.metadata.image.held_by(DelegationTokenRecord):
+        for token in self.metadata.image.records_of_type(DelegationTokenRecord):
             parties = (token.owner, token.requester, *token.renewers)
             if owners is not None and owners.isdisjoint(parties):
                 continue
             if (
-                asker not in parties
+                principal not in parties
                 and not self._allows(context, Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, token.token_id)
                 and not self._allows(context, Operation.DESCRIBE_TOKENS, ResourceType.USER, token.owner)
             ):
@@ -113,7 +113,7 @@ class TokenApi:
         return DescribeDelegationTokenResponse(tokens=tuple(found))
 
 
-def _may_ask(context: RequestContext) -> bool:
+def _may_use_token_apis(context: RequestContext) -> bool:
     connection = context.connection
     return connection.principal != ANONYMOUS and not (connection.identity and connection.identity.by_token)
 

@@ -33,7 +33,7 @@ class UserApi:
         self, context: RequestContext, request: DescribeUserScramCredentialsRequest
     ) -> DescribeUserScramCredentialsResponse:
         known: dict[str, list[CredentialInfo]] = {}
-        for credential in self.metadata.image.held_by(UserScramCredentialRecord):
+        for credential in self.metadata.image.records_of_type(UserScramCredentialRecord):
             found = CredentialInfo(mechanism=credential.mechanism, iterations=credential.iterations)
             known.setdefault(credential.name, []).append(found)
         names = [user.name for user in request.users or ()] or list(known)

@@ -20,7 +20,7 @@ from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.share.core.acknowledgement import Acknowledgement
 from ottla.broker.share.core.sessions import FINAL_EPOCH, INITIAL_EPOCH, SessionKey, TopicPartition
-from ottla.broker.share.fetches import Acknowledgements, Fetched, ShareFetches, Wanted
+from ottla.broker.share.fetches import Acknowledgements, Fetched, FetchParams, ShareFetches
 from ottla.broker.share.runtime import SharePartitions
 from ottla.errors import ErrorCode, KafkaError
 
@@ -69,7 +69,7 @@ class ShareFetchApi:
             acquisition_lock_timeout_ms=fetches.settings_of(key.group_id).partitions.record_lock_duration_ms,
             responses=tuple(
                 share_fetch.ShareFetchableTopicResponse(topic_id=topic_id, partitions=tuple(rows))
-                for topic_id, rows in _by_topic((at, _answer(at, one)) for at, one in found.items())
+                for topic_id, rows in _by_topic((at, _partition_response(at, one)) for at, one in found.items())
             ),
         )
 
@@ -113,7 +113,7 @@ class ShareFetchApi:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "The group id and the member id must not be empty.")
         return SessionKey(request.group_id, request.member_id)
 
-    def _wanted(self, context: RequestContext, request: ShareFetchRequest) -> Wanted:
+    def _wanted(self, context: RequestContext, request: ShareFetchRequest) -> FetchParams:
         """Validate and return the fetch parameters, or raise `KafkaError` (INVALID_REQUEST)."""
         if request.is_renew_ack and (
             request.max_bytes or request.max_records or request.min_bytes or request.max_wait_ms
@@ -125,7 +125,7 @@ class ShareFetchApi:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"There is no acquire mode {request.share_acquire_mode}.")
         if request.max_bytes < 0:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "max_bytes must not be negative.")
-        return Wanted(
+        return FetchParams(
             max_wait_ms=request.max_wait_ms,
             min_bytes=request.min_bytes,
             max_bytes=request.max_bytes,
@@ -158,7 +158,7 @@ def _acknowledgements(topics: Iterable[Any]) -> Acknowledgements:
     return found
 
 
-def _answer(at: TopicPartition, found: Fetched) -> share_fetch.PartitionData:
+def _partition_response(at: TopicPartition, found: Fetched) -> share_fetch.PartitionData:
     refused = found.acknowledge_error
     return share_fetch.PartitionData(
         partition_index=at[1],

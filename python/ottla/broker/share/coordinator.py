@@ -176,7 +176,7 @@ class ShareCoordinator:
         self, request: InitializeShareGroupStateRequest
     ) -> InitializeShareGroupStateResponse:
         """Initialize or reinitialize the state of share partitions."""
-        found = await self._ask_each(
+        found = await self._write_each(
             request, lambda machine, *rest: machine.initialize(*rest), InitializeResult, may_be_empty=True
         )
         return InitializeShareGroupStateResponse(
@@ -185,21 +185,21 @@ class ShareCoordinator:
 
     async def read_share_group_state(self, request: ReadShareGroupStateRequest) -> ReadShareGroupStateResponse:
         """Return the state of share partitions, and record the epochs of their leaders."""
-        found = await self._ask_each(request, lambda machine, *rest: machine.read(*rest), ReadResult)
+        found = await self._write_each(request, lambda machine, *rest: machine.read(*rest), ReadResult)
         return ReadShareGroupStateResponse(
             results=tuple(ReadStateResult(topic_id=i, partitions=tuple(p)) for i, p in found)
         )
 
     async def write_share_group_state(self, request: WriteShareGroupStateRequest) -> WriteShareGroupStateResponse:
         """Store state updates from partition leaders, and wait until they are committed."""
-        found = await self._ask_each(request, lambda machine, *rest: machine.write(*rest), WriteResult)
+        found = await self._write_each(request, lambda machine, *rest: machine.write(*rest), WriteResult)
         return WriteShareGroupStateResponse(
             results=tuple(WriteStateResult(topic_id=i, partitions=tuple(p)) for i, p in found)
         )
 
     async def delete_share_group_state(self, request: DeleteShareGroupStateRequest) -> DeleteShareGroupStateResponse:
         """Delete the state of share partitions."""
-        found = await self._ask_each(request, lambda machine, *rest: machine.delete(*rest), DeleteResult)
+        found = await self._write_each(request, lambda machine, *rest: machine.delete(*rest), DeleteResult)
         return DeleteShareGroupStateResponse(
             results=tuple(DeleteStateResult(topic_id=i, partitions=tuple(p)) for i, p in found)
         )
@@ -208,12 +208,12 @@ class ShareCoordinator:
         self, request: ReadShareGroupStateSummaryRequest
     ) -> ReadShareGroupStateSummaryResponse:
         """Return the start offsets and epochs of share partitions."""
-        found = await self._ask_each(request, lambda machine, *rest: machine.summarize(*rest), SummaryResult)
+        found = await self._write_each(request, lambda machine, *rest: machine.summarize(*rest), SummaryResult)
         return ReadShareGroupStateSummaryResponse(
             results=tuple(ReadStateSummaryResult(topic_id=i, partitions=tuple(p)) for i, p in found)
         )
 
-    async def _ask_each(
+    async def _write_each(
         self, request: Any, decide: Decide, result: Callable[..., R], *, may_be_empty: bool = False
     ) -> list[tuple[uuid.UUID | None, list[R]]]:
         """Run `decide` concurrently for each share partition. Without a group or partitions, return nothing."""
@@ -226,7 +226,7 @@ class ShareCoordinator:
 
         async def ask(key: SharePartition, data: Any) -> None:
             try:
-                answer = await self.runtime.ask(
+                answer = await self.runtime.write(
                     self.partition_for(key.coordinator_key),
                     lambda machine, token, now: decide(machine, key, data, token, now),
                 )

@@ -108,7 +108,7 @@ class DeadLetters:
                     await changed.wait()
                 continue
             if reason:
-                log.info("dead_letters_written_again", **source._asdict())
+                log.info("dead_letter_writes_resumed", **source._asdict())
             led.machine.on_dead_letters(runs)
             on_done()
             runs, reason, delays_s = [], "", backoff(RETRY_MIN_S, RETRY_MAX_S)
@@ -117,7 +117,7 @@ class DeadLetters:
         """Write the dead letters of some runs. May raise `KafkaError` or OSError."""
         settings = self._settings.of(source.group_id)
         if not settings.dead_letter_topic:
-            log.info("dead_letters_not_wanted", **source._asdict(), records=sum(run.size for run in runs))
+            log.info("dead_letters_skipped", **source._asdict(), records=sum(run.size for run in runs))
             return
         topic = await self._topic(settings.dead_letter_topic)
         index = source.target(len(topic.partitions))

@@ -36,7 +36,7 @@ READ_BYTES: Final = 1 << 20
 Acknowledgements = Mapping[TopicPartition, Sequence[Acknowledgement]]
 
 
-class Wanted(Struct, frozen=True, kw_only=True):
+class FetchParams(Struct, frozen=True, kw_only=True):
     """The parameters of a share fetch."""
 
     max_wait_ms: int
@@ -162,7 +162,7 @@ class ShareFetches:
             for kind, count in batch.counts(start):
                 self._counters.acknowledged_records[kind] += count
         outcome = None if number is None else led.outcome(number)
-        self._partitions.lock_begins(led)
+        self._partitions.arm_lock_timer(led)
         self._partitions.write(led)
         return outcome
 
@@ -177,7 +177,7 @@ class ShareFetches:
 
     # Records
 
-    async def fetch(self, key: SessionKey, session: ShareSession, wanted: Wanted) -> dict[TopicPartition, Fetched]:
+    async def fetch(self, key: SessionKey, session: ShareSession, wanted: FetchParams) -> dict[TopicPartition, Fetched]:
         """Acquire records from a session's partitions, waiting up to `max_wait_ms` for them.
 
         The result omits partitions that have neither records nor an error.
@@ -193,22 +193,22 @@ class ShareFetches:
                 are_all_loaded = await self._load(key, session, settings, wanted, led, found)
                 if self.sessions.get(key) is not session:
                     return found  # the session was closed or replaced, so it must not acquire records
-                is_patient = trio.current_time() < deadline and not found
-                if await self._acquire(key, session, settings, wanted, led, found, is_patient=is_patient):
+                may_wait = trio.current_time() < deadline and not found
+                if await self._acquire(key, session, settings, wanted, led, found, may_wait=may_wait):
                     return found
                 if not are_all_loaded:
                     continue
-                if not is_patient:
+                if not may_wait:
                     return found
                 await self._wait(led, settings, wanted, deadline)
                 settings = self.settings_of(key.group_id)
         finally:
             # This fetch may have consumed a wakeup without acquiring all available records.
             for one in led:
-                self._pass_on(one, settings)
+                self._wake_next(one, settings)
             self._retire(key.group_id)
 
-    def _pass_on(self, led: LedSharePartition, settings: ShareGroupSettings) -> None:
+    def _wake_next(self, led: LedSharePartition, settings: ShareGroupSettings) -> None:
         """Wake another fetch if records are still available."""
         if not led.is_being_read and led.error is None and self._next_offset(led, settings) is not None:
             led.wake()
@@ -218,7 +218,7 @@ class ShareFetches:
         key: SessionKey,
         session: ShareSession,
         settings: ShareGroupSettings,
-        wanted: Wanted,
+        wanted: FetchParams,
         led: list[LedSharePartition],
         found: dict[TopicPartition, Fetched],
     ) -> bool:
@@ -242,7 +242,7 @@ class ShareFetches:
                     are_all = False
                     break
             except (KafkaError, OSError) as error:
-                found[at] = Fetched(error=_as_kafkas(error))
+                found[at] = Fetched(error=_as_kafka_error(error))
         led[:] = loaded
         return are_all
 
@@ -251,14 +251,14 @@ class ShareFetches:
         key: SessionKey,
         session: ShareSession,
         settings: ShareGroupSettings,
-        wanted: Wanted,
+        wanted: FetchParams,
         led: Iterable[LedSharePartition],
         found: dict[TopicPartition, Fetched],
         *,
-        is_patient: bool,
+        may_wait: bool,
     ) -> bool:
         """Acquire available records. Return False if there is no result, or the fetch should wait for `min_bytes`."""
-        if is_patient and wanted.min_bytes > 1 and self._available(led, settings) < wanted.min_bytes:
+        if may_wait and wanted.min_bytes > 1 and self._available(led, settings) < wanted.min_bytes:
             return False
         bytes_left = min(wanted.max_bytes, self._fetch_bytes_max())
         records_left = wanted.max_records
@@ -268,9 +268,9 @@ class ShareFetches:
             at: TopicPartition = (one.key.topic_id, one.key.partition)
             try:
                 fetched = await self._acquire_of(key, session, settings, wanted, one, bytes_left, records_left)
-                self._pass_on(one, settings)
+                self._wake_next(one, settings)
             except (KafkaError, OSError) as error:
-                found[at] = Fetched(error=_as_kafkas(error))
+                found[at] = Fetched(error=_as_kafka_error(error))
                 continue
             if fetched.acquired:
                 found[at] = fetched
@@ -283,7 +283,7 @@ class ShareFetches:
         key: SessionKey,
         session: ShareSession,
         settings: ShareGroupSettings,
-        wanted: Wanted,
+        wanted: FetchParams,
         led: LedSharePartition,
         bytes_left: int,
         records_left: int,
@@ -317,7 +317,7 @@ class ShareFetches:
                 now_ms=now_ms(),
             )
             if acquired:
-                self._partitions.lock_begins(led)
+                self._partitions.arm_lock_timer(led)
                 self._counters.acquired_records += sum(one.size for one in acquired)
                 return Fetched(acquired=acquired, records=_slice(data, batches, acquired))
         return Fetched()
@@ -349,12 +349,12 @@ class ShareFetches:
         )
 
     async def _wait(
-        self, led: Sequence[LedSharePartition], settings: ShareGroupSettings, wanted: Wanted, deadline: float
+        self, led: Sequence[LedSharePartition], settings: ShareGroupSettings, wanted: FetchParams, deadline: float
     ) -> None:
         """Wait until records may be available or the deadline passes."""
         event = trio.Event()
         for one in led:
-            one.add_waiting(event, is_choosy=wanted.min_bytes > 1)
+            one.add_waiting(event, needs_min_bytes=wanted.min_bytes > 1)
         try:
             # Records that arrived before the watch began trigger no wakeup.
             if self._available([one for one in led if not one.is_being_read], settings) >= max(1, wanted.min_bytes):
@@ -366,7 +366,7 @@ class ShareFetches:
                 one.remove_waiting(event)
 
 
-def _as_kafkas(error: KafkaError | OSError) -> KafkaError:
+def _as_kafka_error(error: KafkaError | OSError) -> KafkaError:
     return error if isinstance(error, KafkaError) else KafkaError(code_of(error), str(error))
 
 

@@ -40,21 +40,21 @@ class ShareStateRouter:
         await self._here.ensure_topic()
 
     async def initialize_share_group_state(self, request: Any) -> Any:
-        return await self._spread(ApiKey.INITIALIZE_SHARE_GROUP_STATE, request)
+        return await self._route(ApiKey.INITIALIZE_SHARE_GROUP_STATE, request)
 
     async def read_share_group_state(self, request: Any) -> Any:
-        return await self._spread(ApiKey.READ_SHARE_GROUP_STATE, request)
+        return await self._route(ApiKey.READ_SHARE_GROUP_STATE, request)
 
     async def write_share_group_state(self, request: Any) -> Any:
-        return await self._spread(ApiKey.WRITE_SHARE_GROUP_STATE, request)
+        return await self._route(ApiKey.WRITE_SHARE_GROUP_STATE, request)
 
     async def delete_share_group_state(self, request: Any) -> Any:
-        return await self._spread(ApiKey.DELETE_SHARE_GROUP_STATE, request)
+        return await self._route(ApiKey.DELETE_SHARE_GROUP_STATE, request)
 
     async def read_share_group_state_summary(self, request: Any) -> Any:
-        return await self._spread(ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, request)
+        return await self._route(ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, request)
 
-    async def _spread(self, api: ApiKey, request: Any) -> Any:
+    async def _route(self, api: ApiKey, request: Any) -> Any:
         """Send each coordinator its part of the request, and merge the responses by topic."""
         by_leader: dict[int, dict[uuid.UUID, list[Any]]] = defaultdict(lambda: defaultdict(list))
         for topic in request.topics:
@@ -68,7 +68,7 @@ class ShareStateRouter:
         async def ask(leader: int, parts: dict[uuid.UUID, list[Any]]) -> None:
             kinds = {topic.topic_id: topic for topic in request.topics}
             topics = tuple(replace(kinds[topic_id], partitions=tuple(found)) for topic_id, found in parts.items())
-            response = await self._ask_one(api, leader, replace(request, topics=topics))
+            response = await self._send(api, leader, replace(request, topics=topics))
             for result in response.results:
                 known = results.get(result.topic_id)
                 before = () if known is None else known.partitions
@@ -85,7 +85,7 @@ class ShareStateRouter:
         except KafkaError:
             return self._node_id  # the local coordinator reports the error
 
-    async def _ask_one(self, api: ApiKey, leader: int, request: Any) -> Any:
+    async def _send(self, api: ApiKey, leader: int, request: Any) -> Any:
         """Send a request to one coordinator. Failures are returned as per-partition errors, not raised."""
         if leader == self._node_id:
             return await getattr(self._here, _METHODS[api])(request)

@@ -40,7 +40,7 @@ log = EventLog("share_partitions")
 LATEST_TIMESTAMP: Final = -1
 TICK_S: Final = 0.02
 """Minimum time between checks for expired locks, because each check scans all share partitions."""
-_FOR_A_WHILE: Final = frozenset(
+_TRANSIENT: Final = frozenset(
     {
         ErrorCode.COORDINATOR_NOT_AVAILABLE,
         ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
@@ -91,7 +91,7 @@ class LedSharePartition:
         self.leader_epoch = leader_epoch
         self.is_being_read = False
         """Whether a fetch is reading the log. A concurrent fetch would read the same records."""
-        self.has_letters_written = False
+        self.is_writing_dead_letters = False
         """Whether a task is writing or retrying its dead letters."""
         self.error: ErrorCode | None = None
         """The reason why the partition was evicted; None while it is loaded."""
@@ -99,45 +99,45 @@ class LedSharePartition:
         """The awaited results of pending writes, by write number."""
         self._waiting: dict[trio.Event, None] = {}
         """Fetches that wait for any record, oldest first."""
-        self._choosy: dict[trio.Event, None] = {}
+        self._waiting_for_min_bytes: dict[trio.Event, None] = {}
         """Fetches that wait for `min_bytes`."""
 
     # Waiting fetches
 
-    def add_waiting(self, event: trio.Event, *, is_choosy: bool) -> None:
+    def add_waiting(self, event: trio.Event, *, needs_min_bytes: bool) -> None:
         """Set `event` when there may be records to acquire.
 
         A fetch that `needs_min_bytes` may keep waiting, so all such fetches are woken. Of the others only the oldest is
         woken, and it wakes the next when it finishes.
         """
-        if not self._waiting and not self._choosy:
+        if not self._waiting and not self._waiting_for_min_bytes:
             self.native.watch()
-        (self._choosy if is_choosy else self._waiting)[event] = None
+        (self._waiting_for_min_bytes if needs_min_bytes else self._waiting)[event] = None
 
     def remove_waiting(self, event: trio.Event) -> None:
-        waiting = self._choosy if event in self._choosy else self._waiting
+        waiting = self._waiting_for_min_bytes if event in self._waiting_for_min_bytes else self._waiting
         if event in waiting:
             del waiting[event]
-            if not self._waiting and not self._choosy:
+            if not self._waiting and not self._waiting_for_min_bytes:
                 self.native.watch(False)
 
     def wake(self) -> None:
         """Wake the oldest waiting fetch, because all would find the same records, and those that need `min_bytes`."""
-        for event in self._choosy:
+        for event in self._waiting_for_min_bytes:
             event.set()
         if self._waiting:
             next(iter(self._waiting)).set()
 
     def wake_all(self) -> None:
         """Wake all waiting fetches."""
-        for event in (*self._waiting, *self._choosy):
+        for event in (*self._waiting, *self._waiting_for_min_bytes):
             event.set()
 
     # Waiting acknowledgements
 
     def is_idle(self) -> bool:
-        is_busy = self.machine.is_writing or self.is_being_read or self.has_letters_written
-        return not (is_busy or self._waiting or self._choosy)
+        is_busy = self.machine.is_writing or self.is_being_read or self.is_writing_dead_letters
+        return not (is_busy or self._waiting or self._waiting_for_min_bytes)
 
     def outcome(self, number: int) -> WriteOutcome:
         """Return the future result of the write that the state machine has just numbered."""
@@ -150,7 +150,7 @@ class LedSharePartition:
         if outcome is not None:
             outcome.settle(error)
 
-    def give_up(self, error: ErrorCode) -> None:
+    def on_evicted(self, error: ErrorCode) -> None:
         """Mark the partition as evicted, fail its pending writes and wake its fetches."""
         self.error = error
         while self._outcomes:
@@ -161,11 +161,11 @@ class LedSharePartition:
 class _Loading:
     """A share partition that is being read from the share coordinator."""
 
-    __slots__ = ("done", "is_void")
+    __slots__ = ("done", "is_stale")
 
     def __init__(self) -> None:
         self.done = trio.Event()
-        self.is_void = False
+        self.is_stale = False
         """Whether the partition was evicted during the load, which makes the result stale."""
 
 
@@ -259,7 +259,7 @@ class SharePartitions:
         moved = (key for key in self._known() if _leader_epoch(before, key) != _leader_epoch(after, key))
         self.forget(moved, ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
-    def lock_begins(self, led: LedSharePartition) -> None:
+    def arm_lock_timer(self, led: LedSharePartition) -> None:
         """Wake the timer if the partition now has the earliest lock deadline."""
         deadline_ms = led.machine.next_deadline_ms()
         if deadline_ms is not None and (self._timer_deadline_ms is None or deadline_ms < self._timer_deadline_ms):
@@ -269,7 +269,7 @@ class SharePartitions:
         """Evict share partitions. The next fetch reloads them."""
         for key in list(keys):
             if key in self._loading:
-                self._loading[key].is_void = True
+                self._loading[key].is_stale = True
             led = self._led.pop(key, None)
             if led is None:
                 continue
@@ -277,9 +277,9 @@ class SharePartitions:
             del of_partition[key]
             if not of_partition:
                 del self._of_partitions[led.topic, key.partition]
-            led.give_up(error)
+            led.on_evicted(error)
 
-    def forget_moved(self, group_id: str, topic_ids: Collection[uuid.UUID]) -> None:
+    def evict_topics(self, group_id: str, topic_ids: Collection[uuid.UUID]) -> None:
         """Evict a group's share partitions in these topics, because their state was reinitialized or deleted."""
         keys = [key for key in self._known() if key.group_id == group_id and key.topic_id in topic_ids]
         self.forget(keys, ErrorCode.FENCED_STATE_EPOCH)
@@ -316,7 +316,7 @@ class SharePartitions:
             loading = self._loading[key] = _Loading()
             try:
                 found = await self._load(key, settings)
-                if not loading.is_void:
+                if not loading.is_stale:
                     self._add(found)
                     self.write(found)
                     self._begin_letters(found)
@@ -335,7 +335,7 @@ class SharePartitions:
         try:
             state = await read_state(self._states, key, native, leader_epoch=leader_epoch)
         except KafkaError as error:
-            if error.code in _FOR_A_WHILE:
+            if error.code in _TRANSIENT:
                 raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, error.message) from None
             if error.code is ErrorCode.INVALID_REQUEST:
                 raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, error.message) from None
@@ -383,7 +383,7 @@ class SharePartitions:
         while write is not None and led.error is None:
             error = await self._write(led, write)
             led.on_written(write, error)
-            self.lock_begins(led)
+            self.arm_lock_timer(led)
             led.wake()
             self._begin_letters(led)
             if error is not ErrorCode.NONE:
@@ -394,7 +394,7 @@ class SharePartitions:
                     partition=led.key.partition,
                     error=error.name,
                 )
-                if error not in _FOR_A_WHILE and led.error is None:
+                if error not in _TRANSIENT and led.error is None:
                     self.forget((led.key,), error)
             write = led.machine.next_write()
         if led.error is None and not self.has_readers(led.key.group_id):
@@ -402,10 +402,10 @@ class SharePartitions:
 
     def _begin_letters(self, led: LedSharePartition) -> None:
         """Start writing the pending dead letters, if there are any."""
-        if self.write_letters is None or self._nursery is None or led.has_letters_written or led.error is not None:
+        if self.write_letters is None or self._nursery is None or led.is_writing_dead_letters or led.error is not None:
             return
         if led.machine.dead_letters():
-            led.has_letters_written = True
+            led.is_writing_dead_letters = True
             start_unless_stopped(self._nursery, self._write_letters, led, self.write_letters)
 
     async def _write_letters(
@@ -418,7 +418,7 @@ class SharePartitions:
             log.error("dead_letters_failed", group=led.key.group_id, topic=led.topic, error=error)
             self.forget((led.key,), ErrorCode.UNKNOWN_SERVER_ERROR)
         finally:
-            led.has_letters_written = False
+            led.is_writing_dead_letters = False
         if led.error is None and not self.has_readers(led.key.group_id):
             self._retire((led,))
 

@@ -49,11 +49,11 @@ async def read_state(
             if error.code is not ErrorCode.FENCED_LEADER_EPOCH:
                 raise
             state = await _read(states, key, leader_epoch)
-        await _cut(states, key, state, end_offset, leader_epoch=leader_epoch)
+        await _truncate(states, key, state, end_offset, leader_epoch=leader_epoch)
     return await _read(states, key, leader_epoch)
 
 
-async def _cut(
+async def _truncate(
     states: ShareStateRouter,
     key: ShareKey,
     state: PartitionResult,
@@ -76,7 +76,7 @@ async def _cut(
         if batch.first_offset < end_offset
     ]
     log.warning(
-        "share_state_cut",
+        "share_state_truncated",
         group=key.group_id,
         topic_id=key.topic_id,
         partition=key.partition,

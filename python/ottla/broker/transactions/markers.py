@@ -32,7 +32,7 @@ EndOffsets: TypeAlias = Callable[[int, TransactionEnd], Awaitable[None]]
 COMMIT_TIMEOUT_S: Final = 30
 """Maximum time for a marker to be committed. After it, the partition's result is REQUEST_TIMED_OUT."""
 
-_TO_BE_TRIED_AGAIN: Final = frozenset(
+_RETRIABLE: Final = frozenset(
     {ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR}
 )
 """Group coordinator errors that a transaction coordinator does not expect. They map to NOT_LEADER_OR_FOLLOWER."""
@@ -55,7 +55,7 @@ class _Waiting:
         self.error = error
         self.settled.set()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Settle the marker if it has been committed or lost."""
         try:
             if self.pending.is_committed():
@@ -103,7 +103,7 @@ class TransactionMarkers:
                     await waiting.settled.wait()
         finally:
             for waiting in appended:
-                self._forget(waiting)
+                self._unregister(waiting)
         return results | {waiting.at: waiting.error for waiting in appended}
 
     def _append(
@@ -126,7 +126,7 @@ class TransactionMarkers:
         waiting = _Waiting(at, partition, pending)
         self._waiting.setdefault(at, []).append(waiting)
         appended.append(waiting)
-        waiting.look()
+        waiting.poll()
         return waiting.error
 
     def is_open(self, at: TopicPartition, producer_id: int, producer_epoch: int) -> bool:
@@ -149,7 +149,7 @@ class TransactionMarkers:
                 await self._end_offsets(at[1], end)
                 results[at] = ErrorCode.NONE
             except KafkaError as error:
-                is_passing = error.code in _TO_BE_TRIED_AGAIN
+                is_passing = error.code in _RETRIABLE
                 results[at] = ErrorCode.NOT_LEADER_OR_FOLLOWER if is_passing else error.code
 
         if len(partitions) == 1:
@@ -159,7 +159,7 @@ class TransactionMarkers:
             for at in partitions:
                 nursery.start_soon(end_one, at)
 
-    def _forget(self, waiting: _Waiting) -> None:
+    def _unregister(self, waiting: _Waiting) -> None:
         waiting.partition.watch(False)
         here = self._waiting[waiting.at]
         here.remove(waiting)
@@ -169,7 +169,7 @@ class TransactionMarkers:
     def on_high_watermark(self, topic: str, partition: int) -> None:
         """Handle a change of a watched partition's high watermark, or the loss of appended records."""
         for waiting in self._waiting.get((topic, partition), ()):
-            waiting.look()
+            waiting.poll()
 
     def on_published(self, published: Published) -> None:
         """Fail the pending markers of partitions that are no longer served."""

@@ -29,7 +29,7 @@ from ottla.broker.transactions.verifier import (
     OFFSETS_ABORTABLE_FROM,
     OFFSETS_ADD_FROM,
     AddPartitions,
-    ask_coordinator,
+    add_or_verify_partitions,
     transaction_error,
 )
 from ottla.errors import ErrorCode, KafkaError
@@ -48,13 +48,13 @@ class TxnOffsetApi:
     async def handle_txn_offset_commit(
         self, context: RequestContext, request: TxnOffsetCommitRequest
     ) -> TxnOffsetCommitResponse:
-        accepted, refused = self._sort_out(context, request)
+        accepted, rejected = self._split_unknown(context, request)
 
         def key(topic: TxnOffsetCommitResponseTopic) -> object:
             return topic.topic_id if context.version >= _TOPIC_IDS_FROM else topic.name
 
         if not accepted.topics:
-            return TxnOffsetCommitResponse(topics=merged(refused, (), key))
+            return TxnOffsetCommitResponse(topics=merged(rejected, (), key))
         try:
             response = await self._commit(context, accepted)
         except KafkaError as failure:
@@ -62,15 +62,15 @@ class TxnOffsetApi:
             if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and context.version < _LOADING_KNOWN_FROM:
                 code = ErrorCode.COORDINATOR_NOT_AVAILABLE
             response = txn_commit_error(accepted, code)
-        return TxnOffsetCommitResponse(topics=merged(refused, response.topics, key))
+        return TxnOffsetCommitResponse(topics=merged(rejected, response.topics, key))
 
-    def _sort_out(
+    def _split_unknown(
         self, context: RequestContext, request: TxnOffsetCommitRequest
     ) -> tuple[TxnOffsetCommitRequest, list[TxnOffsetCommitResponseTopic]]:
         """Return the request for the existing partitions, with topic names resolved, and the errors for the rest."""
         image = self.metadata.image
         accepted: list[TxnOffsetCommitRequestTopic] = []
-        refused: list[TxnOffsetCommitResponseTopic] = []
+        rejected: list[TxnOffsetCommitResponseTopic] = []
         for asked in request.topics:
             error = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             if context.version >= _TOPIC_IDS_FROM:
@@ -83,14 +83,14 @@ class TxnOffsetApi:
             unknown = [p.partition_index for p in asked.partitions if p.partition_index not in existing]
             if unknown or topic is None:
                 partitions = [TxnOffsetCommitResponsePartition(partition_index=p, error_code=error) for p in unknown]
-                refused.append(
+                rejected.append(
                     TxnOffsetCommitResponseTopic(name=asked.name, topic_id=asked.topic_id, partitions=tuple(partitions))
                 )
             known = tuple(p for p in asked.partitions if p.partition_index in existing)
             if known:
                 assert topic is not None
                 accepted.append(replace(asked, name=topic.name, partitions=known))
-        return replace(request, topics=tuple(accepted)), refused
+        return replace(request, topics=tuple(accepted)), rejected
 
     async def _commit(self, context: RequestContext, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse:
         if not request.group_id:
@@ -107,7 +107,7 @@ class TxnOffsetApi:
                 unique_id="",
             )
 
-        answered = await self.groups.runtime.ask(
+        answered = await self.groups.runtime.write(
             partition,
             lambda machine, token, now: machine.transactional_offsets.commit(request, caller(token), producer, now),
         )
@@ -123,7 +123,7 @@ class TxnOffsetApi:
         guard = self.groups.begin_verification(partition, producer_id, epoch, supports_epoch_bump=adds)
         if guard:
             at = (CONSUMER_OFFSETS, partition)
-            answers = await ask_coordinator(
+            answers = await add_or_verify_partitions(
                 self.add_partitions,
                 request.transactional_id,
                 producer_id,

@@ -30,7 +30,7 @@ from ottla.errors import ErrorCode
 if TYPE_CHECKING:
     from ottla._protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
     from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-    from ottla.broker.transactions.core.ending import Ending
+    from ottla.broker.transactions.core.ending import PendingCompletion
     from ottla.broker.transactions.core.machine import TransactionMachine
     from ottla.broker.transactions.routing import MarkerRouter
 
@@ -43,9 +43,9 @@ WRITE_TIMEOUT_MS: Final = 5_000
 RETRY_MS_MIN: Final = 20
 RETRY_MS_MAX: Final = 1_000
 """Backoff between attempts to write markers."""
-ENDED_IN_A_TURN: Final = 16
+COMPLETIONS_PER_ITERATION: Final = 16
 """Transactions to complete per event loop iteration. Thousands may time out at once, at up to 1 ms each."""
-_REFUSALS: Final = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
+_REJECTIONS: Final = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
 ADDED_BY_BROKERS: Final = 2
 """The transaction.version at which a Produce request adds its partitions to the transaction (KIP-890)."""
 
@@ -81,13 +81,13 @@ class TransactionCoordinator:
         self._machine_config = transaction_config(config, image())
         self._is_alone = is_alone
         self._nursery: trio.Nursery | None = None
-        self._being_ended: set[Ending] = set()
-        self._turn = trio.CapacityLimiter(ENDED_IN_A_TURN)
+        self._completing: set[PendingCompletion] = set()
+        self._limiter = trio.CapacityLimiter(COMPLETIONS_PER_ITERATION)
         self.runtime: CoordinatorRuntime[TransactionMachine] = CoordinatorRuntime(
             TRANSACTION_STATE,
             self._new_machine,
             write_timeout_ms=WRITE_TIMEOUT_MS,
-            on_decided=self._take_endings,
+            on_decided=self._take_completions,
         )
         self.topic = CoordinatedTopic(
             TRANSACTION_STATE, self.runtime, plane=plane, node_id=node_id, image=image, create_topics=create_topics
@@ -145,7 +145,7 @@ class TransactionCoordinator:
         transactional_id = request.transactional_id or ""
         partition = self.partition_for(transactional_id)
         spare = await self._spare_producer_id(partition, transactional_id)
-        answered = await self.runtime.ask(
+        answered = await self.runtime.write(
             partition,
             lambda machine, token, now: machine.init_producer_id(request, token, now, spare_producer_id=spare),
         )
@@ -155,7 +155,7 @@ class TransactionCoordinator:
         """Commit or abort a transaction."""
         partition = self.partition_for(request.transactional_id)
         spare = await self._spare_producer_id(partition, request.transactional_id)
-        answered = await self.runtime.ask(
+        answered = await self.runtime.write(
             partition,
             lambda machine, token, now: machine.end(
                 request, token, now, client_version=client_version, spare_producer_id=spare
@@ -179,7 +179,7 @@ class TransactionCoordinator:
         client_version: int,
     ) -> ErrorCode:
         """Add partitions to a transaction, all or none."""
-        answered = await self.runtime.ask(
+        answered = await self.runtime.write(
             self.partition_for(transactional_id),
             lambda machine, token, now: machine.add_partitions(
                 transactional_id, producer_id, producer_epoch, partitions, token, now, client_version=client_version
@@ -215,72 +215,72 @@ class TransactionCoordinator:
 
     # Ending transactions
 
-    def _take_endings(self, partition: int, machine: TransactionMachine) -> None:
-        for ending in machine.take_endings():
-            if ending not in self._being_ended and self._nursery is not None:
-                self._being_ended.add(ending)
-                start_unless_stopped(self._nursery, self._carry_out, partition, ending)
+    def _take_completions(self, partition: int, machine: TransactionMachine) -> None:
+        for completion in machine.take_completions():
+            if completion not in self._completing and self._nursery is not None:
+                self._completing.add(completion)
+                start_unless_stopped(self._nursery, self._complete, partition, completion)
 
-    async def _carry_out(self, partition: int, ending: Ending) -> None:
+    async def _complete(self, partition: int, completion: PendingCompletion) -> None:
         epoch = self.topic.leader_epoch(partition)
         try:
-            await self._take_turn()
-            is_written = epoch is not None and await self._write_markers(partition, ending, epoch)
-            await self._take_turn()
+            await self._throttle()
+            is_written = epoch is not None and await self._write_markers(partition, completion, epoch)
+            await self._throttle()
         finally:
-            self._being_ended.discard(ending)
+            self._completing.discard(completion)
         if is_written:
-            self.runtime.command(partition, lambda machine, now: machine.complete(ending, now))
+            self.runtime.command(partition, lambda machine, now: machine.complete(completion, now))
         else:
             # This broker may have regained the shard, and skipped the transaction because this task was still running.
-            self.runtime.command(partition, lambda machine, now: machine.retry_ending(ending, now))
+            self.runtime.command(partition, lambda machine, now: machine.retry_completion(completion, now))
 
-    async def _take_turn(self) -> None:
+    async def _throttle(self) -> None:
         """Wait for an event loop iteration with spare capacity. Tasks that the limiter blocks run in a later one."""
-        async with self._turn:
+        async with self._limiter:
             pass
 
-    async def _write_markers(self, partition: int, ending: Ending, epoch: int) -> bool:
+    async def _write_markers(self, partition: int, completion: PendingCompletion, epoch: int) -> bool:
         """Write a transaction's markers, retrying until each partition has one or no longer needs one.
 
         Returns:
             False if the coordinator epoch has ended. Another coordinator may have completed the transaction since, and
             a marker with a newer epoch would then end the producer's next transaction.
         """
-        left = set(ending.partitions)
+        left = set(completion.partitions)
         told: Mapping[TopicPartition, ErrorCode] = {}
         delays_ms = backoff(RETRY_MS_MIN, RETRY_MS_MAX)
         while left:
             if self.topic.leader_epoch(partition) != epoch:
                 return False
             results = await self._markers.write(
-                producer_id=ending.producer_id,
-                producer_epoch=ending.producer_epoch,
-                commit=ending.commit,
+                producer_id=completion.producer_id,
+                producer_epoch=completion.producer_epoch,
+                commit=completion.commit,
                 coordinator_epoch=epoch,
-                transaction_version=ending.transaction_version,
+                transaction_version=completion.transaction_version,
                 partitions=sorted(left),
             )
-            left = {at for at, error in results.items() if not self._is_settled(at, error, ending)}
+            left = {at for at, error in results.items() if not self._is_settled(at, error, completion)}
             for at, error in results.items():
-                if error is not told.get(at, ErrorCode.NONE) and (at in left or error in _REFUSALS):
-                    about = {"transactional_id": ending.transactional_id, "topic": at[0], "partition": at[1]}
+                if error is not told.get(at, ErrorCode.NONE) and (at in left or error in _REJECTIONS):
+                    about = {"transactional_id": completion.transactional_id, "topic": at[0], "partition": at[1]}
                     log.warning("marker_not_written", reason=error.name, is_open=at in left, **about)
             told = results
             if left:
                 await trio.sleep(next(delays_ms) / 1000)
         return True
 
-    def _is_settled(self, at: TopicPartition, error: ErrorCode, ending: Ending) -> bool:
+    def _is_settled(self, at: TopicPartition, error: ErrorCode, completion: PendingCompletion) -> bool:
         """Return whether a partition no longer needs a marker."""
         if error is ErrorCode.NONE:
             return True
         if error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and self._image().partition(*at) is None:
             return True  # it was deleted
-        if error in _REFUSALS:
+        if error in _REJECTIONS:
             # Either the partition has a later marker of this producer, so the transaction is closed there, or a
             # manually sent marker had a bogus coordinator epoch, and the transaction is still open.
-            return not self._markers.is_open(at, ending.producer_id, ending.producer_epoch)
+            return not self._markers.is_open(at, completion.producer_id, completion.producer_epoch)
         return False
 
 

@@ -123,7 +123,7 @@ class TransactionVerifier:
         session_id, request_id, version, transactional_id, producer_id, producer_epoch, partitions = request
 
         try:
-            answers = await ask_coordinator(
+            answers = await add_or_verify_partitions(
                 self._add_partitions,
                 transactional_id,
                 producer_id,
@@ -143,7 +143,7 @@ class TransactionVerifier:
         self._plane.verified(session_id, request_id, refused)
 
 
-async def ask_coordinator(
+async def add_or_verify_partitions(
     add_partitions: AddPartitions,
     transactional_id: str,
     producer_id: int,
@@ -158,7 +158,7 @@ async def ask_coordinator(
     Adding retries briefly while the previous transaction is still completing, which is cheaper than making the client
     resend its records.
     """
-    patience_ms = config.integer("add.partitions.to.txn.retry.backoff.max.ms")
+    timeout_ms = config.integer("add.partitions.to.txn.retry.backoff.max.ms")
     backoff_ms = config.integer("add.partitions.to.txn.retry.backoff.ms")
     started_ms = now_ms()
     while True:
@@ -170,6 +170,6 @@ async def ask_coordinator(
         except KafkaError as error:
             answers = dict.fromkeys(partitions, error.code)
         is_concurrent = adds and ErrorCode.CONCURRENT_TRANSACTIONS in answers.values()
-        if not is_concurrent or now_ms() - started_ms >= patience_ms:
+        if not is_concurrent or now_ms() - started_ms >= timeout_ms:
             return answers
         await trio.sleep(backoff_ms / 1000)

@@ -3,27 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Protocol
 
-
-class SchemaError(ValueError):
-    """The text is not a valid schema in its format."""
-
-
-class ParsedSchema(Protocol):
-    """A successfully parsed schema."""
-
-    @property
-    def canonical(self) -> str:
-        """The text to store. Schemas with the same canonical text are identical."""
-
-    @property
-    def normalized(self) -> str:
-        """Like `canonical`, but independent of any order that has no meaning."""
-
-    def cannot_read(self, writer: ParsedSchema) -> list[str]:
-        """Return the reasons why this schema cannot read data written with `writer`; empty if it can."""
-
+from ottla.registry.formats.base import ParsedSchema
 
 Parse = Callable[[str, Mapping[str, str]], ParsedSchema]
 """Parses a schema's text, given the texts of its references by name, in dependency order."""

@@ -12,7 +12,7 @@ from avro.errors import AvroException
 from avro.name import Names
 from avro.schema import Schema, make_avsc_object
 
-from ottla.registry.formats import ParsedSchema, SchemaError
+from ottla.registry.formats.base import ParsedSchema, SchemaError
 from ottla.registry.records import from_json, to_json
 
 PRIMITIVES: Final = frozenset({"null", "boolean", "int", "long", "float", "double", "bytes", "string"})

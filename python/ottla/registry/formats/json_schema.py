@@ -13,7 +13,7 @@ from referencing import Registry, Resource
 from referencing.exceptions import Unresolvable
 from referencing.jsonschema import DRAFT7
 
-from ottla.registry.formats import ParsedSchema, SchemaError
+from ottla.registry.formats.base import ParsedSchema, SchemaError
 from ottla.registry.formats.json_comparison import Comparison, Subschema
 from ottla.registry.records import from_json, to_json
 

@@ -20,7 +20,7 @@ from proto_schema_parser import ast
 from proto_schema_parser.generator import Generator
 from proto_schema_parser.parser import Parser
 
-from ottla.registry.formats import ParsedSchema, SchemaError
+from ottla.registry.formats.base import ParsedSchema, SchemaError
 from ottla.registry.formats.protobuf_comparison import differences
 from ottla.registry.formats.protobuf_text import to_descriptor, to_syntax_tree
 

@@ -9,7 +9,7 @@ from google.protobuf import descriptor_pb2 as pb
 from google.protobuf.descriptor import FieldDescriptor
 from proto_schema_parser import ast
 
-from ottla.registry.formats import SchemaError
+from ottla.registry.formats.base import SchemaError
 
 Proto = pb.FieldDescriptorProto
 SCALARS: Final = {

@@ -96,7 +96,7 @@ def test_records_in_the_place_of_lost_ones_are_delivered(broker: BrokerProcess, 
     with member(broker) as other:
         assert other.fetch() == [(4, 12, 1)]
         assert other.acknowledge(4, 12, ACCEPT) is ErrorCode.NONE
-    assert "share_state_cut" in broker.output_path.read_text()
+    assert "share_state_truncated" in broker.output_path.read_text()
     broker.kill()
     broker.start()
     with member(broker) as third:

@@ -13,7 +13,7 @@ from ottla._protocol.messages.delete_acls import (
     DeleteAclsRequest,
     DeleteAclsResponse,
 )
-from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, RandomSource, Refused
+from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, RandomSource, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.held_records import AccessControlEntryRecord, RemoveAccessControlEntryRecord
 from ottla.broker.metadata.core.records import MetadataRecord
@@ -31,14 +31,14 @@ class AclControl:
 
     def create(self, request: CreateAclsRequest) -> ControllerResult[CreateAclsResponse]:
         """Create the requested ACLs that do not exist yet."""
-        known = {_content(acl) for acl in self._metadata.held_by(AccessControlEntryRecord)}
+        known = {_content(acl) for acl in self._metadata.records_of_type(AccessControlEntryRecord)}
         records: list[MetadataRecord] = []
         results = []
         for wanted in request.creations:
             try:
                 _check(wanted)
-            except Refused as refused:
-                results.append(AclCreationResult(error_code=refused.code, error_message=refused.message))
+            except Rejected as rejected:
+                results.append(AclCreationResult(error_code=rejected.code, error_message=rejected.message))
                 continue
             acl = AccessControlEntryRecord(
                 id=uuid.UUID(int=self._random.getrandbits(128), version=4),
@@ -59,7 +59,7 @@ class AclControl:
 
     def delete(self, request: DeleteAclsRequest) -> ControllerResult[DeleteAclsResponse]:
         """Delete the ACLs that match a filter. An ACL that matches several is reported for each and deleted once."""
-        acls = [(record, record.as_acl()) for record in self._metadata.held_by(AccessControlEntryRecord)]
+        acls = [(record, record.as_acl()) for record in self._metadata.records_of_type(AccessControlEntryRecord)]
         gone: dict[uuid.UUID, MetadataRecord] = {}
         results = []
         for wanted in request.filters:
@@ -108,10 +108,10 @@ def _content(acl: AccessControlEntryRecord) -> tuple[object, ...]:
 
 
 def _check(acl: AclCreation) -> None:
-    """Raise `Refused` if the ACL is invalid."""
+    """Raise `Rejected` if the ACL is invalid."""
 
-    def invalid(why: str) -> Refused:
-        return Refused(ErrorCode.INVALID_REQUEST, why)
+    def invalid(why: str) -> Rejected:
+        return Rejected(ErrorCode.INVALID_REQUEST, why)
 
     if acl.resource_type == ResourceType.CLUSTER and acl.resource_name != CLUSTER_NAME:
         raise invalid(f"The only resource of type CLUSTER is {CLUSTER_NAME}.")

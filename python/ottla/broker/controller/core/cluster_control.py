@@ -18,7 +18,7 @@ from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
 from ottla._protocol.messages.broker_registration import BrokerRegistrationRequest
 from ottla.broker.config import BrokerConfig
 from ottla.broker.controller.core.placement import UsableBroker
-from ottla.broker.controller.core.result import Refused
+from ottla.broker.controller.core.result import Rejected
 from ottla.broker.controller.core.sessions import BrokerSessions
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import BrokerRegistration
@@ -92,13 +92,13 @@ class ClusterControl:
         """Return the broker's registration if the epoch is current.
 
         Raises:
-            Refused: BROKER_ID_NOT_REGISTERED or STALE_BROKER_EPOCH.
+            Rejected: BROKER_ID_NOT_REGISTERED or STALE_BROKER_EPOCH.
         """
         broker = self._metadata.brokers.get(broker_id)
         if broker is None:
-            raise Refused(ErrorCode.BROKER_ID_NOT_REGISTERED, f"Broker {broker_id} is not registered.")
+            raise Rejected(ErrorCode.BROKER_ID_NOT_REGISTERED, f"Broker {broker_id} is not registered.")
         if broker.broker_epoch != broker_epoch:
-            raise Refused(
+            raise Rejected(
                 ErrorCode.STALE_BROKER_EPOCH,
                 f"Broker {broker_id} has epoch {broker.broker_epoch}, not {broker_epoch}: it has registered again.",
             )
@@ -108,19 +108,19 @@ class ClusterControl:
         """Return the registration record, which must be written at `next_offset`.
 
         Raises:
-            Refused: The registration is invalid or conflicts with the cluster.
+            Rejected: The registration is invalid or conflicts with the cluster.
         """
         broker_id, incarnation_id = request.broker_id, request.incarnation_id
         if request.cluster_id != self._cluster_id:
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INCONSISTENT_CLUSTER_ID,
                 f"This is cluster {self._cluster_id}, broker {broker_id} belongs to {request.cluster_id}: it has the "
                 "log directories or the controller addresses of another cluster.",
             )
         if incarnation_id is None:
-            raise Refused(ErrorCode.INVALID_REGISTRATION, "A broker must have an incarnation id.")
+            raise Rejected(ErrorCode.INVALID_REGISTRATION, "A broker must have an incarnation id.")
         if not request.listeners:
-            raise Refused(ErrorCode.INVALID_REGISTRATION, "A broker must have a listener.")
+            raise Rejected(ErrorCode.INVALID_REGISTRATION, "A broker must have a listener.")
         self._check_directories(broker_id, request.log_dirs)
         features = tuple(
             FeatureRange(
@@ -137,7 +137,7 @@ class ClusterControl:
             and known.incarnation_id != incarnation_id
             and self.sessions.holds_id(known, now_ms=now_ms)
         ):
-            raise Refused(
+            raise Rejected(
                 ErrorCode.DUPLICATE_BROKER_REGISTRATION,
                 f"Another broker with id {broker_id} is running. If it has just stopped, its session expires soon.",
             )
@@ -171,7 +171,7 @@ class ClusterControl:
                 if other.broker_id != broker_id and (shared := set(directories).intersection(other.log_dirs)):
                     wrong = f"has the log directory {shared.pop()}, which belongs to broker {other.broker_id}"
         if wrong is not None:
-            raise Refused(ErrorCode.INVALID_REGISTRATION, f"Broker {broker_id} {wrong}.")
+            raise Rejected(ErrorCode.INVALID_REGISTRATION, f"Broker {broker_id} {wrong}.")
 
     def _check_features(self, broker_id: int, offered: tuple[FeatureRange, ...]) -> None:
         ranges = {feature.name: feature for feature in offered}
@@ -179,7 +179,7 @@ class ClusterControl:
             feature = ranges.get(name)
             if feature is None or not feature.min_supported_version <= level <= feature.max_supported_version:
                 known = "does not support" if feature is None else f"supports up to {feature.max_supported_version}"
-                raise Refused(
+                raise Rejected(
                     ErrorCode.UNSUPPORTED_VERSION,
                     f"The cluster runs at level {level} of {name}, which broker {broker_id} {known}: "
                     "run a release that supports this level.",

@@ -42,7 +42,7 @@ from ottla.broker.config.group import (
     parse_client_metrics,
 )
 from ottla.broker.config.protection import check_protection
-from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, Refused
+from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE, SHARE_VERSION_FEATURE
 from ottla.broker.metadata.core.image import ConfigResource
@@ -98,11 +98,11 @@ class ConfigurationControl:
         return topic_setting(TOPIC_KEYS[name], overrides, self.effective_config())[0]
 
     def new_topic_configs(self, pairs: Iterable[tuple[str, str | None]]) -> dict[str, str]:
-        """Validate the configuration of a new topic, or raise `Refused`. If a key is repeated, the last value wins."""
+        """Validate the configuration of a new topic, or raise `Rejected`. If a key is repeated, the last value wins."""
         configs: dict[str, str] = {}
         for name, value in pairs:
             if value is None:
-                raise Refused(ErrorCode.INVALID_CONFIG, f"{name} has no value.")
+                raise Rejected(ErrorCode.INVALID_CONFIG, f"{name} has no value.")
             configs[name] = value
         if configs:
             self._check_topic_configs(configs)
@@ -133,8 +133,8 @@ class ConfigurationControl:
                 _check_values(changes)
                 self._check_resource(resource, count=counts[resource.type, resource.name])
                 records += self._altered(resource, changes, records_left=RECORDS_MAX - len(records))
-            except KafkaError as refused:
-                code, text = refused.code, refused.message
+            except KafkaError as rejected:
+                code, text = rejected.code, rejected.message
             responses.append(
                 incremental_alter_configs.AlterConfigsResourceResponse(
                     error_code=code, error_message=text, resource_type=resource.type, resource_name=resource.name
@@ -165,8 +165,8 @@ class ConfigurationControl:
                 unnamed = [name for name in self._metadata.config(*resource) if name not in named]
                 changes += [(name, Operation.DELETE, None) for name in unnamed]
                 records += self._altered(resource, changes, records_left=RECORDS_MAX - len(records))
-            except KafkaError as refused:
-                code, text = refused.code, refused.message
+            except KafkaError as rejected:
+                code, text = rejected.code, rejected.message
             responses.append(
                 alter_configs.AlterConfigsResourceResponse(
                     error_code=code, error_message=text, resource_type=resource.type, resource_name=resource.name
@@ -201,14 +201,14 @@ class ConfigurationControl:
 
     def _check_resource(self, resource: ConfigResource, *, count: int) -> None:
         if count > 1:
-            raise Refused(ErrorCode.INVALID_REQUEST, "The resource is named more than once.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, "The resource is named more than once.")
         if resource.type not in _KEYS:
-            raise Refused(ErrorCode.INVALID_REQUEST, f"Resources of type {resource.type} have no configuration here.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, f"Resources of type {resource.type} have no configuration here.")
         if resource.type == ResourceType.BROKER:
             self._check_broker(resource.name)
             return
         if not resource.name:
-            raise Refused(ErrorCode.INVALID_REQUEST, "Only brokers have a cluster-wide default; name the resource.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, "Only brokers have a cluster-wide default; name the resource.")
         if resource.type == ResourceType.TOPIC:
             check_topic_name(resource.name)
 
@@ -216,15 +216,15 @@ class ConfigurationControl:
         if not name:
             return
         if not name.isascii() or not name.isdigit():
-            raise Refused(ErrorCode.INVALID_REQUEST, f"A broker resource name must be a broker id, not {name!r}.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, f"A broker resource name must be a broker id, not {name!r}.")
         if int(name) not in self._metadata.brokers:
-            raise Refused(ErrorCode.INVALID_REQUEST, f"There is no broker {name}.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, f"There is no broker {name}.")
 
     def _altered(
         self, resource: ConfigResource, changes: Sequence[tuple[str, Operation, str | None]], *, records_left: int
     ) -> list[ConfigRecord]:
         if len({name for name, _, _ in changes}) != len(changes):
-            raise Refused(ErrorCode.INVALID_REQUEST, "A key is named more than once.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, "A key is named more than once.")
         before = self._metadata.config(*resource)
         after = dict(before)
         for name, operation, value in changes:
@@ -235,7 +235,7 @@ class ConfigurationControl:
                 after[name] = new
         self._check_configs(resource, after, changed=[name for name, _, _ in changes])
         if resource.type == ResourceType.TOPIC and resource.name not in self._metadata.topic_ids:
-            raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {resource.name}.")
+            raise Rejected(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {resource.name}.")
         # Broker settings are written even if unchanged, so that the broker reloads the files that they refer to.
         rewrite = resource.type == ResourceType.BROKER
         records = [
@@ -244,7 +244,7 @@ class ConfigurationControl:
             if after.get(name) != before.get(name) or (rewrite and name in after)
         ]
         if len(records) > records_left:
-            raise Refused(ErrorCode.POLICY_VIOLATION, f"One request may change at most {RECORDS_MAX} keys.")
+            raise Rejected(ErrorCode.POLICY_VIOLATION, f"One request may change at most {RECORDS_MAX} keys.")
         return records
 
     def _new_value(
@@ -256,7 +256,7 @@ class ConfigurationControl:
             return value
         key = _KEYS[resource.type].get(name)
         if key is None or key.type is not ConfigType.LIST:
-            raise Refused(ErrorCode.INVALID_CONFIG, f"{name} is not a list, so APPEND and SUBTRACT do not apply.")
+            raise Rejected(ErrorCode.INVALID_CONFIG, f"{name} is not a list, so APPEND and SUBTRACT do not apply.")
         entries = list(key.entries(key.default or "" if current is None else current))
         for entry in key.entries(value or ""):
             if operation is Operation.SUBTRACT and entry in entries:
@@ -280,7 +280,7 @@ class ConfigurationControl:
         except InvalidConfig as wrong:
             blames_request = resource.type == ResourceType.BROKER or isinstance(wrong, InvalidSubscription)
             code = ErrorCode.INVALID_REQUEST if blames_request else ErrorCode.INVALID_CONFIG
-            raise Refused(code, str(wrong)) from wrong
+            raise Rejected(code, str(wrong)) from wrong
 
     def _check_dead_letters(self, topic: str) -> None:
         """Raise `InvalidConfig` for a dead-letter topic that could not be written to. Kafka fails only on write."""
@@ -302,7 +302,7 @@ class ConfigurationControl:
                 configs, effective={key.name: topic_setting(key, {}, config)[0] for key in DESCRIBED_TOPIC_KEYS}
             )
         except InvalidConfig as wrong:
-            raise Refused(ErrorCode.INVALID_CONFIG, str(wrong)) from wrong
+            raise Rejected(ErrorCode.INVALID_CONFIG, str(wrong)) from wrong
 
     def _check_broker_configs(
         self, resource: ConfigResource, configs: Mapping[str, str], *, changed: Sequence[str]
@@ -312,10 +312,10 @@ class ConfigurationControl:
                 text = (
                     f"{MIN_ISR} must be set for all brokers, not for one, while eligible leader replicas are enabled."
                 )
-                raise Refused(ErrorCode.INVALID_CONFIG, text)
+                raise Rejected(ErrorCode.INVALID_CONFIG, text)
             if MIN_ISR not in configs:
                 text = f"{MIN_ISR} must be set for all brokers while eligible leader replicas are enabled."
-                raise Refused(ErrorCode.INVALID_CONFIG, text)
+                raise Rejected(ErrorCode.INVALID_CONFIG, text)
         for name in changed:
             key = BROKER_KEYS.get(name)
             if key is None:
@@ -360,11 +360,11 @@ def _check_listener_setting(name: str, text: str, *, for_all: bool) -> None:
 def _check_values(changes: Sequence[tuple[str, Operation, str | None]]) -> None:
     without = [name for name, operation, value in changes if value is None and operation is not Operation.DELETE]
     if without:
-        raise Refused(ErrorCode.INVALID_REQUEST, f"{', '.join(without)}: there is no value.")
+        raise Rejected(ErrorCode.INVALID_REQUEST, f"{', '.join(without)}: there is no value.")
 
 
 def _operation(number: int) -> Operation:
     try:
         return Operation(number)
     except ValueError:
-        raise Refused(ErrorCode.INVALID_REQUEST, f"There is no operation {number} on a key.") from None
+        raise Rejected(ErrorCode.INVALID_REQUEST, f"There is no operation {number} on a key.") from None

@@ -192,7 +192,7 @@ class Controller:
         acknowledged are on its disk.
 
         Raises:
-            Refused: The registration is rejected. The response has no field for an error message.
+            Rejected: The registration is rejected. The response has no field for an error message.
         """
         known = self.metadata.brokers.get(request.broker_id)
         record = self.cluster.register(request, next_offset=next_offset, now_ms=now_ms)
@@ -213,8 +213,8 @@ class Controller:
         broker_id, offset = request.broker_id, request.current_metadata_offset
         try:
             broker = self.cluster.check_broker_epoch(broker_id, request.broker_epoch)
-        except KafkaError as refused:
-            return ControllerResult(response=BrokerHeartbeatResponse(error_code=refused.code))
+        except KafkaError as rejected:
+            return ControllerResult(response=BrokerHeartbeatResponse(error_code=rejected.code))
         self.cluster.sessions.touch(broker_id, broker.incarnation_id, metadata_offset=offset, now_ms=now_ms)
         state = self.cluster.next_state(broker, request, leads_any=lambda: self.partitions.leads_any(broker_id))
         records: list[MetadataRecord] = []

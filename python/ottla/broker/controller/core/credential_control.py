@@ -12,7 +12,7 @@ from ottla._protocol.messages.alter_user_scram_credentials import (
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
-from ottla.broker.controller.core.result import ControllerResult, Refused
+from ottla.broker.controller.core.result import ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.held_records import RemoveUserScramCredentialRecord, UserScramCredentialRecord
 from ottla.broker.metadata.core.records import MetadataRecord
@@ -28,7 +28,7 @@ class CredentialControl:
     def alter(self, request: AlterUserScramCredentialsRequest) -> ControllerResult[AlterUserScramCredentialsResponse]:
         """Apply the changes and return one result per user. A user may appear only once in a request."""
         named = [deletion.name for deletion in request.deletions] + [new.name for new in request.upsertions]
-        known = {(c.name, c.mechanism) for c in self._metadata.held_by(UserScramCredentialRecord)}
+        known = {(c.name, c.mechanism) for c in self._metadata.records_of_type(UserScramCredentialRecord)}
         records: list[MetadataRecord] = []
         results: dict[str, AlterUserScramCredentialsResult] = {}
         changes: Sequence[ScramCredentialDeletion | ScramCredentialUpsertion] = (
@@ -40,11 +40,11 @@ class CredentialControl:
                 continue
             try:
                 if named.count(change.name) > 1:
-                    raise Refused(ErrorCode.DUPLICATE_RESOURCE, "A user can be changed only once in a request.")
+                    raise Rejected(ErrorCode.DUPLICATE_RESOURCE, "A user can be changed only once in a request.")
                 records.append(_record(change, known))
-            except Refused as refused:
+            except Rejected as rejected:
                 results[change.name] = AlterUserScramCredentialsResult(
-                    user=change.name, error_code=refused.code, error_message=refused.message
+                    user=change.name, error_code=rejected.code, error_message=rejected.message
                 )
             else:
                 results[change.name] = AlterUserScramCredentialsResult(user=change.name)
@@ -53,19 +53,19 @@ class CredentialControl:
 
 
 def _record(change: ScramCredentialDeletion | ScramCredentialUpsertion, known: set[tuple[str, int]]) -> MetadataRecord:
-    """Return the record for one change, or raise `Refused`."""
+    """Return the record for one change, or raise `Rejected`."""
     if not change.name:
-        raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, "The user name must not be empty.")
+        raise Rejected(ErrorCode.UNACCEPTABLE_CREDENTIAL, "The user name must not be empty.")
     mechanism = NAMES.get(change.mechanism)
     if mechanism is None:
-        raise Refused(ErrorCode.UNSUPPORTED_SASL_MECHANISM, f"There is no SCRAM mechanism {change.mechanism}.")
+        raise Rejected(ErrorCode.UNSUPPORTED_SASL_MECHANISM, f"There is no SCRAM mechanism {change.mechanism}.")
     if isinstance(change, ScramCredentialDeletion):
         if (change.name, change.mechanism) not in known:
-            raise Refused(ErrorCode.RESOURCE_NOT_FOUND, "There is no such credential.")
+            raise Rejected(ErrorCode.RESOURCE_NOT_FOUND, "There is no such credential.")
         return RemoveUserScramCredentialRecord(name=change.name, mechanism=change.mechanism)
     if not ITERATIONS_MIN <= change.iterations <= ITERATIONS_MAX:
         text = f"{change.iterations} iterations; there must be {ITERATIONS_MIN} to {ITERATIONS_MAX}."
-        raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, text)
+        raise Rejected(ErrorCode.UNACCEPTABLE_CREDENTIAL, text)
     credential = credential_of(mechanism, change.salted_password, salt=change.salt, iterations=change.iterations)
     return UserScramCredentialRecord(
         name=change.name,

@@ -41,7 +41,7 @@ from ottla.broker.config import (
     UpdateMode,
     topic_setting,
 )
-from ottla.broker.controller.core.result import Refused
+from ottla.broker.controller.core.result import Rejected
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.errors import ErrorCode, KafkaError
 
@@ -128,10 +128,10 @@ class ConfigDescriber(Struct, frozen=True, kw_only=True):
     ) -> DescribeConfigsResult:
         try:
             configs = self._configs(request, resource, cache)
-        except KafkaError as refused:
+        except KafkaError as rejected:
             return DescribeConfigsResult(
-                error_code=refused.code,
-                error_message=refused.message,
+                error_code=rejected.code,
+                error_message=rejected.message,
                 resource_type=resource.resource_type,
                 resource_name=resource.resource_name,
             )
@@ -165,7 +165,7 @@ class ConfigDescriber(Struct, frozen=True, kw_only=True):
         if resource.resource_type == ResourceType.TOPIC:
             check_topic_name(name)
             if name not in self.image.topic_ids:
-                raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {name}.")
+                raise Rejected(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {name}.")
             return self._topic_entries(self.image.config(ResourceType.TOPIC, name))
         if resource.resource_type == ResourceType.BROKER:
             if not name:
@@ -179,16 +179,16 @@ class ConfigDescriber(Struct, frozen=True, kw_only=True):
                 for logger, level in sorted(self.log_levels.items())
             )
         if not name:
-            raise Refused(ErrorCode.INVALID_REQUEST, "The resource has no name.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, "The resource has no name.")
         if resource.resource_type == ResourceType.CLIENT_METRICS:
             return _subscription_entries(self.image.config(ResourceType.CLIENT_METRICS, name))
         if resource.resource_type == ResourceType.GROUP:
             return self._group_entries(self.image.config(ResourceType.GROUP, name))
-        raise Refused(ErrorCode.INVALID_REQUEST, f"Resources of type {resource.resource_type} have no configuration.")
+        raise Rejected(ErrorCode.INVALID_REQUEST, f"Resources of type {resource.resource_type} have no configuration.")
 
     def _check_own_id(self, name: str) -> None:
         if name != str(self.node_id):
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INVALID_REQUEST, f"This is broker {self.node_id}; send the request to broker {name!r}."
             )
 

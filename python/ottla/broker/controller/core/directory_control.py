@@ -75,8 +75,8 @@ class DirectoryControl:
         """Handle AssignReplicasToDirs, like Kafka's ReplicationControlManager.handleAssignReplicasToDirs."""
         try:
             self._cluster.check_broker_epoch(request.broker_id, request.broker_epoch)
-        except KafkaError as refused:
-            return ControllerResult(response=AssignReplicasToDirsResponse(error_code=refused.code))
+        except KafkaError as rejected:
+            return ControllerResult(response=AssignReplicasToDirsResponse(error_code=rejected.code))
         records: list[MetadataRecord] = []
         directories = []
         for directory in request.directories:

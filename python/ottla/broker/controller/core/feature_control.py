@@ -15,7 +15,7 @@ from ottla._protocol.messages.update_features import (
 )
 from ottla.broker.config import BrokerConfig, ResourceType
 from ottla.broker.controller.core.configuration_control import MIN_ISR
-from ottla.broker.controller.core.result import ControllerResult, Refused
+from ottla.broker.controller.core.result import ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE, SUPPORTED_FEATURES, UNIMPLEMENTED_LEVELS
 from ottla.broker.metadata.core.records import (
@@ -64,9 +64,9 @@ class FeatureControl:
                 continue  # the voter set is always dynamic here; `kafka-features --release-version` requests this
             try:
                 self._check(update)
-            except Refused as refused:
-                text = f"Nothing was updated, because of {update.feature}: {refused.message}"
-                return ControllerResult(response=UpdateFeaturesResponse(error_code=refused.code, error_message=text))
+            except Rejected as rejected:
+                text = f"Nothing was updated, because of {update.feature}: {rejected.message}"
+                return ControllerResult(response=UpdateFeaturesResponse(error_code=rejected.code, error_message=text))
             if self._metadata.features.get(update.feature, 0) != update.max_version_level:
                 records[update.feature] = FeatureLevelRecord(
                     name=update.feature, feature_level=update.max_version_level
@@ -136,7 +136,7 @@ class FeatureControl:
             else:
                 wrong = self._unsupported_reason(update.feature, level)
         if wrong is not None:
-            raise Refused(ErrorCode.INVALID_UPDATE_VERSION, f"{wrong}.")
+            raise Rejected(ErrorCode.INVALID_UPDATE_VERSION, f"{wrong}.")
 
     def _unsupported_reason(self, feature: str, level: int) -> str | None:
         """Describe a node that does not support the level, if any. An unlisted feature is supported at level 0 only."""

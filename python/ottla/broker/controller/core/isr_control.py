@@ -40,8 +40,8 @@ class IsrControl:
     def alter_partition(self, request: AlterPartitionRequest) -> ControllerResult[AlterPartitionResponse]:
         try:
             self._cluster.check_broker_epoch(request.broker_id, request.broker_epoch)
-        except KafkaError as refused:
-            return ControllerResult(response=AlterPartitionResponse(error_code=refused.code))
+        except KafkaError as rejected:
+            return ControllerResult(response=AlterPartitionResponse(error_code=rejected.code))
         changed: dict[tuple[uuid.UUID | None, int], PartitionRegistration] = {}
         records: list[PartitionChangeRecord] = []
         topics = []

@@ -19,7 +19,7 @@ from ottla.broker.config import TOPIC_KEYS, topic_setting
 from ottla.broker.controller.core.cluster_control import ClusterControl
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
 from ottla.broker.controller.core.partition_change import ChangeContext, Election, Target, change_partition, without
-from ottla.broker.controller.core.result import ControllerResult, Refused
+from ottla.broker.controller.core.result import ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE
 from ottla.broker.metadata.core.image import BrokerRegistration, PartitionRegistration, TopicImage
@@ -229,11 +229,11 @@ class PartitionControl:
                 code, text = ErrorCode.NONE, None
                 try:
                     if election is None:
-                        raise Refused(ErrorCode.INVALID_REQUEST, f"There is no election type {request.election_type}.")
+                        raise Rejected(ErrorCode.INVALID_REQUEST, f"There is no election type {request.election_type}.")
                     if (name, index) not in records:
                         records[name, index] = self._elect(name, index, election)
-                except KafkaError as refused:
-                    code, text = refused.code, refused.message
+                except KafkaError as rejected:
+                    code, text = rejected.code, rejected.message
                 if not (everywhere and code is ErrorCode.ELECTION_NOT_NEEDED):
                     partition_results.append(PartitionResult(partition_id=index, error_code=code, error_message=text))
             results.append(ReplicaElectionResult(topic=name, partition_result=tuple(partition_results)))
@@ -247,9 +247,9 @@ class PartitionControl:
         topic = self._metadata.topic(name)
         partition = None if topic is None else topic.partitions.get(index)
         if topic is None or partition is None:
-            raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no partition {name}-{index}.")
+            raise Rejected(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no partition {name}-{index}.")
         if _needs_no_election(partition, election):
-            raise Refused(ErrorCode.ELECTION_NOT_NEEDED, f"{name}-{index} does not need an election.")
+            raise Rejected(ErrorCode.ELECTION_NOT_NEEDED, f"{name}-{index} does not need an election.")
         context = self.change_context(topic, partition)
         change = change_partition(topic.topic_id, index, partition, context, Target(), election=election)
         wanted = partition.preferred_leader if election is Election.PREFERRED else None
@@ -259,7 +259,7 @@ class PartitionControl:
                 if election is Election.PREFERRED
                 else ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE
             )
-            raise Refused(code, f"No replica of {name}-{index} that could take over is live.")
+            raise Rejected(code, f"No replica of {name}-{index} that could take over is live.")
         return change
 
 

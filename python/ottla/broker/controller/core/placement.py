@@ -14,22 +14,22 @@ from collections.abc import Container, Iterable, Sequence
 
 from msgspec import Struct
 
-from ottla.broker.controller.core.result import RandomSource, Refused, shuffled
+from ottla.broker.controller.core.result import RandomSource, Rejected, shuffled
 from ottla.errors import ErrorCode
 
 
 def check_replicas(replicas: Sequence[int], *, brokers: Container[int]) -> None:
-    """Validate a manual replica assignment for one partition, or raise `Refused`."""
+    """Validate a manual replica assignment for one partition, or raise `Rejected`."""
     if not replicas:
-        raise Refused(ErrorCode.INVALID_REPLICA_ASSIGNMENT, "An assignment names no broker.")
+        raise Rejected(ErrorCode.INVALID_REPLICA_ASSIGNMENT, "An assignment names no broker.")
     for broker_id, count in sorted(Counter(replicas).items()):
         if broker_id not in brokers:
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
                 f"An assignment names broker {broker_id}, which is not registered.",
             )
         if count > 1:
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"An assignment names broker {broker_id} more than once."
             )
 
@@ -84,7 +84,7 @@ def place_replicas(
     """Choose the replicas of new partitions, preferred leader first.
 
     Raises:
-        Refused: INVALID_REPLICATION_FACTOR if there are too few brokers.
+        Rejected: INVALID_REPLICATION_FACTOR if there are too few brokers.
     """
     by_rack: dict[str | None, list[UsableBroker]] = {}
     for broker in sorted(brokers, key=lambda broker: broker.broker_id):
@@ -92,12 +92,12 @@ def place_replicas(
     total = sum(len(members) for members in by_rack.values())
     live = sum(not broker.fenced for members in by_rack.values() for broker in members)
     if replication_factor > total:
-        raise Refused(
+        raise Rejected(
             ErrorCode.INVALID_REPLICATION_FACTOR,
             f"A replication factor of {replication_factor} needs as many brokers; {total} can take replicas.",
         )
     if not live:
-        raise Refused(ErrorCode.INVALID_REPLICATION_FACTOR, "All brokers are fenced, so no leader can be chosen.")
+        raise Rejected(ErrorCode.INVALID_REPLICATION_FACTOR, "All brokers are fenced, so no leader can be chosen.")
 
     placed = []
     racks: list[_Rack] = []

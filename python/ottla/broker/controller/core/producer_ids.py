@@ -25,8 +25,8 @@ class ProducerIdControl:
     def allocate(self, request: AllocateProducerIdsRequest) -> ControllerResult[AllocateProducerIdsResponse]:
         try:
             self._cluster.check_broker_epoch(request.broker_id, request.broker_epoch)
-        except KafkaError as refused:
-            return ControllerResult(response=AllocateProducerIdsResponse(error_code=refused.code))
+        except KafkaError as rejected:
+            return ControllerResult(response=AllocateProducerIdsResponse(error_code=rejected.code))
         start = self._metadata.next_producer_id
         if start > _PRODUCER_ID_MAX - BLOCK_LENGTH:
             return ControllerResult(response=AllocateProducerIdsResponse(error_code=ErrorCode.UNKNOWN_SERVER_ERROR))

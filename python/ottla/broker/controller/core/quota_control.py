@@ -11,7 +11,7 @@ from ottla._protocol.messages.alter_client_quotas import (
     AlterClientQuotasResponseEntityData,
     AlterClientQuotasResponseEntryData,
 )
-from ottla.broker.controller.core.result import ControllerResult, Refused
+from ottla.broker.controller.core.result import ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.held_records import ClientQuotaRecord, QuotaEntity
 from ottla.broker.metadata.core.records import MetadataRecord
@@ -27,7 +27,7 @@ class QuotaControl:
 
     def alter(self, request: AlterClientQuotasRequest) -> ControllerResult[AlterClientQuotasResponse]:
         """Apply the changes and return one result per entity. A rejected entry changes nothing."""
-        known = {quota.subject(): quota.value for quota in self._metadata.held_by(ClientQuotaRecord)}
+        known = {quota.subject(): quota.value for quota in self._metadata.records_of_type(ClientQuotaRecord)}
         records: list[MetadataRecord] = []
         entries = []
         seen: set[frozenset[tuple[str, str | None]]] = set()
@@ -44,8 +44,8 @@ class QuotaControl:
                     for record in _records(entry)
                     if (record.subject() in known if record.remove else known.get(record.subject()) != record.value)
                 ]
-            except Refused as refused:
-                code, message = refused.code, refused.message
+            except Rejected as rejected:
+                code, message = rejected.code, rejected.message
             entries.append(
                 AlterClientQuotasResponseEntryData(
                     error_code=code,
@@ -60,12 +60,12 @@ class QuotaControl:
         return ControllerResult(response=response, records=() if request.validate_only else records)
 
 
-def _invalid_request(why: str) -> Refused:
-    return Refused(ErrorCode.INVALID_REQUEST, why)
+def _invalid_request(why: str) -> Rejected:
+    return Rejected(ErrorCode.INVALID_REQUEST, why)
 
 
 def _check_entity(entry: AlterClientQuotasRequestEntryData) -> None:
-    """Raise `Refused` if the entity is invalid."""
+    """Raise `Rejected` if the entity is invalid."""
     kinds = [part.entity_type for part in entry.entity]
     if not kinds:
         raise _invalid_request("The quota entity is empty.")
@@ -83,7 +83,7 @@ def _check_entity(entry: AlterClientQuotasRequestEntryData) -> None:
 
 
 def _check_address(text: str) -> None:
-    """Raise `Refused` unless `text` is an IP address. Kafka also resolves host names, but their addresses change."""
+    """Raise `Rejected` unless `text` is an IP address. Kafka also resolves host names, but their addresses change."""
     try:
         ipaddress.ip_address(text)
     except ValueError:
@@ -91,7 +91,7 @@ def _check_address(text: str) -> None:
 
 
 def _records(entry: AlterClientQuotasRequestEntryData) -> list[ClientQuotaRecord]:
-    """Return the records for one entry, or raise `Refused`."""
+    """Return the records for one entry, or raise `Rejected`."""
     keys = KEYS_OF_IPS if entry.entity[0].entity_type == IP else KEYS_OF_CLIENTS
     if len({op.key for op in entry.ops}) != len(entry.ops):
         raise _invalid_request("A quota is named more than once.")

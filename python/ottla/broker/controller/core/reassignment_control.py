@@ -23,7 +23,7 @@ from ottla._protocol.messages.list_partition_reassignments import (
 from ottla.broker.controller.core.partition_change import RECOVERING, Election, Target, change_partition, without
 from ottla.broker.controller.core.partition_control import PartitionControl
 from ottla.broker.controller.core.placement import check_replicas
-from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, Refused
+from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import PartitionRegistration, TopicImage
 from ottla.broker.metadata.core.records import PartitionChangeRecord
@@ -49,16 +49,16 @@ class ReassignmentControl:
                 code, text = ErrorCode.NONE, None
                 try:
                     if len(records) >= RECORDS_MAX:
-                        raise Refused(
+                        raise Rejected(
                             ErrorCode.POLICY_VIOLATION, f"One request may move at most {RECORDS_MAX} partitions."
                         )
                     if records.get((topic.name, index)) is not None:
-                        raise Refused(ErrorCode.INVALID_REQUEST, f"{topic.name}-{index} is named more than once.")
+                        raise Rejected(ErrorCode.INVALID_REQUEST, f"{topic.name}-{index} is named more than once.")
                     records[topic.name, index] = self._alter_one(
                         topic.name, index, wanted.replicas, may_change_factor=request.allow_replication_factor_change
                     )
-                except KafkaError as refused:
-                    code, text = refused.code, refused.message
+                except KafkaError as rejected:
+                    code, text = rejected.code, rejected.message
                 partitions.append(
                     ReassignablePartitionResponse(partition_index=index, error_code=code, error_message=text)
                 )
@@ -73,17 +73,17 @@ class ReassignmentControl:
     def _alter_one(
         self, name: str, index: int, replicas: Sequence[int] | None, *, may_change_factor: bool
     ) -> PartitionChangeRecord | None:
-        """Start a reassignment, or cancel it if `replicas` is None. Raise `Refused` if that is not possible."""
+        """Start a reassignment, or cancel it if `replicas` is None. Raise `Rejected` if that is not possible."""
         topic = self._metadata.topic(name)
         partition = None if topic is None else topic.partitions.get(index)
         if topic is None or partition is None:
-            raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no partition {name}-{index}.")
+            raise Rejected(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no partition {name}-{index}.")
         if replicas is None:
             return self._cancel(topic, index, partition)
         check_replicas(replicas, brokers=self._metadata.brokers)
         factor = len(without(partition.replicas, partition.removing_replicas))
         if not may_change_factor and len(replicas) != factor:
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INVALID_REPLICATION_FACTOR,
                 f"{name}-{index} has {factor} replicas and would get {len(replicas)}, which the request forbids.",
             )
@@ -111,7 +111,7 @@ class ReassignmentControl:
     def _cancel(self, topic: TopicImage, index: int, partition: PartitionRegistration) -> PartitionChangeRecord | None:
         name = f"{topic.name}-{index}"
         if not (partition.adding_replicas or partition.removing_replicas):
-            raise Refused(ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, f"{name} is not being reassigned.")
+            raise Rejected(ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, f"{name} is not being reassigned.")
         context = self._partitions.change_context(topic, partition)
         replicas = without(partition.replicas, partition.adding_replicas)
         isr = without(partition.isr, partition.adding_replicas)
@@ -119,7 +119,7 @@ class ReassignmentControl:
         has_eligible = not partition.isr and not set(partition.eligible_leader_replicas).isdisjoint(replicas)
         if not isr and not has_eligible:
             if self._partitions.election(topic) is not Election.UNCLEAN:
-                raise Refused(
+                raise Rejected(
                     ErrorCode.INVALID_REPLICA_ASSIGNMENT,
                     f"Only replicas that were added are in sync in {name}: cancelling could lose records, and "
                     "unclean.leader.election.enable is false.",

@@ -34,7 +34,7 @@ from ottla.broker.config import BrokerConfig
 from ottla.broker.controller.core.cluster_control import ClusterControl
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
 from ottla.broker.controller.core.placement import check_replicas, place_replicas
-from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, RandomSource, Refused, random_topic_id
+from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, RandomSource, Rejected, random_topic_id
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.metadata.core.records import (
@@ -91,13 +91,13 @@ class ReplicationControl:
             try:
                 partitions += len(topic.assignments) or max(topic.num_partitions, 1)
                 if partitions > RECORDS_MAX:
-                    raise Refused(
+                    raise Rejected(
                         ErrorCode.POLICY_VIOLATION,
                         f"One request may create at most {RECORDS_MAX} partitions.",
                     )
                 new = self._create_topic(topic)
-            except KafkaError as refused:
-                results.append(_topic_failed(topic.name, refused.code, refused.message))
+            except KafkaError as rejected:
+                results.append(_topic_failed(topic.name, rejected.code, rejected.message))
             else:
                 results.append(new.result)
                 records += new.records
@@ -107,13 +107,13 @@ class ReplicationControl:
     def _create_topic(self, topic: CreatableTopic) -> _NewTopic:
         check_topic_name(topic.name)
         if topic.name == METADATA_TOPIC:
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INVALID_REQUEST, f"{topic.name} is reserved for the cluster metadata and cannot be created."
             )
         if topic.name in self._metadata.topic_ids:
-            raise Refused(ErrorCode.TOPIC_ALREADY_EXISTS, f"The topic {topic.name} already exists.")
+            raise Rejected(ErrorCode.TOPIC_ALREADY_EXISTS, f"The topic {topic.name} already exists.")
         if self._collisions[collision_key(topic.name)]:
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INVALID_TOPIC_EXCEPTION,
                 f"{topic.name} differs from an existing topic only in '.' and '_', which metrics do not tell apart.",
             )
@@ -142,11 +142,11 @@ class ReplicationControl:
         if topic.assignments:
             return self._manual_assignment(topic)
         if topic.replication_factor < -1 or topic.replication_factor == 0:
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INVALID_REPLICATION_FACTOR, "The replication factor must be positive, or -1 for the default."
             )
         if topic.num_partitions < -1 or topic.num_partitions == 0:
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INVALID_PARTITIONS, "The number of partitions must be positive, or -1 for the default."
             )
         partitions, factor = topic.num_partitions, topic.replication_factor
@@ -159,19 +159,19 @@ class ReplicationControl:
 
     def _manual_assignment(self, topic: CreatableTopic) -> list[tuple[int, ...]]:
         if topic.replication_factor != -1:
-            raise Refused(ErrorCode.INVALID_REQUEST, "With an assignment the replication factor must be -1.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, "With an assignment the replication factor must be -1.")
         if topic.num_partitions != -1:
-            raise Refused(ErrorCode.INVALID_REQUEST, "With an assignment the number of partitions must be -1.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, "With an assignment the number of partitions must be -1.")
         by_index: dict[int, tuple[int, ...]] = {}
         for entry in topic.assignments:
             if entry.partition_index in by_index:
-                raise Refused(
+                raise Rejected(
                     ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"Partition {entry.partition_index} is assigned twice."
                 )
             by_index[entry.partition_index] = entry.broker_ids
             self._check_replicas(entry.broker_ids, factor=len(topic.assignments[0].broker_ids))
         if sorted(by_index) != list(range(len(by_index))):
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT, "The assigned partitions must be numbered from 0 without a gap."
             )
         return [by_index[index] for index in range(len(by_index))]
@@ -179,7 +179,7 @@ class ReplicationControl:
     def _check_replicas(self, replicas: Sequence[int], *, factor: int) -> None:
         check_replicas(replicas, brokers=self._metadata.brokers)
         if len(replicas) != factor:
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
                 f"One partition is assigned {len(replicas)} replicas, others {factor}; all must have the same.",
             )
@@ -190,7 +190,7 @@ class ReplicationControl:
         isr = tuple(replica for replica in replicas if self._cluster.is_live(replica))
         if not isr:
             code = ErrorCode.INVALID_REPLICA_ASSIGNMENT if manual else ErrorCode.INVALID_REPLICATION_FACTOR
-            raise Refused(code, f"No replica of partition {index} is on a live broker.")
+            raise Rejected(code, f"No replica of partition {index} is on a live broker.")
         return PartitionRecord(
             partition_id=index,
             topic_id=topic_id,
@@ -225,8 +225,8 @@ class ReplicationControl:
             reported.add(key)
             try:
                 topic = self._topic_to_delete(state, count=count)
-            except KafkaError as refused:
-                results.append(_deletion_failed(state, refused.code, refused.message))
+            except KafkaError as rejected:
+                results.append(_deletion_failed(state, rejected.code, rejected.message))
                 continue
             if topic.topic_id in (by_name_too if state.name is None else ids):
                 if state.name is None:  # one result for both entries, and neither takes effect
@@ -243,20 +243,20 @@ class ReplicationControl:
 
     def _topic_to_delete(self, state: DeleteTopicState, *, count: int) -> TopicImage:
         if state.name is not None and state.topic_id is not None:
-            raise Refused(ErrorCode.INVALID_REQUEST, "A topic is deleted by name or by id, not by both.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, "A topic is deleted by name or by id, not by both.")
         if state.name is None and state.topic_id is None:
-            raise Refused(ErrorCode.INVALID_REQUEST, "Neither a name nor an id is given.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, "Neither a name nor an id is given.")
         if count > 1:
-            raise Refused(ErrorCode.INVALID_REQUEST, "The topic is named more than once.")
+            raise Rejected(ErrorCode.INVALID_REQUEST, "The topic is named more than once.")
         if state.name is not None:
             topic = self._metadata.topic(state.name)
             if topic is None:
-                raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {state.name}.")
+                raise Rejected(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {state.name}.")
             return topic
         assert state.topic_id is not None
         found = self._metadata.topics.get(state.topic_id)
         if found is None:
-            raise Refused(ErrorCode.UNKNOWN_TOPIC_ID, f"There is no topic with id {state.topic_id}.")
+            raise Rejected(ErrorCode.UNKNOWN_TOPIC_ID, f"There is no topic with id {state.topic_id}.")
         return found
 
     def create_partitions(self, request: CreatePartitionsRequest) -> ControllerResult[CreatePartitionsResponse]:
@@ -272,8 +272,8 @@ class ReplicationControl:
                 continue
             try:
                 new = self._grow(topic, records_left=RECORDS_MAX - len(records))
-            except KafkaError as refused:
-                results.append(_growth_failed(topic.name, refused.code, refused.message))
+            except KafkaError as rejected:
+                results.append(_growth_failed(topic.name, rejected.code, rejected.message))
             else:
                 records += new
                 results.append(CreatePartitionsTopicResult(name=topic.name))
@@ -283,16 +283,16 @@ class ReplicationControl:
     def _grow(self, wanted: CreatePartitionsTopic, *, records_left: int) -> list[PartitionRecord]:
         topic = self._metadata.topic(wanted.name)
         if topic is None:
-            raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {wanted.name}.")
+            raise Rejected(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {wanted.name}.")
         now = len(topic.partitions)
         if wanted.count <= now:
-            raise Refused(
+            raise Rejected(
                 ErrorCode.INVALID_PARTITIONS,
                 f"The topic has {now} partitions; the new count must be higher, not {wanted.count}.",
             )
         added = wanted.count - now
         if added > records_left:
-            raise Refused(ErrorCode.POLICY_VIOLATION, f"One request may create at most {RECORDS_MAX} partitions.")
+            raise Rejected(ErrorCode.POLICY_VIOLATION, f"One request may create at most {RECORDS_MAX} partitions.")
         factor = len(topic.partitions[0].replicas)
         if wanted.assignments is None:
             assignment = place_replicas(
@@ -301,7 +301,7 @@ class ReplicationControl:
         else:
             assignment = [entry.broker_ids for entry in wanted.assignments]
             if len(assignment) != added:
-                raise Refused(
+                raise Rejected(
                     ErrorCode.INVALID_REPLICA_ASSIGNMENT,
                     f"{added} partitions are to be added, {len(assignment)} are assigned.",
                 )

@@ -29,7 +29,7 @@ class ControllerResult(Struct, Generic[R], frozen=True, kw_only=True):
     records: Sequence[MetadataRecord] = ()
 
 
-class Refused(KafkaError):
+class Rejected(KafkaError):
     """The rejection of one item of a request, such as a topic or a resource. It always has an error message."""
 
     def __init__(self, code: ErrorCode, message: str) -> None:

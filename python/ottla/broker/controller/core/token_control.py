@@ -84,7 +84,9 @@ class TokenControl:
 
     def expire(self, request: ExpireTokensRequest) -> ControllerResult[ExpireTokensResponse]:
         """Remove the expired tokens."""
-        expired = [t for t in self._metadata.held_by(DelegationTokenRecord) if t.expiration_timestamp < request.wall_ms]
+        expired = [
+            t for t in self._metadata.records_of_type(DelegationTokenRecord) if t.expiration_timestamp < request.wall_ms
+        ]
         return ControllerResult(
             response=ExpireTokensResponse(),
             records=[RemoveDelegationTokenRecord(token_id=token.token_id) for token in expired],
@@ -178,7 +180,7 @@ class TokenControl:
     def _token(self, given: bytes, secret: str) -> DelegationTokenRecord | None:
         """Return the token that has this HMAC."""
         found = None
-        for token in self._metadata.held_by(DelegationTokenRecord):
+        for token in self._metadata.records_of_type(DelegationTokenRecord):
             if hmac.compare_digest(hmac_of(token.token_id, secret), given):
                 found = token
         return found

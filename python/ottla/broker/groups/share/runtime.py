@@ -100,12 +100,12 @@ class ShareGroups:
 
     def _start_initializing(self, partition: int, asked: StatesInitializing) -> None:
         if self._nursery is not None:
-            start_unless_stopped(self._nursery, self._carry_out, partition, asked)
+            start_unless_stopped(self._nursery, self._initialize_and_report, partition, asked)
 
-    async def _carry_out(self, partition: int, asked: StatesInitializing) -> None:
+    async def _initialize_and_report(self, partition: int, asked: StatesInitializing) -> None:
         offsets = {topic_id: dict.fromkeys(topic.partitions, -1) for topic_id, topic in asked.topics.items()}
         errors = await self._initialize(asked.group_id, asked.state_epoch, offsets)
-        self._note(partition, asked.group_id, asked.topics, errors)
+        self._report(partition, asked.group_id, asked.topics, errors)
 
     async def _initialize(
         self, group_id: str, state_epoch: int, offsets: Mapping[uuid.UUID, Mapping[int, int]]
@@ -129,19 +129,19 @@ class ShareGroups:
             return {(topic_id, i): error.code for topic_id, starts in offsets.items() for i in starts}
         return _errors(response.results)
 
-    def _note(self, partition: int, group_id: str, topics: Mapping[uuid.UUID, NamedSet], errors: Errors) -> None:
+    def _report(self, partition: int, group_id: str, topics: Mapping[uuid.UUID, NamedSet], errors: Errors) -> None:
         """Report to the group coordinator which share partitions were initialized."""
-        begun, failed = _begun_and_failed(group_id, topics, errors)
+        begun, failed = _split_by_result(group_id, topics, errors)
         self._groups.runtime.command(
             partition, lambda machine, _: machine.share_heartbeats.initialized(group_id, begun, failed)
         )
 
-    async def _note_and_wait(
+    async def _report_and_wait(
         self, partition: int, group_id: str, topics: Mapping[uuid.UUID, NamedSet], errors: Errors
     ) -> None:
         """Report the result to the group coordinator, and wait until it is committed."""
-        begun, failed = _begun_and_failed(group_id, topics, errors)
-        await self._groups.runtime.ask(
+        begun, failed = _split_by_result(group_id, topics, errors)
+        await self._groups.runtime.write(
             partition,
             lambda machine, token, _: machine.share_heartbeats.initialized(group_id, begun, failed).write(
                 (), Reply(token)
@@ -157,7 +157,7 @@ class ShareGroups:
         partition = self._groups.partition_for(request.group_id)
         moved = cast(
             "Moved",
-            await self._groups.runtime.ask(
+            await self._groups.runtime.write(
                 partition, lambda machine, token, _: machine.share_states.alter(request, caller._replace(token=token))
             ),
         )
@@ -165,7 +165,7 @@ class ShareGroups:
             return moved.response
         errors = await self._initialize(request.group_id, moved.state_epoch, moved.offsets)
         self._on_moved(request.group_id, moved.offsets.keys())
-        await self._note_and_wait(partition, request.group_id, moved.topics, errors)
+        await self._report_and_wait(partition, request.group_id, moved.topics, errors)
         return replace(
             moved.response, responses=tuple(_with_errors(topic, errors) for topic in moved.response.responses)
         )
@@ -181,7 +181,7 @@ class ShareGroups:
         names = list(dict.fromkeys(topic.topic_name for topic in request.topics))
         found = cast(
             "Forgotten",
-            await self._groups.runtime.ask(
+            await self._groups.runtime.write(
                 partition,
                 lambda machine, token, _: machine.share_states.begin_offset_deletion(
                     group_id, names, caller._replace(token=token)
@@ -192,7 +192,7 @@ class ShareGroups:
             return DeleteShareGroupOffsetsResponse(error_code=found.error, error_message=found.message)
         errors = await self._delete(group_id, found.topics)
         by_topic = {topic_id: error for (topic_id, _), error in errors.items()}
-        await self._groups.runtime.ask(
+        await self._groups.runtime.write(
             partition,
             lambda machine, token, _: machine.share_states.end_offset_deletion(
                 group_id, found.topics.keys() - by_topic.keys(), caller._replace(token=token)
@@ -209,11 +209,11 @@ class ShareGroups:
         ]
         return DeleteShareGroupOffsetsResponse(responses=(*answers, *found.refused))
 
-    async def forget(self, group_id: str, caller: Caller) -> ErrorCode:
+    async def delete_state(self, group_id: str, caller: Caller) -> ErrorCode:
         """Delete the share state, if any, of a group that is being deleted. May raise `KafkaError`."""
         found = cast(
             "Forgotten",
-            await self._groups.runtime.ask(
+            await self._groups.runtime.write(
                 self._groups.partition_for(group_id),
                 lambda machine, token, _: machine.share_states.begin_deletion(group_id, caller._replace(token=token)),
             ),
@@ -296,7 +296,7 @@ class ShareGroups:
         return replace(found, lag=end - result.start_offset - result.delivery_complete_count)
 
 
-def _begun_and_failed(
+def _split_by_result(
     group_id: str, topics: Mapping[uuid.UUID, NamedSet], errors: Errors
 ) -> tuple[dict[uuid.UUID, NamedSet], dict[uuid.UUID, NamedSet]]:
     """Split the partitions into initialized and failed ones, and log the failures."""

@@ -170,7 +170,7 @@ class MetadataDelta:
     def held(self) -> Mapping[str, Mapping[Hashable, KeyedRecord]]:
         return {kind: records.now for kind, records in self._held.items()}
 
-    def held_by(self, kind: type[HeldT]) -> Iterable[HeldT]:
+    def records_of_type(self, kind: type[HeldT]) -> Iterable[HeldT]:
         """Return the ACLs, quotas, credentials or tokens, depending on `kind`."""
         records = self._held.get(kind.__holds__)
         return cast("Iterable[HeldT]", () if records is None else records.now.values())

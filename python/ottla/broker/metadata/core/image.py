@@ -260,7 +260,7 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
         """Return one collection by key. If it is unchanged, this is the same object as in the previous image."""
         return self.held.get(kind.__holds__, _NO_RECORDS)
 
-    def held_by(self, kind: type[HeldT]) -> Iterable[HeldT]:
+    def records_of_type(self, kind: type[HeldT]) -> Iterable[HeldT]:
         """Return the records of one collection, typed as `kind`."""
         return cast("Iterable[HeldT]", self.records_by_key(kind).values())
 

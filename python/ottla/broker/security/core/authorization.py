@@ -47,7 +47,7 @@ class Denial(NamedTuple):
 
 
 @dataclass(slots=True, kw_only=True)
-class Asked:
+class AuthorizationContext:
     """The context for authorizing one request: its API, its sender and the authorizer.
 
     Attributes:
@@ -113,7 +113,7 @@ class Verdict(NamedTuple):
     """Builds the final response from the handler's response, or from None if the handler was skipped."""
 
 
-Rule = Callable[[Asked, Any], Verdict]
+Rule = Callable[[AuthorizationContext, Any], Verdict]
 
 
 def respond(response: Any) -> Verdict:
@@ -124,7 +124,7 @@ def respond(response: Any) -> Verdict:
 # Common rule types
 
 
-def anybody(_context: Asked, request: Any) -> Verdict:
+def anybody(_context: AuthorizationContext, request: Any) -> Verdict:
     """Allow every client. The handler may do its own authorization."""
     return Verdict(request)
 
@@ -132,7 +132,7 @@ def anybody(_context: Asked, request: Any) -> Verdict:
 def cluster(*operations: Operation, in_full: bool = False) -> Rule:
     """Return a rule that requires one of these operations on the cluster."""
 
-    def check(context: Asked, request: Any) -> Verdict:
+    def check(context: AuthorizationContext, request: Any) -> Verdict:
         last = operations[-1]
         if any(context.allows(o, CLUSTER, CLUSTER_NAME, is_requested=o is last) for o in operations):
             return Verdict(request)
@@ -144,7 +144,7 @@ def cluster(*operations: Operation, in_full: bool = False) -> Rule:
 def whole(operation: Operation, kind: ResourceType, name: str) -> Rule:
     """Return a rule for a request about one resource, whose name is in the field `name`."""
 
-    def check(context: Asked, request: Any) -> Verdict:
+    def check(context: AuthorizationContext, request: Any) -> Verdict:
         if context.allows(operation, kind, getattr(request, name) or ""):
             return Verdict(request)
         return respond(context.refuse(request, ERROR_OF[kind]))
@@ -164,7 +164,7 @@ def each(
             identified by `topic_id`.
     """
 
-    def check(context: Asked, request: Any) -> Verdict:
+    def check(context: AuthorizationContext, request: Any) -> Verdict:
         wanted: Sequence[Any] = getattr(request, entries) or ()
         allowed: dict[str, bool] = {}
         kept: list[Any] = []
@@ -190,7 +190,7 @@ def each(
     return check
 
 
-def name_in(context: Asked, entry: Any, name: str) -> str | None:
+def name_in(context: AuthorizationContext, entry: Any, name: str) -> str | None:
     topic_id = getattr(entry, "topic_id", None)
     found: str | None = getattr(entry, name, None)
     return context.topic_name(topic_id) if topic_id is not None else found or ""
@@ -199,7 +199,7 @@ def name_in(context: Asked, entry: Any, name: str) -> str | None:
 def both(*rules: Rule) -> Rule:
     """Return a rule that applies all of `rules` in order."""
 
-    def check(context: Asked, request: Any) -> Verdict:
+    def check(context: AuthorizationContext, request: Any) -> Verdict:
         finishes: list[Callable[[Any], Any]] = []
         for rule in rules:
             request, finish = rule(context, request)
@@ -224,7 +224,7 @@ def both(*rules: Rule) -> Rule:
 def described(rule: Rule, kind: ResourceType, array: str, *, name: str, operations: str) -> Rule:
     """Extend `rule` to fill in the authorized operations of each described resource, if the client requested them."""
 
-    def check(context: Asked, request: Any) -> Verdict:
+    def check(context: AuthorizationContext, request: Any) -> Verdict:
         request, finish = rule(context, request)
 
         def show(response: Any) -> Any:
@@ -247,7 +247,7 @@ def described(rule: Rule, kind: ResourceType, array: str, *, name: str, operatio
 def shown(operation: Operation, kind: ResourceType, array: str, name: str) -> Rule:
     """Return a rule that allows every client, but lists only the resources on which `operation` is allowed."""
 
-    def check(context: Asked, request: Any) -> Verdict:
+    def check(context: AuthorizationContext, request: Any) -> Verdict:
         def finish(response: Any) -> Any:
             entries = getattr(response, array) or ()
             seen = tuple(e for e in entries if context.allows(operation, kind, getattr(e, name), is_requested=False))

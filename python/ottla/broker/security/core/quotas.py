@@ -35,7 +35,7 @@ _ABSENT: Final = ""
 """Marks an entity type that is not part of the quota. Real entities have a name, or None for the default."""
 
 
-class Sharer(NamedTuple):
+class QuotaGroup(NamedTuple):
     """The clients that share one quota and are metered together. An empty name matches all."""
 
     key: str
@@ -47,18 +47,18 @@ class QuotaGroupCache(Generic[T]):
     """An LRU cache with a value per quota group. It is bounded because clients may use a new client id every time."""
 
     def __init__(self, bytes_max: int = 32 << 20) -> None:
-        self.values: OrderedDict[Sharer, T] = OrderedDict()
+        self.values: OrderedDict[QuotaGroup, T] = OrderedDict()
         """The entries, most recently used last."""
         self._bytes_max = bytes_max
         self._bytes = 0
 
-    def get(self, sharer: Sharer, make: Callable[[], T]) -> T:
+    def get(self, group: QuotaGroup, make: Callable[[], T]) -> T:
         """Return the group's value, creating it if necessary."""
-        if sharer not in self.values:
-            self.values[sharer] = make()
-            self._bytes += _size(sharer)
-        self.values.move_to_end(sharer)
-        return self.values[sharer]
+        if group not in self.values:
+            self.values[group] = make()
+            self._bytes += _size(group)
+        self.values.move_to_end(group)
+        return self.values[group]
 
     def trim(self) -> bool:
         """If the size limit is exceeded, evict the least recently used half and return True."""
@@ -69,9 +69,9 @@ class QuotaGroupCache(Generic[T]):
         return True
 
 
-def _size(sharer: Sharer) -> int:
+def _size(group: QuotaGroup) -> int:
     """Estimate the size in bytes of a quota group and its meter."""
-    return 600 + len(sharer.user) + len(sharer.client_id)
+    return 600 + len(group.user) + len(group.client_id)
 
 
 class Quotas:
@@ -90,7 +90,7 @@ class Quotas:
     def __bool__(self) -> bool:
         return bool(self._values)
 
-    def find(self, key: str, user: str, client_id: str) -> tuple[Sharer, float] | None:
+    def find(self, key: str, user: str, client_id: str) -> tuple[QuotaGroup, float] | None:
         """Return the group that a client is metered in and its quota, or None if no quota applies."""
         for of_user, of_client in (
             (user, client_id),
@@ -104,7 +104,9 @@ class Quotas:
         ):
             value = self._values.get((key, of_user, of_client))
             if value is not None:
-                return Sharer(key, "" if of_user == _ABSENT else user, "" if of_client == _ABSENT else client_id), value
+                return QuotaGroup(
+                    key, "" if of_user == _ABSENT else user, "" if of_client == _ABSENT else client_id
+                ), value
         return None
 
     def connections_per_second(self, address: str) -> float | None:

@@ -18,7 +18,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.broker.security.core.authorization import (
     ERROR_OF,
     NOT_REQUESTED,
-    Asked,
+    AuthorizationContext,
     Rule,
     Verdict,
     anybody,
@@ -42,7 +42,7 @@ TRANSACTIONAL_ID = ResourceType.TRANSACTIONAL_ID
 # API-specific rules
 
 
-def metadata(context: Asked, request: Any) -> Verdict:
+def metadata(context: AuthorizationContext, request: Any) -> Verdict:
     """Require DESCRIBE on each topic, and CREATE to auto-create one that does not exist."""
     topics = request.topics
     is_all = topics is None or (context.version == 0 and not topics)
@@ -86,18 +86,18 @@ def metadata(context: Asked, request: Any) -> Verdict:
     return Verdict(request, finish)
 
 
-def _may_describe(context: Asked, topic: str | None) -> bool:
+def _may_describe(context: AuthorizationContext, topic: str | None) -> bool:
     return topic is None or context.allows(Operation.DESCRIBE, TOPIC, topic, is_requested=False)
 
 
-def _with_cluster_operations(context: Asked, response: Any, *, is_wanted: bool) -> Any:
+def _with_cluster_operations(context: AuthorizationContext, response: Any, *, is_wanted: bool) -> Any:
     if not is_wanted:
         return response
     may_know = context.allows(Operation.DESCRIBE, CLUSTER, CLUSTER_NAME)
     return replace(response, cluster_authorized_operations=context.operations(CLUSTER, CLUSTER_NAME) if may_know else 0)
 
 
-def describe_cluster(context: Asked, request: Any) -> Verdict:
+def describe_cluster(context: AuthorizationContext, request: Any) -> Verdict:
     def finish(response: Any) -> Any:
         is_wanted = request.include_cluster_authorized_operations and response.error_code is ErrorCode.NONE
         return _with_cluster_operations(context, response, is_wanted=is_wanted)
@@ -105,7 +105,7 @@ def describe_cluster(context: Asked, request: Any) -> Verdict:
     return Verdict(request, finish)
 
 
-def describe_topic_partitions(context: Asked, request: Any) -> Verdict:
+def describe_topic_partitions(context: AuthorizationContext, request: Any) -> Verdict:
     def finish(response: Any) -> Any:
         topics = tuple(
             replace(t, topic_authorized_operations=context.operations(TOPIC, t.name))
@@ -118,7 +118,7 @@ def describe_topic_partitions(context: Asked, request: Any) -> Verdict:
     return Verdict(request, add_refused if request is None else lambda response: add_refused(finish(response)))
 
 
-def offset_fetch(context: Asked, request: Any) -> Verdict:
+def offset_fetch(context: AuthorizationContext, request: Any) -> Verdict:
     """Require DESCRIBE on each group and on each of its topics."""
     if not any(f.name == "groups" for f in message_shape(context.api, context.version, "request").fields):
         return _offsets_of_one_group(context, request)
@@ -155,7 +155,7 @@ def offset_fetch(context: Asked, request: Any) -> Verdict:
     return Verdict(replace(request, groups=tuple(kept)) if kept else None, finish)
 
 
-def _offsets_refused(context: Asked, topics: Sequence[Any]) -> tuple[Any, ...]:
+def _offsets_refused(context: AuthorizationContext, topics: Sequence[Any]) -> tuple[Any, ...]:
     groups = next(f for f in message_shape(context.api, context.version, "response").fields if f.name == "groups")
     assert groups.struct is not None
     code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
@@ -173,7 +173,7 @@ class _Group(NamedTuple):
     topics: tuple[Any, ...]
 
 
-def _offsets_of_one_group(context: Asked, request: Any) -> Verdict:
+def _offsets_of_one_group(context: AuthorizationContext, request: Any) -> Verdict:
     """Authorize an OffsetFetch request before version 8, which has only one group."""
     if not context.allows(Operation.DESCRIBE, GROUP, request.group_id):
         response = context.refuse(request, ErrorCode.GROUP_AUTHORIZATION_FAILED)
@@ -205,7 +205,7 @@ _COORDINATED: Final = {0: GROUP, 1: TRANSACTIONAL_ID}
 """Resource types by coordinator key type. Type 2 is for share partitions, which only brokers look up."""
 
 
-def find_coordinator(context: Asked, request: Any) -> Verdict:
+def find_coordinator(context: AuthorizationContext, request: Any) -> Verdict:
     kind = _COORDINATED.get(request.key_type)
     if request.key_type == 2:
         return cluster(Operation.CLUSTER_ACTION)(context, request)
@@ -229,7 +229,7 @@ def find_coordinator(context: Asked, request: Any) -> Verdict:
     return Verdict(request, finish_all)
 
 
-def create_topics(context: Asked, request: Any) -> Verdict:
+def create_topics(context: AuthorizationContext, request: Any) -> Verdict:
     """Require CREATE on the cluster or the topic. Return a topic's configuration only with DESCRIBE_CONFIGS."""
     if context.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_requested=False):
         finish: Callable[[Any], Any] = unchanged
@@ -257,7 +257,7 @@ def create_topics(context: Asked, request: Any) -> Verdict:
     return Verdict(request, hide)
 
 
-def delete_topics(context: Asked, request: Any) -> Verdict:
+def delete_topics(context: AuthorizationContext, request: Any) -> Verdict:
     """Require DELETE on the cluster or the topic. Without DESCRIBE, a client does not learn whether the topic exists.
 
     Only authorized topics are forwarded to the controller, which may already have a topic that is still unknown here.
@@ -287,7 +287,7 @@ def delete_topics(context: Asked, request: Any) -> Verdict:
     return _with_rejections(context, tuple(rejections), replace(request, **{entries: tuple(kept)}) if kept else None)
 
 
-def _with_rejections(context: Asked, rejections: tuple[Any, ...], request: Any) -> Verdict:
+def _with_rejections(context: AuthorizationContext, rejections: tuple[Any, ...], request: Any) -> Verdict:
     def finish(response: Any) -> Any:
         response = context.nothing() if response is None else response
         return replace(response, responses=(*response.responses, *rejections))
@@ -295,14 +295,14 @@ def _with_rejections(context: Asked, rejections: tuple[Any, ...], request: Any) 
     return Verdict(request, finish)
 
 
-def sync_group(context: Asked, request: Any) -> Verdict:
+def sync_group(context: AuthorizationContext, request: Any) -> Verdict:
     """Require READ on the group, unless the protocol type or name is missing: that fails alike for every client."""
     if context.version >= 5 and (request.protocol_type is None or request.protocol_name is None):
         return Verdict(request)
     return whole(Operation.READ, GROUP, "group_id")(context, request)
 
 
-def init_producer_id(context: Asked, request: Any) -> Verdict:
+def init_producer_id(context: AuthorizationContext, request: Any) -> Verdict:
     """Require WRITE on the transactional id. An idempotent producer needs WRITE on any topic, or IDEMPOTENT_WRITE."""
     if request.transactional_id is not None:
         rule = whole(Operation.WRITE, TRANSACTIONAL_ID, "transactional_id")
@@ -316,7 +316,7 @@ def init_producer_id(context: Asked, request: Any) -> Verdict:
     return Verdict(request, finish)
 
 
-def add_partitions_to_txn(context: Asked, request: Any) -> Verdict:
+def add_partitions_to_txn(context: AuthorizationContext, request: Any) -> Verdict:
     """Authorize all of a client's partitions or none. Version 4 and later are for brokers only."""
     if context.version >= 4:
         return cluster(Operation.CLUSTER_ACTION)(context, request)
@@ -343,7 +343,7 @@ _CONFIGURED: Final = {2: TOPIC, 4: CLUSTER, 8: CLUSTER, 16: CLUSTER, 32: GROUP}
 def configs(operation: Operation, into: str) -> Rule:
     """Return a rule that requires `operation` on each resource whose configuration is read or changed."""
 
-    def check(context: Asked, request: Any) -> Verdict:
+    def check(context: AuthorizationContext, request: Any) -> Verdict:
         kept: list[Any] = []
         rejections: list[Any] = []
         for resource in request.resources:
@@ -368,7 +368,7 @@ def configs(operation: Operation, into: str) -> Rule:
 def subscribed(rule: Rule) -> Rule:
     """Extend `rule` to require DESCRIBE on every topic that the member subscribes to by name."""
 
-    def check(context: Asked, request: Any) -> Verdict:
+    def check(context: AuthorizationContext, request: Any) -> Verdict:
         request, finish = rule(context, request)
         if request is not None:
             for name in request.subscribed_topic_names or ():
@@ -382,7 +382,7 @@ def subscribed(rule: Rule) -> Rule:
 def subscriptions_shown(rule: Rule) -> Rule:
     """Extend `rule` to hide groups whose members use topics that the client may not describe."""
 
-    def check(context: Asked, request: Any) -> Verdict:
+    def check(context: AuthorizationContext, request: Any) -> Verdict:
         request, finish = rule(context, request)
 
         def hide(response: Any) -> Any:
@@ -403,7 +403,7 @@ def subscriptions_shown(rule: Rule) -> Rule:
 USES_OTHER_TOPICS: Final = "The group uses topics that the client is not allowed to describe."
 
 
-def describe_transactions(context: Asked, request: Any) -> Verdict:
+def describe_transactions(context: AuthorizationContext, request: Any) -> Verdict:
     request, finish = each(Operation.DESCRIBE, TRANSACTIONAL_ID, "transactional_ids", into="transaction_states")(
         context, request
     )
@@ -418,20 +418,20 @@ def describe_transactions(context: Asked, request: Any) -> Verdict:
     return Verdict(request, finish if request is None else hide)
 
 
-def list_groups(context: Asked, request: Any) -> Verdict:
+def list_groups(context: AuthorizationContext, request: Any) -> Verdict:
     if context.allows(Operation.DESCRIBE, CLUSTER, CLUSTER_NAME, is_requested=False):
         return Verdict(request)
     return shown(Operation.DESCRIBE, GROUP, "groups", "group_id")(context, request)
 
 
-def offset_for_leader_epoch(context: Asked, request: Any) -> Verdict:
+def offset_for_leader_epoch(context: AuthorizationContext, request: Any) -> Verdict:
     """Require CLUSTER_ACTION (followers) or DESCRIBE on each topic (consumers)."""
     if context.allows(Operation.CLUSTER_ACTION, CLUSTER, CLUSTER_NAME, is_requested=False):
         return Verdict(request)
     return each(Operation.DESCRIBE, TOPIC, "topics", name="topic")(context, request)
 
 
-def share_group_offsets(context: Asked, request: Any) -> Verdict:
+def share_group_offsets(context: AuthorizationContext, request: Any) -> Verdict:
     """Require DESCRIBE on each group and on each of its topics."""
     request, finish = each(Operation.DESCRIBE, GROUP, "groups", name="group_id")(context, request)
 
@@ -448,7 +448,7 @@ def share_group_offsets(context: Asked, request: Any) -> Verdict:
     return Verdict(request, finish if request is None else hide)
 
 
-def share_records(context: Asked, request: Any) -> Verdict:
+def share_records(context: AuthorizationContext, request: Any) -> Verdict:
     """Require READ on each topic, including topics that are already in the member's share session."""
     request, finish = each(Operation.READ, TOPIC, "topics", into="responses", name="name")(context, request)
 
@@ -468,7 +468,7 @@ def share_records(context: Asked, request: Any) -> Verdict:
 _read_group: Final = whole(Operation.READ, GROUP, "group_id")
 
 
-def streams_heartbeat(context: Asked, request: Any) -> Verdict:
+def streams_heartbeat(context: AuthorizationContext, request: Any) -> Verdict:
     """Require READ on the group, DESCRIBE on the topology's topics, and CREATE on its missing internal topics."""
     request, finish = _read_group(context, request)
     if request is None or request.topology is None:

@@ -19,7 +19,7 @@ from ottla.broker.transactions.core.transaction import (
 from ottla.errors import ErrorCode, KafkaError
 
 
-class Ending(NamedTuple):
+class PendingCompletion(NamedTuple):
     """A prepared commit or abort whose markers are to be written."""
 
     transactional_id: str
@@ -33,8 +33,8 @@ class Ending(NamedTuple):
     """Distinguishes the transactions of a client whose epoch does not change."""
 
     @classmethod
-    def of(cls, transactional_id: str, transaction: Transaction) -> Ending:
-        """Create the ending of a transaction in a prepared state."""
+    def of(cls, transactional_id: str, transaction: Transaction) -> PendingCompletion:
+        """Create the pending completion of a transaction in a prepared state."""
         assert transaction.state in PREPARED
         return cls(
             transactional_id,

@@ -14,7 +14,7 @@ class TransactionTimesOut:
 
 
 @dataclass(frozen=True, slots=True)
-class EndingDue:
+class CompletionDue:
     """A check is due whether a prepared transaction still needs markers, after a failed or unconfirmed write."""
 
     transactional_id: str
@@ -53,5 +53,5 @@ class Settled:
     transactional_id: str
 
 
-TimerEvent: TypeAlias = TransactionTimesOut | EndingDue | WaitTimesOut | ExpiryCheckDue | IdExpires
+TimerEvent: TypeAlias = TransactionTimesOut | CompletionDue | WaitTimesOut | ExpiryCheckDue | IdExpires
 WriteEvent: TypeAlias = Prepared | Settled

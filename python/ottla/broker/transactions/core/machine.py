@@ -2,7 +2,7 @@
 
 Each request applies one transition (`transaction`) to a transactional id's latest state, committed or not. The shard
 sends the response once the transition is committed. When a decision to commit or abort is committed, it appears in
-`take_endings`. The runtime then writes the markers and calls `complete`.
+`take_completions`. The runtime then writes the markers and calls `complete`.
 
 A request for a transaction that is being completed waits briefly. That is usually faster than a client's retry after
 CONCURRENT_TRANSACTIONS.
@@ -30,9 +30,9 @@ from ottla.broker.coordinator.core.timeline import Timeline, TimelineDict
 from ottla.broker.coordinator.core.timers import Deadline, Timers
 from ottla.broker.transactions.core import records
 from ottla.broker.transactions.core.config import TransactionConfig
-from ottla.broker.transactions.core.ending import Ending, check_end, is_for_next_transaction
+from ottla.broker.transactions.core.ending import PendingCompletion, check_end, is_for_next_transaction
 from ottla.broker.transactions.core.events import (
-    EndingDue,
+    CompletionDue,
     ExpiryCheckDue,
     IdExpires,
     Prepared,
@@ -56,7 +56,7 @@ from ottla.broker.transactions.core.transaction import (
 )
 from ottla.errors import ErrorCode, KafkaError
 
-ENDING_RETRY_MS: Final = 500
+COMPLETION_RETRY_MS: Final = 500
 """The delay before a transaction is checked again after a failed write."""
 EVENTS_IN_A_TICK: Final = 16
 """Maximum number of events per tick. Thousands may be due together; the rest follow in immediate further ticks."""
@@ -85,7 +85,7 @@ class TransactionMachine:
         """The timeouts of the open transactions."""
         self._expiry: Deadline[TimerEvent] = Deadline(ExpiryCheckDue())
         self._waiting: dict[str, list[_Waiting]] = {}
-        self._endings: list[Ending] = []
+        self._completions: list[PendingCompletion] = []
         self._is_stale = False
         """Whether the state was rolled back, so that the timers may no longer match it."""
         self._foreign_records = 0
@@ -128,7 +128,7 @@ class TransactionMachine:
         """Schedule the remaining timeout of open transactions, and the completion of prepared ones."""
         for transactional_id, transaction in self._transactions.committed_items():
             if transaction.state in PREPARED:
-                self._timers.schedule(Deadline(EndingDue(transactional_id)), now.now_ms)
+                self._timers.schedule(Deadline(CompletionDue(transactional_id)), now.now_ms)
         for transactional_id, transaction in self._transactions.items():
             if transaction.state is TransactionState.ONGOING and transactional_id not in self._timeouts:
                 # The wall clock may have jumped, or the timestamp may be from another host.
@@ -330,44 +330,48 @@ class TransactionMachine:
 
     # Completing transactions
 
-    def take_endings(self) -> list[Ending]:
+    def take_completions(self) -> list[PendingCompletion]:
         """Return the transactions that need markers since the last call. Call `complete` once those are written."""
-        endings, self._endings = self._endings, []
-        return endings
+        completions, self._completions = self._completions, []
+        return completions
 
-    def complete(self, ending: Ending, now: Instant) -> Outcome:
+    def complete(self, completion: PendingCompletion, now: Instant) -> Outcome:
         """Complete a transaction whose markers are all written. Do nothing if it is already complete."""
-        found = self._transactions.get(ending.transactional_id)
-        if found is None or found.state not in PREPARED or Ending.of(ending.transactional_id, found) != ending:
+        found = self._transactions.get(completion.transactional_id)
+        if (
+            found is None
+            or found.state not in PREPARED
+            or PendingCompletion.of(completion.transactional_id, found) != completion
+        ):
             return Outcome()
         step = found.completed(now.wall_ms)
-        return self._write(Outcome(), ending.transactional_id, step, then=Settled(ending.transactional_id))
+        return self._write(Outcome(), completion.transactional_id, step, then=Settled(completion.transactional_id))
 
-    def retry_ending(self, ending: Ending, now: Instant) -> Outcome:
-        """Retry after a marker write was abandoned: `take_endings` returns the transaction again if still needed."""
-        self._timers.schedule(Deadline(EndingDue(ending.transactional_id)), now.now_ms + ENDING_RETRY_MS)
+    def retry_completion(self, completion: PendingCompletion, now: Instant) -> Outcome:
+        """Retry after a marker write was abandoned: `take_completions` returns the transaction again if needed."""
+        self._timers.schedule(Deadline(CompletionDue(completion.transactional_id)), now.now_ms + COMPLETION_RETRY_MS)
         return Outcome()
 
     def on_committed(self, then: object, now: Instant) -> Outcome:
         event = _write_event(then)
         if isinstance(event, Prepared):
-            self._check_ending(event.transactional_id, now)
+            self._check_completion(event.transactional_id, now)
             return Outcome()
         return self._release(event.transactional_id, now)
 
     def on_failed(self, then: object, error: ErrorCode, now: Instant) -> Outcome:
         # Either the write was lost and the transaction is unchanged, or the write may still be committed.
         event = _write_event(then)
-        self._timers.schedule(Deadline(EndingDue(event.transactional_id)), now.now_ms + ENDING_RETRY_MS)
+        self._timers.schedule(Deadline(CompletionDue(event.transactional_id)), now.now_ms + COMPLETION_RETRY_MS)
         return Outcome()
 
-    def _check_ending(self, transactional_id: str, now: Instant) -> None:
+    def _check_completion(self, transactional_id: str, now: Instant) -> None:
         """Queue a prepared transaction for its markers. If the decision is not committed yet, check again later."""
         committed, latest = self._transactions.get_committed(transactional_id), self._transactions.get(transactional_id)
         if committed is not None and committed.state in PREPARED and committed == latest:
-            self._endings.append(Ending.of(transactional_id, committed))
+            self._completions.append(PendingCompletion.of(transactional_id, committed))
         elif latest is not None and latest.state in PREPARED:
-            self._timers.schedule(Deadline(EndingDue(transactional_id)), now.now_ms + ENDING_RETRY_MS)
+            self._timers.schedule(Deadline(CompletionDue(transactional_id)), now.now_ms + COMPLETION_RETRY_MS)
         elif latest is not None and latest.state is TransactionState.ONGOING and transactional_id not in self._timeouts:
             self._schedule_timeout(transactional_id, now.now_ms + latest.timeout_ms)
 
@@ -433,8 +437,8 @@ class TransactionMachine:
                     found = self._transactions.get(transactional_id)
                     if found is not None and found.state is TransactionState.ONGOING:
                         self._fence(out, transactional_id, found, now)
-                case EndingDue(transactional_id):
-                    self._check_ending(transactional_id, now)
+                case CompletionDue(transactional_id):
+                    self._check_completion(transactional_id, now)
                 case WaitTimesOut(transactional_id):
                     out.add(self._expire_waiting(transactional_id, now))
                 case ExpiryCheckDue():

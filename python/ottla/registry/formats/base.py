@@ -1,0 +1,24 @@
+"""The interface and the error that all schema formats share."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+
+class SchemaError(ValueError):
+    """The text is not a valid schema in its format."""
+
+
+class ParsedSchema(Protocol):
+    """A successfully parsed schema."""
+
+    @property
+    def canonical(self) -> str:
+        """The text to store. Schemas with the same canonical text are identical."""
+
+    @property
+    def normalized(self) -> str:
+        """Like `canonical`, but independent of any order that has no meaning."""
+
+    def cannot_read(self, writer: ParsedSchema) -> list[str]:
+        """Return the reasons why this schema cannot read data written with `writer`; empty if it can."""
