@@ -1,5 +1,5 @@
-"""Kafka Connect without a JVM: its REST API, its configurations, its topics; connectors in Python.
+"""Kafka Connect without a JVM: the same REST API, configurations and internal topics, with connectors in Python.
 
-`api` is what connectors are written with. `worker` decides (pure), `runtime` runs tasks in processes of their own,
-`rest` answers HTTP, `convert` and `transform` are pure, `connectors` has one module or folder a system.
+`api` is the connector API. `worker` holds the sans-I/O worker state, `runtime` serves the REST API and runs each task
+in a separate process, `convert` and `transform` are sans-I/O, and `connectors` has one module or package per system.
 """

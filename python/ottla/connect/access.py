@@ -24,14 +24,14 @@ _CODE_SUFFIXES: Final = (".py", ".pyc", ".so", ".pth", ".zip", ".dist-info", ".e
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """The rights of one connector. All paths are absolute.
+    """The permissions of one connector. All paths are absolute.
 
     Attributes:
         is_operator: The operator gave this configuration on the command line. It may use any file and any module.
         allowed_paths: The worker's `ottla.allowed.paths`, with symbolic links resolved.
         plugin_path: The worker's `plugin.path`.
-        operator_folders: Where the operator's own modules are. They are never on `sys.path`.
-        worker_files: The worker's configuration and offsets, which stay out of reach inside an allowed folder.
+        operator_folders: The folders of the operator's modules. They are never on `sys.path`.
+        worker_files: The worker's configuration and offset files, which are denied even inside an allowed folder.
     """
 
     is_operator: bool = False
@@ -42,7 +42,7 @@ class Access:
 
     @contextmanager
     def applied(self) -> Iterator[None]:
-        """Use these rights in the current Trio task or thread."""
+        """Apply these permissions to the current Trio task or thread."""
         token = _current.set(self)
         try:
             yield
@@ -50,7 +50,7 @@ class Access:
             _current.reset(token)
 
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Call a function with these rights."""
+        """Call a function with these permissions."""
         with self.applied():
             return function(*arguments)
 
@@ -60,12 +60,12 @@ _current: Final[ContextVar[Access]] = ContextVar("access")
 
 
 def current() -> Access:
-    """The rights that apply to the caller."""
+    """Return the permissions that apply to the caller."""
     return _current.get(_default)
 
 
 def set_default(access: Access) -> None:
-    """Set the rights of this process, and replace the current folder on the module path with `plugin.path`."""
+    """Set the permissions of this process, and replace the current folder on `sys.path` with `plugin.path`."""
     global _default  # noqa: PLW0603
     _default = access
     sys.path[:] = dict.fromkeys([*filter(None, sys.path), *access.plugin_path])
@@ -74,7 +74,7 @@ def set_default(access: Access) -> None:
 
 
 def is_below(path: str, folders: Sequence[str]) -> bool:
-    """Whether a resolved path is one of these resolved folders, or inside one."""
+    """Return whether a resolved path is one of these resolved folders, or inside one."""
     return any(map(Path(path).is_relative_to, folders))
 
 
@@ -95,7 +95,7 @@ def path_problem(path: str | Path) -> str | None:
 
 
 class _OperatorFinder:
-    """Finds the modules that the operator's connectors name, and those that such modules import, after all others."""
+    """A last-resort import finder for the modules that the operator's connectors name, and for their imports."""
 
     named: Final[set[str]] = set()
 
@@ -117,7 +117,7 @@ def _is_from(namespace: Mapping[str, Any], folders: Sequence[str]) -> bool:
 
 
 def _is_in(module: str, location: str, folders: Sequence[str]) -> bool:
-    """Whether a module's top-level package is directly in one of the folders, not in a virtual environment below."""
+    """Return whether a module's top-level package is directly in one of the folders, not in a nested virtualenv."""
     top = module.partition(".")[0]
     inside = (Path(location).relative_to(folder).parts for folder in folders if Path(location).is_relative_to(folder))
     return any(parts and parts[0].partition(".")[0] == top for parts in inside)

@@ -1,12 +1,12 @@
-"""What connectors are written with: records, tasks, connectors and their typed configurations.
+"""The connector API: records, tasks, connectors and their typed configurations.
 
-A source of one's own:
+A custom source connector:
 
 ```python
 @dataclass(frozen=True, kw_only=True)
 class CounterConfig:
     topic: Annotated[str, Setting("The topic to write to.")]
-    step: Annotated[int, Setting("How far to count at a time.", minimum=1)] = 1
+    step: Annotated[int, Setting("The increment per record.", minimum=1)] = 1
 
 
 class CounterTask(SourceTask[CounterConfig]):
@@ -23,13 +23,13 @@ class Counter(Connector[CounterConfig]):
     task_type = CounterTask
 ```
 
-It is found by an entry point of its package: `[project.entry-points."ottla.connectors"]`, `Counter =
-"my_package:Counter"`.
+Register it as an entry point of its package: `Counter = "my_package:Counter"` under
+`[project.entry-points."ottla.connectors"]`.
 
-**Tasks** run in a process of their own, under Trio. Each of their methods may be `def` or `async def`: a plain one
-runs in a thread and may block; no two run at a time. An exception fails the task, and the worker starts it again
-after a pause, from the last committed offsets. `RetriableError` only asks for the same call again. `ConfigError` and
-`DataError` say what is wrong with a setting or a record.
+Each task runs in a separate process, under Trio. Each of its methods may be `def` or `async def`. A `def` method runs
+in a thread and may block, and no two of them run concurrently. An exception fails the task, and the worker restarts it
+from the last committed offsets after a backoff. `RetriableError` only retries the call. `ConfigError` reports an
+invalid setting, and `DataError` an invalid record.
 """
 
 from __future__ import annotations
@@ -67,23 +67,33 @@ from ottla.connect.settings import ConfigError, Secret, Setting
 
 C = TypeVar("C")
 Json = Mapping[str, Any]
-"""What JSON can say: source partitions and offsets are kept as such."""
+"""A JSON object. Source partitions and offsets are stored in this form."""
 
 
 class ConnectError(Exception):
-    """What a connector cannot go on with. The message is what people read first: what happened, and the way out."""
+    """An error that fails a connector or task, like Kafka's `ConnectException`.
+
+    The message appears first in the status trace. It should name what failed and the next step.
+    """
 
 
 class RetriableError(ConnectError):
-    """It may work later: `poll` or `put` is called again, `put` with the same records."""
+    """A temporary error: `poll` or `put` is retried with backoff, `put` with the same records."""
 
 
 class DataError(ConnectError):
-    """A record that cannot be converted or written; `errors.tolerance` decides what becomes of it."""
+    """An error in converting or writing a record. `errors.tolerance` decides whether it fails the task."""
 
 
 @dataclass(slots=True, frozen=True)
 class Header:
+    """A record header.
+
+    Attributes:
+        key: The header name. A record may have several headers with the same name.
+        value: The value, which the header converter serializes.
+        schema: The schema of the value, or `None` if it is schemaless.
+    """
     key: str
     value: Any
     schema: Schema | None = None
@@ -91,7 +101,20 @@ class Header:
 
 @dataclass(slots=True, kw_only=True)
 class ConnectRecord:
-    """What source and sink records share, and transforms work on. Nobody changes one: `derive` makes another."""
+    """The base class of source and sink records, on which transforms operate.
+
+    Treat a record as immutable, and use `derive` to create a modified copy.
+
+    Attributes:
+        topic: The topic name.
+        value: The value. `ottla.connect.schema` lists the Python type for each schema type.
+        key: The key.
+        key_schema: The schema of the key, or `None` if it is schemaless.
+        value_schema: The schema of the value, or `None` if it is schemaless.
+        partition: The partition number. In a source record, `None` lets the producer choose.
+        timestamp_ms: Milliseconds since the Unix epoch. In a source record, `None` means the current time.
+        headers: The headers, in order.
+    """
 
     topic: str
     value: Any
@@ -103,7 +126,7 @@ class ConnectRecord:
     headers: tuple[Header, ...] = ()
 
     def derive(self, **changes: Any) -> Self:
-        """The same record with other values in these fields."""
+        """Return a shallow copy of the record with the given fields replaced."""
         made = copy(self)
         for name, value in changes.items():
             setattr(made, name, value)
@@ -112,12 +135,15 @@ class ConnectRecord:
 
 @dataclass(slots=True, kw_only=True)
 class SourceRecord(ConnectRecord):
-    """A record on its way into a topic.
+    """A record that a source task writes to Kafka.
 
-    `source_partition` names what is read (a file, a table), `source_offset` says where to go on behind this record.
-    They are committed once the
-    record is written, and are there again as `context.offset(source_partition)`. An offset of `None` is not kept.
-    Offsets are committed for a whole `poll` at a time, so its records may share the last one.
+    The source offset is committed after the broker has acknowledged the record, and `context.offset(source_partition)`
+    returns it after a restart. Offsets are committed for a whole `poll` at a time, so its records may all carry the
+    last offset.
+
+    Attributes:
+        source_partition: A JSON object that identifies the input, such as a file or a table.
+        source_offset: A JSON object with the position at which to resume after this record. `None` is not stored.
     """
 
     source_partition: Json = field(default_factory=dict)
@@ -126,17 +152,24 @@ class SourceRecord(ConnectRecord):
 
 @dataclass(slots=True, kw_only=True)
 class SourceValues(Sequence[SourceRecord]):
-    """Records without keys for one topic. `poll` may return this instead of a list.
+    """A batch of records without keys for one topic, which `poll` may return instead of a list.
 
-    A connector without transforms then makes no object for each record, which is several times as fast.
-    `source_offset(i)` is the offset behind `values[i]`.
+    A connector without transforms then creates no object per record, which is several times faster.
+
+    Attributes:
+        topic: The topic name.
+        values: One value per record.
+        value_schema: The schema of every value, or `None` if they are schemaless.
+        timestamp_ms: The read time in milliseconds since the Unix epoch, for transforms. Without transforms, the
+            producer uses the send time.
+        source_partition: The source partition of every record.
+        source_offset: A function that maps an index `i` to the source offset at which to resume after `values[i]`.
     """
 
     topic: str
     values: Sequence[Any]
     value_schema: Schema | None
     timestamp_ms: int
-    """The time of reading, for transforms. Without transforms the producer takes the time of sending."""
     source_partition: Json
     source_offset: Callable[[int], Json | None]
 
@@ -159,14 +192,21 @@ class SourceValues(Sequence[SourceRecord]):
 
 @dataclass(slots=True, kw_only=True)
 class SinkRecord(ConnectRecord):
-    """A record on its way out. The original place is where it was read, whatever transforms made of `topic`."""
+    """A record that a sink task receives from Kafka.
+
+    Attributes:
+        offset: The record's offset in its original partition.
+        timestamp_type: Kafka's timestamp type.
+        original_topic: The topic that the record was read from, before transforms (KIP-793).
+        original_partition: The partition that the record was read from, before transforms.
+        consumed: The raw consumer record, which the runtime writes to the dead letter queue on failure.
+    """
 
     offset: int
     timestamp_type: Literal["CreateTime", "LogAppendTime", "NoTimestampType"] = "CreateTime"
     original_topic: str
     original_partition: int
     consumed: Any = field(default=None, repr=False, compare=False)
-    """The record as the consumer read it: the runtime makes a dead letter from it."""
 
     @property
     def origin(self) -> TopicPartition:
@@ -175,7 +215,7 @@ class SinkRecord(ConnectRecord):
 
 
 class TaskContext(Protocol):
-    """What a task may ask of the worker."""
+    """The interface from a task to its worker."""
 
     @property
     def connector(self) -> str:
@@ -183,187 +223,283 @@ class TaskContext(Protocol):
 
     @property
     def task(self) -> int:
-        """The number of the task, from 0."""
+        """The zero-based task ID."""
 
     def report_progress(self, done: int, total: int | None = None, *, what: str = "records") -> None:
-        """Say how far a snapshot is: people see a bar, the rate and the time left."""
+        """Report the progress of a snapshot, which users see as a progress bar with the rate and the remaining time.
+
+        Args:
+            done: The number of items processed so far.
+            total: The total number of items, or `None` if it is unknown.
+            what: The plural name of the items.
+        """
 
 
 class SourceContext(TaskContext, Protocol):
+    """The context of a source task, like Kafka's `SourceTaskContext`."""
     @property
     def client_settings(self) -> Mapping[str, str] | None:
-        """The settings of the task's producer, by Kafka's names. None in a preview, which must write nothing."""
+        """The task's producer settings, by their Kafka names. `None` in a preview, which must not write."""
 
     @property
     def resources(self) -> AsyncExitStack:
-        """For an `async def start`: the clients that it enters here stay open until after `stop`."""
+        """An exit stack for an `async def start`. Clients entered on it stay open until after `stop`."""
 
     def offset(self, partition: Json) -> Json:
-        """Where to go on with a source partition: behind the last record that `poll` returned, at a start what was
-        committed. Empty: at the start.
+        """Return the offset at which to resume a source partition.
+
+        Args:
+            partition: The source partition.
+
+        Returns:
+            The offset of the last record that `poll` returned or, at startup, the committed offset. An empty mapping if
+            there is neither.
         """
 
     def offsets(self) -> Sequence[tuple[Json, Json]]:
-        """All partitions of this connector, with their offsets."""
+        """Return a `(source partition, offset)` pair for each known source partition of this connector."""
 
     def begin_at(self, partition: Json, offset: Json) -> None:
-        """For `start`, where nothing was committed and the task chooses where to begin, such as the present end of a
-        log: that is committed before its first record is written. Else a death before the first commit would have it
-        begin somewhere else, and lose what came between.
+        """Commit an initial offset before the first record is written.
+
+        Call this from `start` when no offset is committed and the task chooses its starting position, such as the
+        current end of a log. Otherwise a crash before the first commit would restart the task at a later position and
+        lose the changes in between.
+
+        Args:
+            partition: The source partition.
+            offset: The starting position.
         """
 
     def advance(self, partition: Json, offset: Json) -> None:
-        """For a `poll` that returns no records: the source has moved on to this offset. It is committed behind the
-        records of earlier polls.
+        """Advance a source offset from a `poll` that returns no records.
+
+        The offset is committed after the records of earlier polls have been acknowledged.
+
+        Args:
+            partition: The source partition.
+            offset: The new position.
         """
 
     @property
     def is_preview(self) -> bool:
-        """Whether the records are only shown. The task must then leave nothing behind at the source."""
+        """Whether the records are only displayed. If so, the task must leave no state in the source system."""
 
 
 class SinkContext(TaskContext, Protocol):
+    """The context of a sink task, like Kafka's `SinkTaskContext`."""
     @property
     def assignment(self) -> frozenset[TopicPartition]:
-        """The partitions that this task has."""
+        """The partitions assigned to this task."""
 
     def report(self, record: SinkRecord, error: Exception) -> None:
-        """Hand over a record that the target refuses. It becomes a dead letter, or fails the task, as
-        `errors.tolerance` says.
+        """Report a record that the target system rejects (KIP-610).
+
+        After the current call returns, the record goes to the dead letter queue or fails the task, according to
+        `errors.tolerance`.
+
+        Args:
+            record: The record as `put` received it.
+            error: The reason for the rejection.
         """
 
     def seek(self, offsets: Mapping[TopicPartition, int]) -> None:
-        """Read on from these offsets after this call."""
+        """Resume consuming from these offsets after the current call returns."""
 
     def request_commit(self) -> None:
-        """Commit offsets after this call, so that a crash repeats few records."""
+        """Request an offset commit after the current call, so that a crash redelivers fewer records."""
 
 
 class SourceTask(Generic[C]):
-    """Reads from a system. `poll` is all that it needs."""
+    """A task that reads from an external system, like Kafka's `SourceTask`. Only `poll` is required.
+
+    Attributes:
+        config: An instance of the connector's `config_type`.
+        context: The interface to the worker.
+    """
 
     def __init__(self, config: C, context: SourceContext) -> None:
         self.config = config
         self.context = context
 
     def start(self) -> Awaitable[None] | None:
-        """Connect. Comes before everything else."""
+        """Connect to the source system. Called before any other method."""
         return None
 
     def poll(self) -> Awaitable[Sequence[SourceRecord]] | Sequence[SourceRecord]:
-        """Return the next records. Wait for some up to about a second, then return `[]`: it is called again at once."""
+        """Return the next records.
+
+        Wait up to about one second for records, then return `[]`. The runtime calls `poll` again immediately.
+
+        Raises:
+            RetriableError: The call should be retried after a backoff. Any other exception fails the task.
+        """
         raise NotImplementedError
 
     def on_written(self, records: Sequence[SourceRecord]) -> Awaitable[None] | None:
-        """The brokers have acknowledged these records, in the order of `poll`; those that were filtered are among
-        them.
+        """Handle records that the brokers have acknowledged.
+
+        Args:
+            records: The records in `poll` order, including those that a transform filtered out.
         """
         return None
 
     def on_skipped(self, record: SourceRecord) -> Awaitable[None] | None:
-        """`errors.tolerance=all` has dropped this record without a dead letter. `on_written` will still list it."""
+        """Handle a record that `errors.tolerance=all` dropped because there is no dead letter queue.
+
+        The record is still passed to `on_written`.
+        """
         return None
 
     def on_offsets_assigned(self, written: Sequence[tuple[SourceRecord, int]]) -> Awaitable[None] | None:
-        """Each written record with its offset in its topic. If a task defines this, records are sent one by one."""
+        """Handle the Kafka offsets of acknowledged records.
+
+        Overriding this method makes the runtime pass records to the producer one by one.
+
+        Args:
+            written: A `(record, offset in its Kafka partition)` pair for each written record.
+        """
         return None
 
     def on_committed(self, offsets: Sequence[tuple[Json, Json]]) -> Awaitable[None] | None:
-        """These partitions with their offsets are safe: what lies before them may be forgotten at the source."""
+        """Handle committed source offsets. The source system may discard the data before them.
+
+        Args:
+            offsets: `(source partition, offset)` pairs.
+        """
         return None
 
     def stop(self) -> Awaitable[None] | None:
-        """Close connections. Comes last, also after a failure."""
+        """Close connections. Called last, also after a failure."""
         return None
 
 
 class SinkTask(Generic[C]):
-    """Writes into a system. `put` is all that it needs, if what it returns from is written."""
+    """A task that writes to an external system, like Kafka's `SinkTask`.
+
+    Only `put` is required, provided that the records are durable when it returns. Otherwise override `flush` too.
+
+    Attributes:
+        config: An instance of the connector's `config_type`.
+        context: The interface to the worker.
+    """
 
     def __init__(self, config: C, context: SinkContext) -> None:
         self.config = config
         self.context = context
 
     def start(self) -> Awaitable[None] | None:
-        """Connect. Comes before everything else."""
+        """Connect to the target system. Called before any other method."""
         return None
 
     def open(
         self, partitions: Sequence[TopicPartition]
     ) -> Awaitable[Mapping[TopicPartition, int] | None] | Mapping[TopicPartition, int] | None:
-        """These partitions are now this task's. A target that keeps the offsets with the data returns where to go on:
-        exactly once.
+        """Handle newly assigned partitions.
+
+        Args:
+            partitions: The partitions added to this task's assignment.
+
+        Returns:
+            The offsets to resume from, for exactly-once delivery to a target that stores offsets with the data. `None`
+            resumes from the committed offsets.
         """
         return None
 
     def put(self, records: Sequence[SinkRecord]) -> Awaitable[None] | None:
-        """Take records, in the order of their partitions. The same records may come again after a failure: write them
-        so that it does no harm.
+        """Write records to the target system.
 
-        Also called without records now and then, for what waits for a time.
+        Records may be redelivered after a failure, so writes should be idempotent.
+
+        Args:
+            records: The records, in offset order within each partition. Also called periodically with no records, for
+                time-based work.
+
+        Raises:
+            RetriableError: The call should be retried with the same records. Any other exception fails the task.
         """
         raise NotImplementedError
 
     def finish(self, partitions: Sequence[TopicPartition]) -> Awaitable[None] | None:
-        """No more records will come from these partitions: stop holding theirs back. `flush` and `close` follow."""
+        """Stop holding back records of these partitions, which deliver no more. `flush` and `close` follow."""
         return None
 
     def flush(
         self,
     ) -> Awaitable[Mapping[TopicPartition, int] | None] | Mapping[TopicPartition, int] | None:
-        """Return when all that was put is safe at the target: offsets are committed after this.
+        """Wait until all records passed to `put` are durable in the target system. Offsets are committed afterwards.
 
-        A task that holds records back returns the offset of the first of them, for each partition that has some.
+        Returns:
+            The offset of the first record that the task holds back, for each partition that has one. `None` if it holds
+            back no records.
         """
         return None
 
     def close(self, partitions: Sequence[TopicPartition]) -> Awaitable[None] | None:
-        """These partitions go to somebody else. `flush` was called before."""
+        """Release partitions that are no longer assigned to this task. Called after `flush`."""
         return None
 
     def stop(self) -> Awaitable[None] | None:
-        """Close connections. Comes last, also after a failure."""
+        """Close connections. Called last, also after a failure."""
         return None
 
 
 class Connector(Generic[C]):
-    """Says which configuration a connector has, and how its work is shared among tasks. Its docstring is its
-    description.
+    """A connector, which declares a configuration and divides the work among tasks, like Kafka's `Connector`.
+
+    A subclass sets `config_type` and `task_type`. Its docstring is the description that users see.
+
+    Attributes:
+        config: An instance of `config_type`.
     """
 
     config_type: ClassVar[type]
-    """A dataclass with `Setting`s."""
+    """A dataclass whose fields are annotated with `Setting`."""
     task_type: ClassVar[type[SourceTask[Any]] | type[SinkTask[Any]]]
     class_names: ClassVar[tuple[str, ...]] = ()
-    """Other names in `connector.class`: Java classes whose configurations work here, first the one that is shown."""
+    """Aliases for `connector.class`: Java classes with compatible configurations. The first one is displayed."""
     version: ClassVar[str] = ""
-    """Ottla's where it is empty."""
+    """The plugin version. Empty means Ottla's version."""
     converter: ClassVar[str] = ""
-    """The converter of keys, values and headers where the configuration names none; the worker's if it is empty."""
+    """The default converter for keys, values and headers. Empty means the worker's converters."""
     exactly_once: ClassVar[bool] = False
-    """Whether a source's offsets say all about where to go on, so that a transaction of records and offsets loses and
-    doubles nothing.
-    """
+    """Whether a source can resume from its offsets alone, which exactly-once delivery requires (KIP-618)."""
 
     def __init__(self, config: C) -> None:
         self.config = config
 
     def validate(self) -> None:
-        """Look at the system itself, where that helps: a wrong password, a missing table. Raises ConfigError, which
-        names the setting.
+        """Validate the configuration against the external system, to detect a wrong password or a missing table.
+
+        Runs in a worker thread and may block for a few seconds.
+
+        Raises:
+            ConfigError: A setting is invalid. The error names it.
         """
 
     def task_configs(self, tasks_max: int) -> Sequence[Mapping[str, str]]:
-        """What each task has besides the connector's configuration, at most `tasks_max` of them.
+        """Divide the work among tasks.
 
-        A source has one task and a sink `tasks_max`, unless it is said otherwise here. `validate` and this run in a
-        thread of the worker and may block for some seconds.
+        By default, a source has one task and a sink has `tasks_max`. Runs in a worker thread and may block for a few
+        seconds.
+
+        Args:
+            tasks_max: The maximum number of tasks, from `tasks.max`.
+
+        Returns:
+            For each task, the settings that are added to the connector's configuration.
         """
         return [{}] * (tasks_max if issubclass(self.task_type, SinkTask) else 1)
 
     def check_offset(self, partition: Json, offset: Json | None) -> None:
-        """Refuse offsets that somebody sets by hand and that cannot be gone on from (None: forget the partition).
-        Raises ConnectError.
+        """Validate a source offset that a user sets through the REST API (KIP-875).
+
+        Args:
+            partition: The source partition.
+            offset: The new offset, or `None` to reset the partition.
+
+        Raises:
+            ConnectError: The connector cannot resume from this offset.
         """
 
 

@@ -1,4 +1,4 @@
-"""PURE. The settings that every connector has, as Kafka Connect 4.3 names, groups and orders them."""
+"""The settings common to all connectors, with the names, groups and order of Kafka Connect 4.3."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _name(value: Any) -> str | None:
 
 
 class _Group:
-    """Makes keys of one group."""
+    """A factory for the keys of one configuration group."""
 
     def __init__(self, name: str, *, first: int = 1) -> None:
         self._name, self._order = name, first
@@ -83,40 +83,40 @@ def _common(kind: ConnectorKind) -> Iterator[ConfigKey]:
     )
     text = "The connector: the full name of its class, or the short one."
     yield key("connector.class", STRING, _REQUIRED, "HIGH", "LONG", "Connector class", text)
-    text = "Which version of the connector: one, or a range like [1.0,2.0)."
+    text = "The connector version, or a range like [1.0,2.0)."
     yield key("connector.plugin.version", STRING, None, "MEDIUM", "MEDIUM", "Connector version", text)
-    text = "At most so many tasks share the work."
+    text = "The maximum number of tasks."
     yield key("tasks.max", INT, 1, "HIGH", "SHORT", "Tasks max", text, valid=at_least(1))
-    text = "Whether a connector that makes more tasks fails."
+    text = "Whether a connector that generates more than tasks.max tasks fails."
     yield key("tasks.max.enforce", BOOLEAN, True, "LOW", "SHORT", "Enforce tasks max", text)
     for part in ("Key", "Value", "Header"):
         name = f"{part.lower()}.converter"
-        text = f"Between {part.lower()}s and bytes; the worker's where it is not set."
+        text = f"The converter for record {part.lower()}s. Defaults to the worker's."
         yield key(name, CLASS, None, "LOW", "SHORT", f"{part} converter class", text)
-        text = "Which version of that converter."
+        text = "The version of the converter."
         yield key(f"{name}.plugin.version", STRING, None, "LOW", "SHORT", f"{part} converter version", text)
     text = "Aliases of the transforms that each record goes through, in this order."
     yield _Group("Transforms", first=12)("transforms", LIST, (), "LOW", "LONG", "Transforms", text, valid=_UNIQUE)
     text = "Aliases of the predicates that transforms may name."
     yield _Group("Predicates", first=13)("predicates", LIST, (), "LOW", "LONG", "Predicates", text, valid=_UNIQUE)
-    text = "What happens when a value of a config provider changes."
+    text = "The action to take when a value from a config provider changes."
     valid = one_of("none", "restart")
     yield key("config.action.reload", STRING, "restart", "LOW", "MEDIUM", "Reload Action", text, valid=valid, order=14)
 
 
 def _errors(kind: ConnectorKind) -> Iterator[ConfigKey]:
     key = _Group("Error Handling")
-    text = "So long (ms) something that may work later is tried again; -1: for ever."
+    text = "The maximum time (ms) to retry a retriable error; -1 for no limit."
     yield key("errors.retry.timeout", LONG, 0, "MEDIUM", "MEDIUM", "Retry Timeout for Errors", text)
-    text = "The longest pause (ms) between two attempts."
+    text = "The maximum delay (ms) between retries."
     shown = "Maximum Delay Between Retries for Errors"
     yield key("errors.retry.delay.max.ms", LONG, 60_000, "MEDIUM", "MEDIUM", shown, text)
-    text = "none: a record that fails fails the task. all: it is left out."
+    text = "none: a failed record fails the task. all: failed records are skipped."
     valid = one_of("none", "all")
     yield key("errors.tolerance", STRING, "none", "MEDIUM", "SHORT", "Error Tolerance", text, valid=valid)
     text = "Whether records that fail are logged."
     yield key("errors.log.enable", BOOLEAN, False, "MEDIUM", "SHORT", "Log Errors", text)
-    text = "Whether their keys and values are logged too."
+    text = "Whether the keys and values of failed records are logged too."
     yield key("errors.log.include.messages", BOOLEAN, False, "MEDIUM", "SHORT", "Log Error Details", text)
     if kind == "sink":
         yield from _dead_letters(key)
@@ -124,31 +124,31 @@ def _errors(kind: ConnectorKind) -> Iterator[ConfigKey]:
 
 def _dead_letters(key: _Group) -> Iterator[ConfigKey]:
     prefix, shown = "errors.deadletterqueue.", "Dead Letter Queue Topic"
-    text = "Where records go that fail; nowhere if it is empty."
+    text = "The dead letter queue topic for failed records. Empty disables it."
     yield key(prefix + "topic.name", STRING, "", "MEDIUM", "MEDIUM", f"{shown} Name", text)
-    text = "How many replicas that topic gets when it is made."
+    text = "The replication factor with which the dead letter queue topic is created."
     yield key(prefix + "topic.replication.factor", SHORT, 3, "MEDIUM", "MEDIUM", f"{shown} Replication Factor", text)
-    text = "Whether headers say what happened."
+    text = "Whether dead letters get headers with the error context."
     name = prefix + "context.headers.enable"
     yield key(name, BOOLEAN, False, "MEDIUM", "MEDIUM", "Enable Error Context Headers", text)
 
 
 def _source() -> Iterator[ConfigKey]:
     key = _Group("Topic Creation")
-    text = "Aliases of groups of topics, for settings of topics that the worker makes."
+    text = "Aliases of the groups of settings for the topics that the worker creates."
     yield key("topic.creation.groups", LIST, (), "LOW", "LONG", "Topic Creation Groups", text, valid=_UNIQUE)
     key = _Group("Exactly Once Support", first=2)
-    text = "required: the connector is refused where it cannot write each record exactly once."
+    text = "required: the connector is rejected if it cannot provide exactly-once delivery."
     valid = one_of("required", "requested", any_case=True)
     name = "exactly.once.support"
     yield key(name, STRING, "requested", "MEDIUM", "SHORT", "Exactly once support", text, valid=valid)
-    text = "What is one transaction: what one call of the task returns, an interval, or as the connector says."
+    text = "The scope of a transaction: one poll, an interval, or connector-defined."
     valid = one_of("poll", "interval", "connector", any_case=True)
     yield key("transaction.boundary", STRING, "poll", "MEDIUM", "SHORT", "Transaction Boundary", text, valid=valid)
-    text = "How long (ms) a transaction by interval is."
+    text = "The duration (ms) of a transaction with transaction.boundary=interval."
     name, shown = "transaction.boundary.interval.ms", "Transaction boundary interval"
     yield key(name, LONG, None, "LOW", "SHORT", shown, text, valid=at_least(0))
-    text = "A topic of the connector's own for its offsets; the worker's where it is not set."
+    text = "A separate topic for this connector's offsets. Defaults to the worker's."
     yield _Group("offsets.topic")("offsets.storage.topic", STRING, None, "LOW", "LONG", "Offsets topic", text)
 
 
@@ -161,7 +161,7 @@ def _sink() -> Iterator[ConfigKey]:
 
 
 def connector_keys(kind: ConnectorKind) -> tuple[ConfigKey, ...]:
-    """All keys that a source or a sink has besides its own."""
+    """Return the keys common to all sources or to all sinks."""
     if kind == "source":
         return (*_common(kind), *_errors(kind), *_source())
     common, errors = tuple(_common(kind)), tuple(_errors("source"))
@@ -169,11 +169,11 @@ def connector_keys(kind: ConnectorKind) -> tuple[ConfigKey, ...]:
 
 
 SOURCE_DEAD_LETTERS: Final = tuple(_dead_letters(_Group("Error Handling", first=6)))
-"""Kafka has dead letters for sinks alone; sources take the same settings here."""
+"""Kafka has a dead letter queue only for sinks. Ottla accepts the same settings for sources."""
 
 
 def read_common(kind: ConnectorKind, texts: Mapping[str, str]) -> tuple[dict[str, Any], list[ConfigError]]:
-    """Parse the common settings: values by key, and what is wrong."""
+    """Parse the common settings, and return the values by key and the errors."""
     keys = by_name((*connector_keys(kind), *(SOURCE_DEAD_LETTERS if kind == "source" else ())))
     given = {name: text for name, key in keys.items() if (text := texts.get(name, key.default)) is not None}
     errors: list[ConfigError] = []

@@ -1,10 +1,10 @@
-"""Errors as the REST API answers them."""
+"""The errors of the REST API."""
 
 from __future__ import annotations
 
 
 class RestError(Exception):
-    """A refused request: an HTTP status, and a sentence."""
+    """A rejected request, with its HTTP status and message."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)

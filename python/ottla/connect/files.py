@@ -1,4 +1,4 @@
-"""PURE. Configurations in files: JSON as the REST API takes it, Kafka's properties, and YAML for people.
+"""Configuration files: JSON in the REST API's format, Java properties, and YAML.
 
 ```yaml
 worker:
@@ -12,7 +12,7 @@ connectors:
       stamp: {type: "org.apache.kafka.connect.transforms.TimestampRouter"}
 ```
 
-What is nested is joined with dots, and lists with commas. A worker's settings may be in a file of their own.
+Nested keys are joined with dots, and lists with commas. The worker's settings may be in a separate file.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from ottla.connect.settings import ConfigError
 
 @dataclass(slots=True)
 class Configurations:
-    """What some files say together."""
+    """The merged content of configuration files."""
 
     worker: dict[str, str] = field(default_factory=dict)
     connectors: dict[str, dict[str, str]] = field(default_factory=dict)
     worker_as_written: dict[str, str] = field(default_factory=dict)
-    """`worker` before config providers filled it in."""
+    """`worker` before config provider references were resolved."""
 
 
 def _text(name: str, value: Any) -> str:
@@ -50,7 +50,7 @@ def _text(name: str, value: Any) -> str:
 
 
 def flattened(values: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
-    """Settings by their full names. Transforms and predicates that are written nested need not be listed."""
+    """Flatten nested settings to dotted names. Nested transforms and predicates also define their alias lists."""
     found: dict[str, str] = {}
     for name, value in values.items():
         if isinstance(value, dict):
@@ -69,7 +69,7 @@ def _read_yaml(text: str) -> Any:
     try:
         return yaml.safe_load(text)
     except yaml.YAMLError as error:
-        raise ValueError(f"it is no YAML: {error}") from None
+        raise ValueError(f"it is not valid YAML: {error}") from None
 
 
 def _parse(path: Path) -> Any:
@@ -87,7 +87,12 @@ def _documents(found: Any) -> Iterator[Mapping[str, Any]]:
 
 
 def read_files(paths: list[Path]) -> Configurations:
-    """Read all of them. Raises ConfigError that names the file, OSError."""
+    """Read and merge configuration files.
+
+    Raises:
+        ConfigError: A file is invalid. The message names it.
+        OSError: A file cannot be read.
+    """
     all_found = Configurations()
     for path in paths:
         try:
@@ -105,9 +110,9 @@ def _take(document: Mapping[str, Any], into: Configurations, path: Path) -> None
         for name, config in document["connectors"].items():
             into.connectors[str(name)] = {**flattened(config or {}), "name": str(name)}
         if unknown := document.keys() - {"connectors", "worker"}:
-            raise ValueError(f"there is {sorted(unknown)[0]!r} beside worker and connectors")
+            raise ValueError(f"unknown key {sorted(unknown)[0]!r}: expected only worker and connectors")
         return
-    if isinstance(document.get("config"), dict):  # as POST /connectors takes it
+    if isinstance(document.get("config"), dict):  # the body of POST /connectors
         document = {"name": document.get("name", path.stem), **document["config"]}
     found = flattened(document)
     if "connector.class" not in found:

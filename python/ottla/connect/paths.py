@@ -1,7 +1,7 @@
-"""The local paths that a setting's value names, for `Setting(paths=...)`.
+"""Functions that extract the local paths from a setting's value, for `Setting(paths=...)`.
 
-`allowed_path` repeats the check when a file is opened. The other functions raise ValueError for a value
-whose effect on the worker's machine cannot be checked.
+`allowed_path` repeats the check when a file is opened. The other functions raise `ValueError` for a value whose effect
+on the worker's host cannot be checked.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ def allowed_path(path: str | Path) -> Path:
 
 
 def local_path(value: str | tuple[str, ...]) -> Iterator[str]:
-    """The value is a file, a folder or a glob pattern, or a list of them."""
+    """Yield the paths of a value that is a file, a folder, a glob pattern or a list of them."""
     yield from [value] if isinstance(value, str) else value
 
 
 def library_path(value: str) -> Iterator[str]:
-    """A file for a native library. Kerberos reads `TYPE:name`, and libpq loads the OpenSSL engine of `ENGINE:key`."""
+    """Yield a file for a native library. Reject colons: Kerberos reads `TYPE:name`, and libpq loads `ENGINE:key`."""
     if ":" in value:
         raise ValueError("a path with a colon cannot be checked against ottla.allowed.paths: give a plain path")
     if value:
@@ -56,12 +56,12 @@ def library_path(value: str) -> Iterator[str]:
 
 
 def libpq_root_certificate(value: str) -> Iterator[str]:
-    """libpq's `sslrootcert`, where `system` means the system's trust store."""
+    """Yield the path in libpq's `sslrootcert`, where `system` means the system's trust store."""
     yield from () if value == "system" else library_path(value)
 
 
 def libpq_sockets(hosts: str) -> Iterator[str]:
-    """libpq's `host`: a list in which a folder, an abstract name or an empty entry means a Unix socket."""
+    """Yield the socket folders in libpq's `host` list. An abstract name or an empty entry is a Unix socket too."""
     for host in hosts.split(","):
         if not host or host.startswith("@"):
             raise ValueError("this Unix socket cannot be checked against ottla.allowed.paths: give a host or a folder")
@@ -70,7 +70,7 @@ def libpq_sockets(hosts: str) -> Iterator[str]:
 
 
 def url_paths(url: str) -> Iterator[str]:
-    """The Unix sockets and the files in the options of a PostgreSQL, MySQL, MongoDB or Redis URL."""
+    """Yield the Unix sockets and the files in the options of a PostgreSQL, MySQL, MongoDB or Redis URL."""
     url = re.sub(r"[\t\r\n]", "", url[:]).strip().removeprefix("jdbc:")  # as `urlsplit` does
     scheme, _, rest = url.partition("://")
     hosts = re.split(r"[/?]", rest, maxsplit=1)[0].rpartition("@")[2]
@@ -89,14 +89,14 @@ def url_paths(url: str) -> Iterator[str]:
 
 
 def oracle_paths(value: str) -> Iterator[str]:
-    """A part of an Oracle connect string, which can name wallets, configuration folders and configuration providers."""
+    """Reject a part of an Oracle connect string that names a wallet, a configuration folder or a provider."""
     if re.search(r"[=?]|://", value) and _ORACLE_LOCAL.search(value):
         raise ValueError("a wallet or a driver option cannot be checked against ottla.allowed.paths: remove it")
     yield from ()
 
 
 def client_paths(name: str, text: str) -> Iterator[str]:
-    """The files in a setting that a connector passes to a Kafka client, such as `producer.override.ssl.ca.location`."""
+    """Yield the files in a connector's Kafka client setting, such as `producer.override.ssl.ca.location`."""
     if (prefix := _CLIENT_PREFIX.match(name)) is None:
         return
     setting = name[prefix.end() :]

@@ -1,6 +1,6 @@
-"""PURE. What happens to a record between a connector and a topic: converters, transforms, predicates.
+"""The record pipeline between a connector and a topic: converters, transforms and predicates.
 
-An error says at which stage it happened and in which class, as dead letters tell it.
+An error carries the stage and the class that failed, for the dead letter queue's context headers.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ Stage = Literal[
     "TRANSFORMATION", "KEY_CONVERTER", "VALUE_CONVERTER", "HEADER_CONVERTER", "TASK_POLL", "TASK_PUT", "KAFKA_PRODUCE"
 ]
 Produced = tuple[str, int | None, bytes | None, bytes | None, int, list[tuple[str, bytes | None]]]
-"""Topic, partition, key, value, timestamp in ms and headers: the form that costs `Producer.send_many` least."""
+"""Topic, partition, key, value, timestamp in ms and headers: the fastest input format for `Producer.send_many`."""
 R = TypeVar("R", bound=ConnectRecord)
 _new: Final = object.__new__
 
 
 class StageError(Exception):
-    """A record that did not get through. `__cause__` is the error of the converter or transform."""
+    """The failure of a record at one pipeline stage. `__cause__` is the error of the converter or transform."""
 
     def __init__(self, stage: Stage, class_name: str, error: Exception) -> None:
         super().__init__(f"{error} ({class_name.rpartition('.')[2]}, {stage})")
@@ -33,18 +33,23 @@ class StageError(Exception):
 
 
 def configured(name: str, kind: Kind, texts: Mapping[str, str], **options: Any) -> Any:
-    """Make a converter, transform or predicate of its settings. Raises UnknownPlugin, InvalidConfig."""
+    """Create a converter, transform or predicate from its settings.
+
+    Raises:
+        UnknownPlugin: The class cannot be loaded.
+        InvalidConfig: A setting is invalid.
+    """
     made = find(name, kind).load()
     return made(read_config(made.config_type, texts), **options)
 
 
 def below(prefix: str, config: Mapping[str, str]) -> dict[str, str]:
-    """The settings behind a prefix."""
+    """Return the settings that start with a prefix, with the prefix removed."""
     return {key.removeprefix(prefix): text for key, text in config.items() if key.startswith(prefix)}
 
 
 def names(text: str) -> list[str]:
-    """A list as `transforms` has it."""
+    """Split a comma-separated list, such as `transforms`."""
     return [part.strip() for part in text.split(",") if part.strip()]
 
 
@@ -60,7 +65,7 @@ class _Step:
 
 
 class Transforms:
-    """A chain of transforms, as `transforms=a,b` and `transforms.a.*` say it."""
+    """A chain of transforms, configured by `transforms=a,b` and `transforms.a.*`."""
 
     def __init__(self, config: Mapping[str, str]) -> None:
         predicates = {}
@@ -85,7 +90,7 @@ class Transforms:
         return len(self._steps)
 
     def apply(self, record: R) -> R | None:
-        """Return what is left of a record. Raises StageError."""
+        """Return the transformed record, or None if it is dropped. A failure raises `StageError`."""
         for step in self._steps:
             try:
                 if not step.applies(record):
@@ -103,7 +108,7 @@ SIMPLE_HEADERS: Final = "org.apache.kafka.connect.storage.SimpleHeaderConverter"
 
 
 class Converters:
-    """The three converters of a connector. Their settings are the connector's, or else all those of the worker."""
+    """A connector's key, value and header converters, each configured entirely by the connector or by the worker."""
 
     def __init__(self, connector: Mapping[str, str], worker: Mapping[str, str]) -> None:
         self._key_class, self.key = self._make("key.converter", "converter", connector, worker)
@@ -118,7 +123,7 @@ class Converters:
         return find(class_name, kind).name, made
 
     def to_kafka(self, record: SourceRecord, now_ms: int) -> Produced:
-        """A record without a timestamp gets `now_ms`. Raises StageError."""
+        """Serialize a record, with `now_ms` as its default timestamp. A failure raises `StageError`."""
         topic, stage, class_name = record.topic, "HEADER_CONVERTER", self._header_class
         try:
             headers = (
@@ -136,7 +141,7 @@ class Converters:
         return topic, record.partition, key, value, now_ms if at_ms is None or at_ms < 0 else at_ms, headers
 
     def values_to_kafka(self, batch: SourceValues) -> list[bytes | None] | None:
-        """The converted values. None: the batch needs `to_kafka`, record by record, which also explains errors."""
+        """Serialize a batch's values. None means that it needs `to_kafka` per record, which also reports errors."""
         topic, schema, convert = batch.topic, batch.value_schema, self.value.to_bytes
         try:
             if self.key.to_bytes(topic, None, None) is not None:
@@ -146,8 +151,8 @@ class Converters:
             return None
 
     def from_kafka(self, record: Any) -> SinkRecord:
-        """From a consumer's record. Raises StageError."""
-        made = _new(SinkRecord)  # a call with a dozen keywords would take longer than all the rest
+        """Deserialize a consumer record. A failure raises `StageError`."""
+        made = _new(SinkRecord)  # calling __init__ with a dozen keywords would dominate the cost
         made.topic = made.original_topic = topic = record.topic
         made.partition = made.original_partition = record.partition
         made.offset, made.timestamp_ms = record.offset, record.timestamp_ms

@@ -1,7 +1,7 @@
-"""What there is of connectors, converters, transforms and predicates, and under which names.
+"""The registry of connector, converter, transform and predicate plugins.
 
-Java's class names are names here, so that configurations load unchanged. A class of one's own is found by its entry
-point, or as `package.module:Class` where `ottla.connect.access` allows it. Modules are imported when a plugin is used.
+Java class names are accepted, so that existing configurations load unchanged. A custom class is found by its entry
+point, or as `package.module:Class` where `ottla.connect.access` allows it. Modules are imported on first use.
 """
 
 from __future__ import annotations
@@ -35,26 +35,30 @@ _EXTRAS: Final = {
     "monitoring.prometheus": "prometheus",
     "otlp_source": "opentelemetry",
 }
-"""By a connector's module: the extra that installs its driver."""
+"""The extra that installs a connector's driver, by connector module."""
 
 
 class UnknownPlugin(ValueError):
-    """There is no plugin of that name, or its module cannot be imported."""
+    """A plugin name that does not exist, or whose module cannot be imported."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plugin:
-    """`name` is the full class name that people see; `place` says where the Python class is."""
+    """A plugin. `name` is the displayed full class name, and `place` is the Python class as `module:Class`."""
 
     kind: Kind
     name: str
     place: str
     also: tuple[str, ...] = ()
     is_registered: bool = True
-    """Built in or an entry point. False: a configuration named it as `package.module:Class`."""
+    """True for built-in plugins and entry points, False if a configuration named it as `package.module:Class`."""
 
     def load(self) -> Any:
-        """The class. Raises UnknownPlugin, which names a library that is missing."""
+        """Import and return the class.
+
+        Raises:
+            UnknownPlugin: The import failed. The message names any missing library.
+        """
         module, _, attribute = self.place.partition(":")
         try:
             return getattr(import_module(module), attribute) if self.is_registered else load_named(self.place)
@@ -68,7 +72,7 @@ class Plugin:
 
     @property
     def version(self) -> str:
-        """Ottla's, unless a plugin from elsewhere has one of its own."""
+        """The version that a third-party plugin declares, or else Ottla's version."""
         own = "" if self.place.startswith("ottla.") else getattr(self.load(), "version", "")
         return str(own or version_of("ottla"))
 
@@ -105,7 +109,7 @@ _TRANSFORMS: Final = {
     "SetSchemaMetadata": "fields",
     "TimestampConverter": "timestamps",
 }
-"""Those that come for keys and for values, and their modules."""
+"""The modules of the transforms that have `$Key` and `$Value` variants."""
 _WHOLE_TRANSFORMS: Final = {
     "DropHeaders": "headers",
     "Filter": "routing",
@@ -183,7 +187,7 @@ _CONNECTORS: Final[Sequence[tuple[Kind, str, str, tuple[str, ...]]]] = (
         ),
     ),
 )
-"""Kind, name, place and other names. Those whose drivers are not installed say so when they are used."""
+"""Kind, name, location and aliases. A missing driver is reported when the connector is used."""
 
 
 def _connectors() -> Iterator[Plugin]:
@@ -201,7 +205,7 @@ def _installed() -> Iterator[Plugin]:
 def _described(
     place: str, kind: Kind | None = None, also: tuple[str, ...] = (), *, is_registered: bool = True
 ) -> Plugin | None:
-    """The plugin of a Python class; None: it cannot be imported, or is none."""
+    """Return the plugin for a Python class, or None if it cannot be imported or is not a plugin."""
     from ottla.connect.api import Connector, SinkTask
 
     name = place.replace(":", ".")
@@ -218,7 +222,7 @@ def _described(
 
 @cache
 def plugins() -> tuple[Plugin, ...]:
-    """All there are, in the order in which Kafka Connect lists them."""
+    """Return all plugins, in the order in which Kafka Connect lists them."""
     found = (*_connectors(), *_installed(), *_converters(), *_transforms())
     return tuple(sorted(found, key=lambda plugin: (_ORDER.index(plugin.kind), plugin.name)))
 
@@ -229,9 +233,10 @@ def _short_names(plugin: Plugin) -> set[str]:
 
 
 def find(name: str, *kinds: Kind) -> Plugin:
-    """Find a plugin by its full class name, its simple one, or, for connectors, that without `Connector`.
+    """Find a plugin by its full or simple class name. A connector's simple name may omit the suffix `Connector`.
 
-    Raises UnknownPlugin, which names what there is.
+    Raises:
+        UnknownPlugin: No plugin matches. The message lists the available ones.
     """
     candidates = [p for p in plugins() if not kinds or p.kind in kinds]
     for plugin in candidates:

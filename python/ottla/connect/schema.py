@@ -1,18 +1,18 @@
-"""PURE. Connect's schemas: what a value is, whatever language it is written in.
+"""Connect schemas, which describe values independently of their serialization format.
 
-Values are plain Python values, and their schema stands beside them:
+Values are plain Python objects, and their schema is passed separately:
 
 | type | value |
 |---|---|
 | int8, int16, int32, int64 | `int` |
 | float, double | `float` |
 | boolean, string, bytes | `bool`, `str`, `bytes` |
-| array, map, struct | `list`, `dict`, `dict` by the names of the fields |
+| array, map, struct | `list`, `dict`, `dict` by field name |
 | `DECIMAL(scale)` (bytes) | `decimal.Decimal` |
 | `DATE` (int32: days), `TIME` (int32: ms) | `datetime.date`, `datetime.time` |
 | `TIMESTAMP` (int64: ms) | `datetime.datetime` with a time zone |
 
-Without a schema (`None`) a value is what JSON can say: text, numbers, booleans, lists, dictionaries, `None`.
+A schemaless value (schema `None`) is any JSON value: a string, number, boolean, list, dictionary or `None`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from typing import Any, Final, Generic, TypeVar
 
 
 class SchemaType(StrEnum):
-    """The names that JSON with schemas has for them."""
+    """The type of a schema. The values are the type names that `JsonConverter` writes."""
 
     INT8 = "int8"
     INT16 = "int16"
@@ -43,7 +43,12 @@ class SchemaType(StrEnum):
 
 @dataclass(frozen=True)
 class Field:
-    """A field of a struct."""
+    """A field of a struct.
+
+    Attributes:
+        name: The field name.
+        schema: The schema of the field's values.
+    """
 
     name: str
     schema: Schema
@@ -51,10 +56,19 @@ class Field:
 
 @dataclass(frozen=True)
 class Schema:
-    """What a value is. Schemas with the same content are equal.
+    """The description of a value, like Kafka Connect's `Schema`. Schemas compare by content.
 
-    `name` and `version` are those of a logical type or of a struct; `element` is the schema of an array's elements and
-    of a map's values, `key` that of a map's keys.
+    Attributes:
+        type: The physical type.
+        optional: Whether the value may be `None`.
+        name: The name of a logical type or of a struct.
+        version: The version of a logical type or of a struct.
+        doc: The documentation string.
+        default: The default value, or `None` if there is none.
+        parameters: The parameters of a logical type, such as a decimal's `scale`.
+        fields: The fields of a struct, in order.
+        key: The schema of a map's keys.
+        element: The schema of an array's elements or of a map's values.
     """
 
     type: SchemaType
@@ -96,27 +110,48 @@ TIME: Final = Schema(SchemaType.INT32, name=TIME_NAME, version=1)
 TIMESTAMP: Final = Schema(SchemaType.INT64, name=TIMESTAMP_NAME, version=1)
 
 
-def DECIMAL(scale: int) -> Schema:  # beside DATE, TIME and TIMESTAMP
-    """Numbers with so many digits behind the point."""
+def DECIMAL(scale: int) -> Schema:  # upper case to match DATE, TIME and TIMESTAMP
+    """Return the schema of `decimal.Decimal` values with `scale` digits after the decimal point."""
     return Schema(SchemaType.BYTES, name=DECIMAL_NAME, version=1, parameters={SCALE: str(scale)})
 
 
 def array(element: Schema | None) -> Schema:
-    """None: elements of any type, as headers may have them."""
+    """Return an array schema.
+
+    Args:
+        element: The schema of the elements. `None` allows any type, as in headers.
+    """
     return Schema(SchemaType.ARRAY, element=element)
 
 
 def map_of(key: Schema, element: Schema | None) -> Schema:
+    """Return a map schema.
+
+    Args:
+        key: The schema of the keys.
+        element: The schema of the values. `None` allows any type.
+    """
     return Schema(SchemaType.MAP, key=key, element=element)
 
 
 def struct(fields: Mapping[str, Schema], *, name: str | None = None, version: int | None = None) -> Schema:
-    """`struct({"id": INT64, "email": optional(STRING)}, name="shop.customers")`."""
+    """Return a struct schema, such as `struct({"id": INT64, "email": optional(STRING)}, name="shop.customers")`.
+
+    Args:
+        fields: The field schemas by name, in field order.
+        name: The name of the struct.
+        version: The version of the struct.
+    """
     return Schema(SchemaType.STRUCT, name=name, version=version, fields=tuple(Field(n, s) for n, s in fields.items()))
 
 
 def optional(schema: Schema, *, default: Any = None) -> Schema:
-    """The same, and `None` too."""
+    """Return a copy of a schema that also allows `None`.
+
+    Args:
+        schema: The schema to copy.
+        default: The default value of the copy.
+    """
     return replace(schema, optional=True, default=default)
 
 
@@ -124,12 +159,12 @@ T = TypeVar("T")
 
 
 class PerSchema(Generic[T]):
-    """What was made for a schema, made once: schemas are few, and records are many."""
+    """A cache of objects derived from a schema, so that they are not rebuilt for each record."""
 
     def __init__(self, make: Callable[[Schema], T], *, size_max: int = 1_000) -> None:
         self._make, self._size_max = make, size_max
         self._found: dict[int, tuple[Schema, T]] = {}
-        """By identity: hashing a large schema takes longer than converting a record."""
+        """Keyed by identity, because hashing a large schema takes longer than converting a record."""
 
     def __call__(self, schema: Schema) -> T:
         found = self._found.get(id(schema))

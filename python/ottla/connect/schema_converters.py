@@ -1,4 +1,4 @@
-"""SHELL. Converters that keep schemas in a registry: Avro, JSON Schema and Protobuf, in Confluent's format."""
+"""Converters that store schemas in a registry: Avro, JSON Schema and Protobuf, in Confluent's wire format."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def _check_urls(urls: tuple[str, ...]) -> str | None:
 class RegistryConfig:
     """The registry settings, named as in Confluent's converters."""
 
-    schema_registry_url: Annotated[tuple[str, ...], Setting("Where the schema registry is.", check=_check_urls)]
-    auto_register_schemas: Annotated[bool, Setting("New schemas are registered; else they have to be there.")] = True
+    schema_registry_url: Annotated[tuple[str, ...], Setting("The URLs of the schema registry.", check=_check_urls)]
+    auto_register_schemas: Annotated[bool, Setting("Whether new schemas are registered automatically.")] = True
     basic_auth_user_info: Annotated[Secret | None, Setting("`user:password` of the registry.")] = None
 
 
@@ -46,7 +46,8 @@ def _run(operation: Operation[T]) -> T:
 
 
 class SchemaConverter:
-    """What the three share. A subclass makes a schema's text and what writes values of it, and what reads them."""
+    """The base class of registry converters. A subclass provides the schema text, the serializer and the deserializer.
+    """
 
     config_type: ClassVar[type[RegistryConfig]] = RegistryConfig
     schema_type: ClassVar[str]
@@ -90,7 +91,7 @@ class SchemaConverter:
 
 
 class AvroConverter(SchemaConverter):
-    """Avro."""
+    """The converter for Avro."""
 
     schema_type = "AVRO"
 
@@ -116,7 +117,7 @@ class JsonSchemaConfig(RegistryConfig):
 
 
 class JsonSchemaConverter(SchemaConverter):
-    """JSON, whose schemas are in the registry."""
+    """The converter for JSON with a JSON Schema in the registry."""
 
     config_type = JsonSchemaConfig
     schema_type = "JSON"
@@ -137,14 +138,14 @@ class JsonSchemaConverter(SchemaConverter):
         found = json.loads(_run(self._registry.schema(schema_id)))
         try:
             schema = from_json_schema(found)
-        except DataError:  # Connect's schemas have no choices and no references
+        except DataError:  # Connect schemas have no unions and no references
             schema = None
         decode = decoder(schema)
         return lambda data: (schema, decode(read_json(data)))
 
 
 class ProtobufConverter(SchemaConverter):
-    """Protobuf."""
+    """The converter for Protobuf."""
 
     schema_type = "PROTOBUF"
 

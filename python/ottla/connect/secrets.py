@@ -1,4 +1,4 @@
-"""Which settings are secrets, and configurations and texts without them."""
+"""Detection of secret settings, and their redaction from configurations and messages."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ _NAME: Final = re.compile(
 )
 _URL: Final = re.compile(r"://[^/@:]*:(?!\$\{)[^/@]+@|[?&;]password=(?!\$\{)", re.IGNORECASE)
 LENGTH_MIN: Final = 4
-"""Shorter secrets are not looked for in texts: they would match ordinary words."""
+"""Shorter secrets are not redacted from text, because they would match ordinary words."""
 
 
 def secrets_of(config: Mapping[str, str]) -> set[str]:
-    """The keys that hold secrets: by their names, by their types, or because they are URLs with passwords."""
+    """Return the keys that hold secrets, judged by name, by type, or by a password in a URL."""
     found = {name for name, text in config.items() if _NAME.search(name) or _URL.search(text)}
     try:
         connector = find(config.get("connector.class", ""), "source", "sink").load()
@@ -29,7 +29,7 @@ def secrets_of(config: Mapping[str, str]) -> set[str]:
 
 
 def masked(config: Mapping[str, str]) -> dict[str, str]:
-    """The configuration with `[hidden]` for its secrets. A reference to a config provider is not a secret."""
+    """Return the configuration with `[hidden]` for its secrets. A config provider reference is not a secret."""
     hidden = secrets_of(config)
     return {k: HIDDEN if k in hidden and not v.startswith("${") else v for k, v in config.items()}
 
@@ -53,7 +53,7 @@ def without_provided(text: str, values: Iterable[str]) -> str:
 
 
 def json_without_provided(content: Any, values: set[str]) -> Any:
-    """`without_provided` for the texts of a JSON value that hold a provided value, or an item of a provided list."""
+    """Apply `without_provided` to the JSON strings that contain a provided value or an item of a provided list."""
     if isinstance(content, dict):
         return {name: json_without_provided(part, values) for name, part in content.items()}
     if isinstance(content, list):
@@ -66,7 +66,7 @@ def json_without_provided(content: Any, values: set[str]) -> Any:
 
 
 def scrubbed(text: str, secrets: Iterable[str]) -> str:
-    """An error's text with `[hidden]` wherever a secret stands as a word."""
+    """Replace each secret that occurs as a whole word in an error message with `[hidden]`."""
     for secret in sorted(secrets, key=len, reverse=True):
         if len(secret) >= LENGTH_MIN:
             text = re.sub(rf"(?<![\w.]){re.escape(secret)}(?!\.?\w)", HIDDEN, text)

@@ -1,4 +1,4 @@
-"""Makes the tasks of a connector: calls its code, which may take time."""
+"""Generation of task configurations. Blocking: it calls the connector's code."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def client_path_errors(texts: Mapping[str, str]) -> list[ConfigError]:
 
 
 def checked(config: Mapping[str, str], worker: Mapping[str, str], values: set[str] | None = None) -> dict[str, str]:
-    """`resolved`, for callers that open Kafka clients. Raises InvalidConfig for `client_path_errors`."""
+    """Resolve a configuration for a caller that opens Kafka clients. `client_path_errors` raise `InvalidConfig`."""
     texts = resolved(config, worker, values)
     if errors := client_path_errors(texts):
         raise InvalidConfig(errors)
@@ -58,9 +58,13 @@ def kind_of(connector: type[Connector[Any]]) -> ConnectorKind:
 def task_configs(
     config: Mapping[str, str], worker: Mapping[str, str], values: set[str] | None = None
 ) -> list[dict[str, str]]:
-    """What each task of a connector is told: the connector's settings, as they were written, and its own.
+    """Return each task's configuration: the connector's unresolved settings plus the task's settings.
 
-    Raises whatever the connector raises, InvalidConfig, ConnectError.
+    Exceptions from the connector's code propagate.
+
+    Raises:
+        InvalidConfig: A setting is invalid.
+        ConnectError: The connector exceeds `tasks.max`.
     """
     plugin = find(config["connector.class"], "source", "sink")
     connector_type = plugin.load()
@@ -71,7 +75,7 @@ def task_configs(
     connector: Connector[Any] = connector_type(read_config(connector_type.config_type, texts))
     made, tasks_max = connector.task_configs(common["tasks.max"]), common["tasks.max"]
     if len(made) > tasks_max and common["tasks.max.enforce"]:
-        raise ConnectError(f"the connector makes {len(made)} tasks, and tasks.max is {tasks_max}")
+        raise ConnectError(f"the connector generated {len(made)} tasks, and tasks.max is {tasks_max}")
     task_class = plugin.name.removesuffix("Connector") + "Task"
     made = [{k: config[k] if text == texts.get(k) else text for k, text in own.items()} for own in made]
     return [{**config, **own, "task.class": task_class} for own in made]

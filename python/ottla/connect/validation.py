@@ -1,4 +1,4 @@
-"""What is wrong with a connector's configuration, key by key, and what a form needs to ask for it."""
+"""Validation of connector configurations: the errors of each key, and the definitions that a form needs."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def definition(key: ConfigKey) -> Json:
 
 @dataclass(slots=True)
 class Checked:
-    """A key with what was set, and what is wrong with it."""
+    """A key with its value and validation errors."""
 
     key: ConfigKey
     value: str | None
@@ -90,7 +90,7 @@ def _names_of(*kinds: plugins.Kind) -> tuple[str, ...]:
 
 
 def plugin_keys(plugin: Plugin) -> list[ConfigKey]:
-    """All keys of a plugin; for connectors their own come first. Raises UnknownPlugin."""
+    """Return all keys of a plugin, connector-specific keys first. A failed import raises `UnknownPlugin`."""
     loaded = plugin.load()
     keys = list(keys_of(loaded.config_type))
     if plugin.kind in ("source", "sink"):
@@ -102,7 +102,7 @@ def plugin_keys(plugin: Plugin) -> list[ConfigKey]:
 
 
 class _Validation:
-    """Checks one configuration."""
+    """The validation of one configuration."""
 
     def __init__(self, plugin: Plugin, config: Mapping[str, str], worker: Mapping[str, str]) -> None:
         self._plugin, self._connector = plugin, plugin.load()
@@ -142,7 +142,7 @@ class _Validation:
         self._hide_secrets()
 
     def _hide_secrets(self) -> None:
-        """The answer shows references to config providers, never what they stand for."""
+        """Redact the response, which shows config provider references but never their values."""
         shown = {name: text for name, text in masked(self._written).items() if text != self.config[name]}
         for name, checked in self.found.items():
             errors = (scrubbed(error, map(self.config.__getitem__, shown)) for error in checked.errors)
@@ -176,7 +176,7 @@ class _Validation:
             self.found[key.name] = check(key, self.config.get(key.name))
 
     def _with_choices(self, key: ConfigKey) -> ConfigKey:
-        """What only this worker can say of a common key."""
+        """Add this worker's defaults and recommended values to a common key."""
         if key.name == "connector.plugin.version":
             return key._replace(default=self._plugin.version, recommended=(self._plugin.version,))
         part, _, rest = key.name.partition(".")
@@ -193,7 +193,7 @@ class _Validation:
         return key._replace(default=version, recommended=(version,))
 
     def _steps(self, alias: str, setting: str, shown: str, kind: plugins.Kind) -> Iterator[ConfigKey]:
-        """The keys of one transform or predicate, as a group of their own."""
+        """Yield the keys of one transform or predicate, as a separate group."""
         prefix, group = f"{setting}.{alias}.", f"{setting.capitalize()}: {alias}"
         title = "Transformation" if shown == "Transform" else shown
         class_key = ConfigKey(
@@ -219,7 +219,7 @@ class _Validation:
             name=prefix + "plugin.version",
             type=ConfigType.STRING,
             default=plugin.version,
-            documentation=f"Which version of the class of {alias}.",
+            documentation=f"The version of the class of {alias}.",
             order_in_group=1,
             display_name=f"{title} version for {alias}",
             recommended=(plugin.version,),
@@ -279,7 +279,7 @@ class _Validation:
             self.fail(name, "the connector does not support it")
 
     def _ask_connector(self) -> None:
-        """What only all values together, or the system itself, can tell."""
+        """Run the checks that need the whole configuration or the external system."""
         try:
             self._connector(read_config(self._connector.config_type, self.config)).validate()
         except InvalidConfig as invalid:
@@ -311,7 +311,7 @@ def _installed(kind: plugins.Kind) -> Valid:
 def validate(
     plugin: Plugin, config: Mapping[str, str], worker: Mapping[str, str], *, is_exactly_once: bool = False
 ) -> Json:
-    """The answer of the REST API: definitions, values and errors of all keys."""
+    """Return the REST API's validation response: the definitions, values and errors of all keys."""
     validation = _Validation(plugin, config, worker)
     try:
         validation.run(is_exactly_once=is_exactly_once)
@@ -330,22 +330,22 @@ def validate(
 
 
 def errors_of(answer: Json) -> Sequence[tuple[str, str]]:
-    """Key and message of each error."""
+    """Return the key and message of each error in a validation response."""
     values = (config["value"] for config in answer["configs"])
     return [(value["name"], message) for value in values for message in value["errors"]]
 
 
 def _is_slip(written: str, known: str) -> bool:
-    """Whether two names differ only in case, in separators, and in one letter or one swap of neighbours."""
+    """Return whether two names differ only in case, separators, and one letter or one transposition."""
     one, other = (re.sub("[._-]", "", name.lower()) for name in (written, known))
-    for _ in range(2):  # drop the common beginning, then the common end
+    for _ in range(2):  # drop the common prefix, then the common suffix
         same = next((n for n, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), min(len(one), len(other)))
         one, other = one[same:][::-1], other[same:][::-1]
     return max(len(one), len(other)) <= 1 or (len(one) == 2 and one == other[::-1])
 
 
 def typos(config: Mapping[str, str], known: Iterable[str]) -> list[tuple[str, str]]:
-    """Key and message of each unknown key that is nearly a known one. Java's connectors have keys that ours ignore."""
+    """Return the key and message of each likely typo. Other unknown keys may belong to the Java connector."""
     keys = set(known)
     return [
         (name, f"there is no setting {name}: did you mean {meant}?")
@@ -356,7 +356,7 @@ def typos(config: Mapping[str, str], known: Iterable[str]) -> list[tuple[str, st
 
 
 def known_keys(config: Mapping[str, str]) -> Iterator[str]:
-    """The keys of the connector, converters, transforms and predicates that a configuration names."""
+    """Yield the keys of the connector, converters, transforms and predicates that a configuration names."""
     parts: list[tuple[str, str, tuple[plugins.Kind, ...]]] = [("", "connector.class", ("source", "sink"))]
     parts += [(name + ".", name, (kind,)) for name, kind in _CONVERTERS.items()]
     for alias in names(config.get("transforms", "")):
@@ -365,13 +365,13 @@ def known_keys(config: Mapping[str, str]) -> Iterator[str]:
     parts += [(f"predicates.{a}.", f"predicates.{a}.type", ("predicate",)) for a in names(config.get("predicates", ""))]
     for prefix, class_key, kinds in parts:
         yield class_key
-        with suppress(UnknownPlugin):  # `validate` explains that
+        with suppress(UnknownPlugin):  # `validate` reports this error
             if class_key in config:
                 yield from (prefix + key.name for key in plugin_keys(plugins.find(config[class_key], *kinds)))
 
 
 def refuse_invalid(config: Mapping[str, str], worker: Mapping[str, str], is_exactly_once: bool) -> None:
-    """Raises RestError with all that is wrong, one line an error."""
+    """Raise `RestError` with one line per error if the configuration is invalid."""
     if not config.get("connector.class"):
         raise bad_request(f"Connector config {sorted(config)} contains no connector type")
     try:

@@ -1,6 +1,4 @@
-"""PURE. A worker's settings: `connect-distributed.properties` and `connect-standalone.properties`, as Kafka names
-them.
-"""
+"""Worker settings, named as in Kafka's `connect-distributed.properties` and `connect-standalone.properties`."""
 
 from __future__ import annotations
 
@@ -16,33 +14,33 @@ from ottla.connect.settings import ConfigError, InvalidConfig, Setting, read_con
 
 KEY_CONVERTER: Final = "org.apache.kafka.connect.storage.StringConverter"
 _SECURITY: Final = ("security.", "sasl.", "ssl.")
-"""Of the worker's own settings clients share these."""
+"""The prefixes of the worker settings that its clients inherit."""
 VALUE_CONVERTER: Final = "org.apache.kafka.connect.json.JsonConverter"
 
 
 @dataclass(frozen=True, kw_only=True)
 class WorkerConfig:
-    """What the worker itself looks at. Other keys are for converters, config providers and clients."""
+    """The settings that the worker itself reads. Other keys are for converters, config providers and clients."""
 
-    bootstrap_servers: Annotated[str, Setting("Where the brokers are.")] = "localhost:9092"
-    group_id: Annotated[str | None, Setting("Workers with the same one share the work.")] = None
+    bootstrap_servers: Annotated[str, Setting("The addresses of the brokers.")] = "localhost:9092"
+    group_id: Annotated[str | None, Setting("Workers with the same ID form a Connect cluster.")] = None
     config_storage_topic: Annotated[str, Setting("The topic for configurations.")] = "connect-configs"
-    config_storage_replication_factor: Annotated[int, Setting("Its replicas.")] = 3
+    config_storage_replication_factor: Annotated[int, Setting("The topic's replication factor.")] = 3
     offset_storage_topic: Annotated[str, Setting("The topic for offsets of sources.")] = "connect-offsets"
-    offset_storage_replication_factor: Annotated[int, Setting("Its replicas.")] = 3
-    offset_storage_partitions: Annotated[int, Setting("Its partitions.")] = 25
-    status_storage_topic: Annotated[str, Setting("The topic for states.")] = "connect-status"
-    status_storage_replication_factor: Annotated[int, Setting("Its replicas.")] = 3
-    status_storage_partitions: Annotated[int, Setting("Its partitions.")] = 5
-    offset_storage_file_filename: Annotated[str | None, Setting("Where a worker alone keeps offsets.")] = None
-    listeners: Annotated[tuple[str, ...], Setting("Where REST listens.")] = ("http://:8083",)
-    rest_advertised_host_name: Annotated[str | None, Setting("Where other workers find this one.")] = None
-    rest_advertised_port: Annotated[int | None, Setting("The port that goes with it.")] = None
+    offset_storage_replication_factor: Annotated[int, Setting("The topic's replication factor.")] = 3
+    offset_storage_partitions: Annotated[int, Setting("The topic's partition count.")] = 25
+    status_storage_topic: Annotated[str, Setting("The topic for statuses.")] = "connect-status"
+    status_storage_replication_factor: Annotated[int, Setting("The topic's replication factor.")] = 3
+    status_storage_partitions: Annotated[int, Setting("The topic's partition count.")] = 5
+    offset_storage_file_filename: Annotated[str | None, Setting("The offsets file in standalone mode.")] = None
+    listeners: Annotated[tuple[str, ...], Setting("The REST API's listeners.")] = ("http://:8083",)
+    rest_advertised_host_name: Annotated[str | None, Setting("The host advertised to other workers.")] = None
+    rest_advertised_port: Annotated[int | None, Setting("The port advertised to other workers.")] = None
     offset_flush_interval_ms: Annotated[int, Setting("How often offsets are committed.", minimum=1)] = 60_000
     task_shutdown_graceful_timeout_ms: Annotated[int, Setting("How long a task may take to stop.")] = 5_000
-    topic_creation_enable: Annotated[bool, Setting("Whether sources' topics are made as connectors say.")] = True
-    topic_tracking_enable: Annotated[bool, Setting("Whether topics in use are noted.")] = True
-    topic_tracking_allow_reset: Annotated[bool, Setting("Whether that may be forgotten by hand.")] = True
+    topic_creation_enable: Annotated[bool, Setting("Whether sources may create their topics.")] = True
+    topic_tracking_enable: Annotated[bool, Setting("Whether active topics are tracked.")] = True
+    topic_tracking_allow_reset: Annotated[bool, Setting("Whether active topics may be reset.")] = True
     exactly_once_source_support: Annotated[
         str,
         Setting(
@@ -51,13 +49,13 @@ class WorkerConfig:
             any_case=True,
         ),
     ] = "disabled"
-    session_timeout_ms: Annotated[int, Setting("A worker that is silent for so long is gone.")] = 10_000
-    heartbeat_interval_ms: Annotated[int, Setting("How often it shows that it is there.")] = 3_000
+    session_timeout_ms: Annotated[int, Setting("The time without heartbeats until a worker is removed.")] = 10_000
+    heartbeat_interval_ms: Annotated[int, Setting("The time between heartbeats.")] = 3_000
     rebalance_timeout_ms: Annotated[int, Setting("How long workers may take to join again.")] = 60_000
     connector_client_config_override_policy: Annotated[
         str, Setting("Which client settings a connector may change: All, Allowlist, Principal or None.")
     ] = "All"
-    connector_client_config_override_allowlist: Annotated[tuple[str, ...], Setting("Those of Allowlist.")] = ()
+    connector_client_config_override_allowlist: Annotated[tuple[str, ...], Setting("The settings that Allowlist permits.")] = ()
     plugin_path: Annotated[tuple[str, ...], Setting("Folders with the modules that connectors may name.")] = ()
     allowed_paths: Annotated[
         tuple[str, ...],
@@ -70,15 +68,15 @@ class WorkerConfig:
     task_restarts_max: Annotated[
         int,
         Setting(
-            "So often in a row a task that fails starts again by itself; 0: never.", name="ottla.task.restarts.max"
+            "Maximum consecutive automatic restarts of a failed task; 0: none.", name="ottla.task.restarts.max"
         ),
     ] = 10
     task_restart_delay_ms: Annotated[
-        int, Setting("The pause before the first time; it doubles.", name="ottla.task.restart.delay.ms", minimum=1)
+        int, Setting("The initial restart delay; it doubles.", name="ottla.task.restart.delay.ms", minimum=1)
     ] = 1_000
 
     def __post_init__(self) -> None:
-        if self.rest_extension_classes:  # most of them ask for a login: the API must not be open instead
+        if self.rest_extension_classes:  # most extensions add authentication: ignoring one would leave the API open
             text = "rest.extension.classes needs a JVM: remove it, and put a proxy with a login in front of the worker"
             raise ConfigError("rest.extension.classes", text)
         if self.is_exactly_once and self.group_id is None:
@@ -86,7 +84,7 @@ class WorkerConfig:
             raise ConfigError("exactly.once.source.support", text)
 
     def allows_override(self, name: str) -> bool:
-        """Whether a connector may change this setting of its clients (KIP-458). An unknown policy allows nothing."""
+        """Return whether a connector may override this client setting (KIP-458). An unknown policy allows nothing."""
         policy = self.connector_client_config_override_policy.rpartition(".")[2]
         allowed = {
             "All": (name,),
@@ -101,10 +99,10 @@ class WorkerConfig:
 
 
 class Worker:
-    """A worker's settings, typed and as they were written."""
+    """A worker's settings, both parsed and as strings."""
 
     def __init__(self, texts: Mapping[str, str], written: Mapping[str, str] | None = None) -> None:
-        """Raises InvalidConfig. `written` has the settings before config providers filled them in."""
+        """Parse the settings, or raise `InvalidConfig`. `written` has them with unresolved provider references."""
         self.written = written or {}
         own = dict(texts)
         own.setdefault("key.converter", KEY_CONVERTER)
@@ -114,7 +112,7 @@ class Worker:
         self.config = read_config(WorkerConfig, own)
 
     def access(self, files: Sequence[Path] = ()) -> Access:
-        """Return the rights of connectors that arrive over REST.
+        """Return the permissions of connectors that are created over REST.
 
         Args:
             files: The configuration files on the command line.
@@ -139,7 +137,7 @@ class Worker:
         )
 
     def client_settings(self, table: Table, prefix: str, *overrides: Mapping[str, str]) -> dict[str, str]:
-        """Settings of a client: the worker's own, those with a prefix, and then the connector's."""
+        """Merge a client's settings: the worker's, then those with the prefix, then the connector's overrides."""
         found = {name: text for name, text in self.texts.items() if name in table and name.startswith(_SECURITY)}
         found["bootstrap.servers"] = self.config.bootstrap_servers
         for more in (_below(prefix, self.texts), *overrides):

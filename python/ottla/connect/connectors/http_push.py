@@ -54,7 +54,7 @@ class EndpointTask(SourceTask[C]):
     """An HTTP server that responds to a request once the brokers have acknowledged its records."""
 
     def records(self, request: Request, body: bytes) -> list[SourceRecord]:
-        """Raises Rejected."""
+        """Convert a request to records, or raise `Rejected`."""
         raise NotImplementedError
 
     def response(self, request: Request, rejected: Rejected | None) -> Any:
@@ -112,7 +112,7 @@ class EndpointTask(SourceTask[C]):
         return Rejected(413, f"a request may have {self.config.max_request_bytes} bytes (max.request.bytes)")
 
     def inflated(self, body: bytes, encoding: str | None) -> bytes:
-        """Raises Rejected."""
+        """Decompress a body, or raise `Rejected`."""
         if encoding in (None, "identity"):
             return body
         if encoding not in ("gzip", "deflate"):

@@ -1,1 +1,1 @@
-"""SHELL. Carries out what the worker decides: Connect's topics, processes of tasks, HTTP."""
+"""The Connect worker's runtime: internal topics, task processes and the REST API."""

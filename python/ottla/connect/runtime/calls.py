@@ -1,4 +1,4 @@
-"""SHELL. Calls of a connector's own code: `async def` here, `def` in a thread, one at a time."""
+"""Calls into connector code: `async def` methods run directly, `def` methods in a thread, one at a time."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ log = logging.getLogger("ottla.connect.tasks")
 RETRY_FIRST_MS: Final = 300
 T = TypeVar("T")
 Pause = Callable[[float], Awaitable[None]]
-"""Waits for some seconds, or until the task shall stop."""
+"""A function that sleeps for the given seconds, or until the task is stopped."""
 
 
 class Calls:
-    """`await calls(task.poll)`."""
+    """The invoker of a task's methods: `await calls(task.poll)`."""
 
     def __init__(self) -> None:
         self._thread = trio.CapacityLimiter(1)
@@ -38,11 +38,11 @@ class Calls:
 
 
 _BASE: Final = {f for kind in (SourceTask, SinkTask) for f in vars(kind).values() if inspect.isfunction(f)}
-"""What a task has not made its own need not be called."""
+"""The default task methods, which need not be called."""
 
 
 def is_overridden(method: Callable[..., Any]) -> bool:
-    """Whether the task defines this method itself."""
+    """Return whether the task overrides this method."""
     return getattr(method, "__func__", None) not in _BASE
 
 
@@ -56,9 +56,9 @@ async def stop_task(calls: Calls, task: SourceTask[Any] | SinkTask[Any]) -> None
 
 
 class Retries:
-    """Does again, with growing pauses, what failed with a RetriableError.
+    """Retries with exponential backoff after a `RetriableError`.
 
-    Calls of a task are made again for ever, as in Kafka Connect; conversions as long as `errors.retry.timeout` says.
+    Task calls are retried indefinitely, as in Kafka Connect. Conversions are retried up to `errors.retry.timeout`.
     """
 
     def __init__(self, *, timeout_ms: int, delay_ms_max: int) -> None:
@@ -75,7 +75,7 @@ class Retries:
             await pause(delay_ms / 1000)
 
     async def convert(self, convert: Callable[[], T], pause: Pause) -> T:
-        """Raises StageError."""
+        """Run a conversion with retries. A permanent error or the timeout raises `StageError`."""
         deadline: float | None = None
         delays_ms = backoff(RETRY_FIRST_MS, self._delay_ms_max)
         while True:
@@ -92,7 +92,7 @@ class Retries:
 
 
 def described(error: BaseException) -> str:
-    """An error as a status has it: first a sentence, then where it came from."""
+    """Format an error as a status trace: a one-line summary, then the traceback."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     sentence = " ".join(str(error).split()) or type(error).__name__

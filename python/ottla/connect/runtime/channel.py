@@ -1,4 +1,4 @@
-"""SHELL. Messages between a worker and the process of a task: JSON, a line each."""
+"""The channel between a worker and a task process: one JSON message per line."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Message = dict[str, Any]
 
 
 class Channel:
-    """One end. Neither side goes on without the other: the end of the connection ends the task."""
+    """One end of the channel. The task ends when the connection closes."""
 
     def __init__(self, end: socket.socket) -> None:
         self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(end))
@@ -21,12 +21,12 @@ class Channel:
         self._sending = trio.Lock()
 
     async def send(self, message: Message) -> None:
-        """Raises trio.BrokenResourceError when the other side is gone."""
+        """Send a message, or raise `trio.BrokenResourceError` if the peer has disconnected."""
         async with self._sending:
             await self._stream.send_all(json.dumps(message).encode() + b"\n")
 
     async def receive(self) -> Message | None:
-        """The next message; None: the other side is gone."""
+        """Return the next message, or None if the peer has disconnected."""
         while (end := self._received.find(b"\n")) < 0:
             try:
                 data = await self._stream.receive_some(RECEIVE_BYTES)

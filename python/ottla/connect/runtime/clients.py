@@ -1,4 +1,4 @@
-"""SHELL. Administration with the settings that a worker's other clients have."""
+"""An admin client with the same settings as the worker's other clients."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ from ottla.client.lowlevel import ADMIN
 
 
 def open_admin(settings: Mapping[str, str]) -> Admin:
-    """For `async with`. `settings`: those of a producer or a consumer, by Kafka's names."""
+    """Create an admin client for `async with` from producer or consumer settings, by their Kafka names."""
     return Admin({name: text for name, text in settings.items() if name in ADMIN or name == "bootstrap.servers"})

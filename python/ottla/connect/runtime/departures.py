@@ -1,4 +1,4 @@
-"""SHELL. Says goodbye for members of consumer groups that died: else their partitions wait for the session timeout."""
+"""Removal of dead members from consumer groups, so that their partitions need not wait for the session timeout."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LEAVE_EPOCH: Final = -1
 
 
 async def say_goodbye(network: Network, group_id: str, member_id: str) -> None:
-    """In both protocols, as nobody knows which one the group has. What fails is left to the session timeout."""
+    """Leave with both group protocols, as the group's is unknown. On failure, the session timeout applies."""
     heartbeat = ConsumerGroupHeartbeatRequest(
         group_id=group_id, member_id=member_id, member_epoch=LEAVE_EPOCH, topic_partitions=None
     )
@@ -36,7 +36,7 @@ async def say_goodbye(network: Network, group_id: str, member_id: str) -> None:
 
 
 async def say_goodbye_for(settings: Mapping[str, str], group_id: str, member_id: str) -> None:
-    """With a connection of its own."""
+    """Remove a dead member from its group over a new connection."""
     log.info("%s leaves the group %s, as its process died", member_id, group_id)
     async with open_admin(settings) as admin:
         await say_goodbye(admin.network, group_id, member_id)

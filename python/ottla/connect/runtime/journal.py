@@ -1,7 +1,6 @@
-"""SHELL. Where a worker's knowledge is kept: three topics, or, for a worker alone, memory and a file.
+"""The worker's config, status and offset storage: three topics, or memory and a file in standalone mode.
 
-Whatever changes is written first, and counts when it comes back (`replay`): on the worker that wrote it as on all
-others.
+A change is written first and takes effect when it is read back (`replay`), on the writer as on all other workers.
 """
 
 from __future__ import annotations
@@ -32,9 +31,7 @@ WRITE_TIMEOUT_S: Final = 30.0
 
 
 class Journal(ABC):
-    """`configs`, `statuses` and `offsets` are what was written so far; `changed` is set, and replaced, with each
-    change.
-    """
+    """The storage of `configs`, `statuses` and `offsets`. Each change sets and replaces the event `changed`."""
 
     def __init__(self) -> None:
         self.configs, self.statuses, self.offsets = Configs(), Statuses(), SourceOffsets()
@@ -45,29 +42,32 @@ class Journal(ABC):
         self.changed = anyio.Event()
 
     async def offsets_of(self, connector: str, *, past_transactions: bool = False) -> list[tuple[Json, Json]]:
-        """A source's committed offsets. Raises KafkaError."""
+        """Return a source's committed offsets, or raise `KafkaError`."""
         await self.catch_up(past_transactions=past_transactions)
         return self.offsets.of(connector)
 
     def own_offsets_topics(self, connector: str) -> list[str]:
-        """The connector's `offsets.storage.topic`, if it has one. The worker's topic gets a copy of its offsets."""
+        """Return the connector's `offsets.storage.topic`, if any. The worker's topic gets a copy of its offsets."""
         return [name] if (name := self.configs.connectors.get(connector, {}).get("offsets.storage.topic")) else []
 
     @abstractmethod
     async def open(self, stack: AsyncExitStack) -> None:
-        """Read all that is there. Raises KafkaError, OSError."""
+        """Load the existing records, or raise `KafkaError` or `OSError`."""
 
     @abstractmethod
     async def catch_up(self, *, past_transactions: bool = False) -> None:
-        """Return when this worker has read all earlier records. Raises KafkaError.
+        """Wait until this worker has read all earlier records.
 
         Args:
-            past_transactions: Also wait for open transactions to end: they hide the offsets committed behind them.
+            past_transactions: Also wait for open transactions to end, because they hide offsets committed after them.
+
+        Raises:
+            KafkaError: The end offsets cannot be fetched.
         """
 
     @abstractmethod
     async def write_configs(self, records: Sequence[JournalRecord]) -> None:
-        """Return when the records are written and replayed. Raises KafkaError, OSError; so do the others."""
+        """Write records and wait until they are replayed. All write methods may raise `KafkaError` or `OSError`."""
 
     @abstractmethod
     async def write_statuses(self, records: Sequence[JournalRecord]) -> None: ...
@@ -77,7 +77,7 @@ class Journal(ABC):
 
 
 class LocalJournal(Journal):
-    """Of a worker that is alone: configurations and states in memory, offsets in a file, if there is one."""
+    """The storage of a standalone worker: configurations and statuses in memory, offsets in an optional file."""
 
     def __init__(self, offsets_file: Path | None) -> None:
         super().__init__()
@@ -90,11 +90,11 @@ class LocalJournal(Journal):
                 for record in read_offsets(self._file.read_bytes()):
                     self.offsets.replay(record.key, record.value)
             except MalformedOffsetsFile as error:
-                text = f"{self._file} holds no offsets: {error}; move it away to begin anew"
+                text = f"{self._file} holds no offsets: {error}; move it away to start without offsets"
                 raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text) from error
 
     async def catch_up(self, *, past_transactions: bool = False) -> None:
-        """Nobody else writes."""
+        """Do nothing, because there is no other writer."""
 
     async def write_configs(self, records: Sequence[JournalRecord]) -> None:
         self._replay(self.configs.replay, records)
@@ -115,7 +115,7 @@ class LocalJournal(Journal):
 
     @staticmethod
     def _save(file: Path, records: Sequence[JournalRecord]) -> None:
-        """The old file stays whole until the new one is: a full disk loses nothing."""
+        """Replace the file atomically, so that a full disk loses no offsets."""
         beside = file.with_name(file.name + ".new")
         with beside.open("wb") as out:
             out.write(write_offsets(records))
@@ -126,7 +126,7 @@ class LocalJournal(Journal):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JournalTopic:
-    """One of the three topics, as it is made where it is missing."""
+    """The settings with which a missing internal topic is created."""
 
     name: str
     partitions: int
@@ -134,7 +134,7 @@ class JournalTopic:
 
 
 class TopicJournal(Journal):
-    """In Kafka Connect's topics and formats."""
+    """The storage of a distributed worker, in Kafka Connect's internal topics and formats."""
 
     def __init__(
         self,
@@ -180,7 +180,7 @@ class TopicJournal(Journal):
             await self._polled.wait()
 
     async def follow(self) -> None:
-        """Take in what is written from now on. Raises KafkaError."""
+        """Replay new records until cancelled, or until the consumer raises `KafkaError`."""
         while True:
             await self._read_some()
 
@@ -196,7 +196,7 @@ class TopicJournal(Journal):
             self.notify()
 
     async def _make(self, admin: Admin, topic: JournalTopic) -> list[TopicPartition]:
-        """Make a topic if it is missing; one that is there has to be compacted, or it would forget."""
+        """Create a topic if it is missing. An existing one must be compacted, or retention would delete state."""
         brokers = len((await admin.describe_cluster()).brokers)
         wanted = NewTopic(
             name=topic.name,
@@ -217,7 +217,7 @@ class TopicJournal(Journal):
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise
             await self._check_compacted(topic.name)
-        # Another worker may have made it in this moment: not all brokers know of it yet.
+        # Another worker may have just created the topic, so some brokers may not have its metadata yet.
         await admin.network.refresh_until_known({topic.name}, auto_create=False, timeout_ms=30_000)
         (view,) = await admin.topics.describe([topic.name])
         if topic is self._topics[0] and len(view.partitions) != 1:
@@ -228,7 +228,7 @@ class TopicJournal(Journal):
     async def _check_compacted(self, topic: str) -> None:
         try:
             entries = await self._admin.configs.describe(ResourceType.TOPIC, topic, keys=["cleanup.policy"])
-        except KafkaError as error:  # the worker may lack the right to ask
+        except KafkaError as error:  # the worker may not be authorized to describe configs
             log.info("cleanup.policy of %s is not checked: %s", topic, error)
             return
         if any(entry.value != "compact" for entry in entries):
@@ -263,7 +263,7 @@ class TopicJournal(Journal):
         return found.of(connector)
 
     def _reader(self) -> Consumer:
-        """Exactly-once sources write their offsets in transactions."""
+        """Create a `read_committed` consumer, because exactly-once sources write their offsets in transactions."""
         return Consumer(self._consumer_settings, auto_offset_reset="earliest", isolation_level="read_committed")
 
     async def _write(self, topic: str, records: Sequence[JournalRecord], partition: int | None = None) -> None:
@@ -279,6 +279,6 @@ class TopicJournal(Journal):
                     while self._next_offsets.get(place, 0) <= written.offset:
                         await self.changed.wait()
         except TimeoutError:
-            self._producer._waits.forget()  # a later write must not fail for this one
-            text = f"{topic} did not take a record within {WRITE_TIMEOUT_S:.0f} s"
+            self._producer._waits.forget()  # a later write must not raise this write's error
+            text = f"{topic} did not acknowledge a record within {WRITE_TIMEOUT_S:.0f} s"
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text) from None

@@ -1,4 +1,4 @@
-"""Log levels by Kafka's names, for loggers of Java's names and of Python's."""
+"""Log levels by their Kafka names, for Java and Python logger names."""
 
 from __future__ import annotations
 
@@ -17,5 +17,5 @@ LEVELS: Final = {
 
 
 def set_level(name: str, level: str) -> None:
-    """Raises KeyError for a level that there is not."""
+    """Set a logger's level. An unknown level raises `KeyError`."""
     logging.getLogger(None if name == "root" else name).setLevel(LEVELS[level.upper()])

@@ -1,4 +1,4 @@
-"""SHELL. The group of workers: who is there, as the coordinator of their group knows it."""
+"""Membership in the group of workers, through the group coordinator."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PROTOCOL_TYPE, PROTOCOL = "connect", "ottla"
 
 @dataclass(slots=True, kw_only=True)
 class WorkerMembership(Membership):
-    """A member that shares no partitions: all it wants to know is who else there is."""
+    """A group member without partitions, whose assignment is the list of workers."""
 
     worker_id: str
     url: str
@@ -79,10 +79,12 @@ class _Member(ClassicMember):
 async def follow_members(
     network: Network, membership: WorkerMembership, on_members: Callable[[Members | None, int], None]
 ) -> None:
-    """Stay in the group, and tell of each change who is in it, with the generation. None: the group may have given
-    this worker up.
+    """Stay in the group, and report its members and generation to `on_members` after each change.
 
-    Raises: KafkaError where the group cannot be joined, as when Java workers are in it.
+    The members are None when this worker's session may have expired.
+
+    Raises:
+        KafkaError: The group cannot be joined, for example because it has Java workers.
     """
     news = trio.Event()
     failures: list[KafkaError] = []
@@ -102,7 +104,7 @@ async def follow_members(
                 try:
                     await member.join()
                 except KafkaError as error:
-                    if error.retriable:  # the brokers are away: the tasks go on, and so does this when they are back
+                    if error.retriable:  # the brokers are unavailable: keep the tasks running, and retry
                         log.warning("the group %s cannot be joined now: %s", membership.group_id, error)
                         await trio.sleep(RETRY_S)
                         continue

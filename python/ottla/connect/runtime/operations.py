@@ -1,4 +1,4 @@
-"""SHELL. What the REST API does: checks, writes, and answers with what is then true."""
+"""The operations of the REST API: validate, write, and return the resulting state."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ VALIDATION_TIMEOUT_S: Final = 60.0
 
 
 class Operations:
-    """One at a time, where something is written. All raise RestError, KafkaError."""
+    """The REST operations. Writes are serialized. Any method may raise `RestError` or `KafkaError`."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker, self._journal = worker, worker.journal
@@ -53,7 +53,7 @@ class Operations:
         return found
 
     def info(self, name: str, tasks: int | None = None) -> Json:
-        """`{name, config, tasks, type}`."""
+        """Return `{name, config, tasks, type}`."""
         config = self.config(name)
         count = len(self._journal.configs.tasks.get(name, ())) if tasks is None else tasks
         return {
@@ -72,7 +72,7 @@ class Operations:
         except UnknownPlugin:
             return "unknown"
 
-    # states
+    # statuses
 
     def status(self, name: str) -> Json:
         status = self._journal.statuses.connectors.get(name)
@@ -99,7 +99,7 @@ class Operations:
             await self._journal.write_configs([*first, target_record(name, target)])
 
     async def restart(self, name: str, *, include_tasks: bool, only_failed: bool) -> Json | None:
-        """None: only the connector itself restarts."""
+        """Request a restart. Return the expected status, or None for a plain restart of the connector instance."""
         if name not in self._journal.configs.connectors:
             raise RestError(404, f"Unknown connector: {name}")
         answer = None
@@ -137,7 +137,7 @@ class Operations:
             return self.info(name, tasks=0)
 
     async def put(self, name: str, config: Config) -> tuple[bool, Json]:
-        """Whether the connector is new, and what it is now."""
+        """Create or update a connector. Return whether it is new, and its info."""
         async with self._lock:
             old = self._journal.configs.connectors.get(name)
             config = self._with_secrets(config, old)
@@ -151,7 +151,7 @@ class Operations:
 
     @staticmethod
     def _with_secrets(config: Config, old: Config | None) -> Config:
-        """Who sends back what he was shown means the secret that is there."""
+        """Replace `[hidden]` values, which a client copied from a response, with the stored secrets."""
         return {k: old[k] if v == HIDDEN and old and k in old else v for k, v in config.items()}
 
     async def _check(self, config: Config) -> None:
@@ -164,7 +164,7 @@ class Operations:
                 abandon_on_cancel=True,
             )
             return
-        raise RestError(500, "the connector did not say in time whether its configuration is valid")
+        raise RestError(500, "the validation of the connector's configuration timed out")
 
     async def delete(self, name: str) -> None:
         async with self._lock:
@@ -264,7 +264,7 @@ class Operations:
             await trio.to_thread.run_sync(worker.access_of(config).call, check, await worker.resolve(name, config))
         except Exception as error:
             reason = without_provided(str(error), worker.provided(name))
-            raise RestError(500, f"the connector refuses the offsets: {reason}") from error
+            raise RestError(500, f"the connector rejected the offsets: {reason}") from error
         await self._journal.write_offsets(name, [offset_record(name, p, o) for p, o in offsets])
 
     async def _alter_sink(self, name: str, offsets: Offsets) -> None:
@@ -296,10 +296,10 @@ def _kafka_partition(partition: Mapping[str, Any]) -> TopicPartition:
 
 
 def _number(value: Mapping[str, Any], key: str) -> int:
-    """Texts do, too."""
+    """Return a non-negative integer, given as a number or a string."""
     text = str(value.get(key))
     if value.keys() < {key} or not text.isdecimal():
-        raise bad_request(f"{key} is a number from 0 on, and not {json.dumps(value.get(key))}")
+        raise bad_request(f"{key} must be a non-negative integer, not {json.dumps(value.get(key))}")
     return int(text)
 
 

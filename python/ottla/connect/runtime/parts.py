@@ -1,4 +1,4 @@
-"""SHELL. The parts of one connector, made of its configuration: for tasks, previews and replays alike."""
+"""The components of a connector, built from its configuration for tasks, previews and replays."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ottla.connect.tasks import kind_of
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Parts:
-    """`config` is the connector's own, typed; `common` has what all connectors have, by key."""
+    """A connector's components. `config` is its typed configuration, and `common` has the common settings by key."""
 
     name: str
     kind: ConnectorKind
@@ -28,10 +28,16 @@ class Parts:
 
 
 def make_parts(texts: Mapping[str, str], worker: Mapping[str, str]) -> Parts:
-    """Args:
-        texts: With secrets filled in.
+    """Build a connector's components.
+
+    Args:
+        texts: The configuration, with config provider references resolved.
         worker: The worker's settings, for converters.
-    Raises: InvalidConfig, UnknownPlugin, ValueError.
+
+    Raises:
+        InvalidConfig: A setting is invalid.
+        UnknownPlugin: A class cannot be loaded.
+        ValueError: A transform names an undefined predicate.
     """
     connector = find(texts.get("connector.class", ""), "source", "sink").load()
     kind = kind_of(connector)

@@ -1,4 +1,4 @@
-"""SHELL. Shows what a connector would write, and writes nothing."""
+"""A dry run that shows the records that a connector would write."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.parts import Parts
 
 Show = Callable[[ConnectRecord | StageError], None]
-"""Takes a record as it would be written, or why it would not."""
+"""A callback that receives a transformed record, or its error."""
 
 
 async def preview(parts: Parts, consumer: Mapping[str, str], *, count: int, patience_s: float, show: Show) -> int:
-    """Show up to `count` records, as long as there are some within `patience_s`; return how many there were.
+    """Show up to `count` records, and return how many were shown.
 
-    Raises whatever the connector raises.
+    Stops when no record arrives for `idle_timeout_s`. Exceptions from the connector propagate.
     """
     rows = _Rows(parts, count, patience_s, show)
     if parts.kind == "source":
@@ -40,7 +40,7 @@ class _Rows:
 
     @property
     def wait_s(self) -> float:
-        """How long it is worth waiting for another record; 0: it is not."""
+        """The remaining time to wait for another record, or 0 if the preview is done."""
         return max(0.0, self._deadline - trio.current_time()) if self.left else 0.0
 
     def take(self, record: ConnectRecord | StageError) -> None:
@@ -78,7 +78,7 @@ async def _of_source(parts: Parts, rows: _Rows) -> None:
 
 
 async def _of_topics(parts: Parts, settings: Mapping[str, str], rows: _Rows) -> None:
-    """Read the topics from their beginnings, without a group."""
+    """Read the topics from the earliest offset, without a consumer group."""
     names = await sink.Topics(parts.common, settings).find()
     async with open_admin(settings) as admin:
         views = await admin.topics.describe(names)

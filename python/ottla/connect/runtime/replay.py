@@ -1,4 +1,4 @@
-"""SHELL. Sends dead letters through their connector once more: after its configuration, or the target, was repaired."""
+"""Replay of a dead letter queue through its connector, after the configuration or the target has been fixed."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ RECORDS_MAX: Final = 500
 
 @dataclass(slots=True)
 class Letter:
-    """A dead letter as the record that it was."""
+    """The original record, restored from a dead letter."""
 
     topic: str
     partition: int
@@ -37,11 +37,11 @@ class Letter:
     headers: Sequence[tuple[str, bytes | None]]
     timestamp_ms: int
     read: Any
-    """The dead letter itself."""
+    """The record as read from the dead letter queue."""
 
 
 def original(letter: Any) -> Letter:
-    """Where the headers do not say where it is from, it is from the topic of dead letters."""
+    """Restore the original record. Without context headers, its origin is the dead letter queue."""
     context = {name.removeprefix(PREFIX): text for name, text in letter.headers if name.startswith(PREFIX) and text}
 
     def number(name: str, default: int) -> int:
@@ -60,7 +60,7 @@ def original(letter: Any) -> Letter:
 
 
 def source_record(letter: Letter) -> SourceRecord:
-    """What a source had read. Raises ConnectError."""
+    """Restore the source record of a dead letter, or raise `ConnectError`."""
     converter = JsonConverter(JsonConfig())
 
     def read(data: bytes | None) -> tuple[Any, Any]:
@@ -93,10 +93,14 @@ async def replay(
     *,
     on_failure: Callable[[Letter, Exception], None],
 ) -> tuple[int, int]:
-    """Send all letters that are there now; those of earlier replays are done. Returns how many arrived, and failed
-    again.
+    """Replay the existing dead letters that no earlier replay has processed.
 
-    Raises: KafkaError, ConnectError where there is no topic for dead letters.
+    Returns:
+        The number of records delivered, and the number that failed again.
+
+    Raises:
+        ConnectError: The connector has no dead letter queue.
+        KafkaError: A Kafka request failed.
     """
     topic = parts.common.get("errors.deadletterqueue.topic.name")
     if not topic:
@@ -121,7 +125,7 @@ async def replay(
             letters = [original(r) for r in records if r.offset < left[TopicPartition(r.topic, r.partition)]]
             refused = await deliver.send(letters)
             for letter, error in refused:
-                # It goes to the end of its topic, for the next replay: this one commits past it.
+                # Append it to the queue again for the next replay, because this replay commits past it.
                 read = letter.read
                 await producer.send_and_wait(
                     topic,
@@ -142,7 +146,7 @@ Refused = list[tuple[Letter, Exception]]
 
 
 class _Sink:
-    """Puts letters into the target."""
+    """Delivery of dead letters to a sink's target system."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts, self._calls = parts, Calls()
@@ -157,9 +161,9 @@ class _Sink:
             await self._calls(self._task.stop)
 
     async def send(self, letters: Sequence[Letter]) -> Refused:
-        """Return when each letter is safe at the target, or refused."""
+        """Wait until each record is durable in the target or rejected, and return the rejected ones."""
         task, calls = self._task, self._calls
-        # A target that keeps offsets is past those of the letters. It gets their offsets in the dead letter queue.
+        # A target that stores offsets is already past the original offsets, so use the dead letter queue's.
         queue = sorted({TopicPartition(letter.read.topic, letter.read.partition) for letter in letters})
         kept = await calls(task.open, queue)
         refused: Refused = []
@@ -188,7 +192,7 @@ class _Sink:
 
 
 class _Source:
-    """Writes letters into the topics that they were meant for."""
+    """Delivery of a source's dead letters to their original topics."""
 
     def __init__(self, parts: Parts, settings: Mapping[str, str]) -> None:
         self._parts, self._producer = parts, Producer(settings)

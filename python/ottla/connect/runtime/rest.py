@@ -1,4 +1,4 @@
-"""SHELL. Kafka Connect's REST API."""
+"""Kafka Connect's REST API."""
 
 from __future__ import annotations
 
@@ -60,24 +60,24 @@ def _number(request: Request) -> int:
 
 
 async def read_body(request: Request) -> Any:
-    """The JSON of a request. What is none is answered with 500, as Kafka Connect does."""
+    """Parse a request's JSON body. Invalid JSON gets status 500, as in Kafka Connect."""
     if request.headers.get("content-type", "").split(";")[0].strip().lower() != "application/json":
         raise RestError(415, "HTTP 415 Unsupported Media Type: the body has to be application/json")
     body = await request.body()
     try:
         return json.loads(body)
     except (ValueError, RecursionError) as error:
-        raise RestError(500, f"the body is no JSON: {error}") from None
+        raise RestError(500, f"the body is not valid JSON: {error}") from None
 
 
 def config_of(body: Any, *, with_nulls: bool = False) -> dict[str, Any]:
-    """Settings as texts. Nulls stay None where they mean something."""
+    """Convert a JSON configuration's values to strings. Nulls are allowed only with `with_nulls`."""
     if not isinstance(body, dict):
         raise RestError(500, "a configuration is a JSON object")
     found: dict[str, Any] = {}
     for key, value in body.items():
         if isinstance(value, dict | list):
-            raise RestError(500, f"the value of {key!r} is no text")
+            raise RestError(500, f"the value of {key!r} is not a string")
         if value is None and not with_nulls:
             raise bad_request(f"the value of {key!r} is null")
         if isinstance(value, bool):
@@ -87,7 +87,7 @@ def config_of(body: Any, *, with_nulls: bool = False) -> dict[str, Any]:
 
 
 class Pages:
-    """A method a resource. All raise RestError and KafkaError, which become answers."""
+    """The request handlers, one per endpoint. `RestError` and `KafkaError` become error responses."""
 
     def __init__(self, worker: Worker, operations: Operations, cluster_id: str) -> None:
         self._worker, self._operations, self._cluster_id = worker, operations, cluster_id
@@ -98,7 +98,7 @@ class Pages:
         return answer({"version": version_of("ottla"), "commit": "", "kafka_cluster_id": self._cluster_id})
 
     async def health(self, request: Request) -> Response:
-        return answer({"status": "healthy", "message": "The worker has read its topics and answers."})
+        return answer({"status": "healthy", "message": "The worker has read its topics and is ready."})
 
     async def connectors(self, request: Request) -> Response:
         wanted = request.query_params.getlist("expand")
@@ -112,7 +112,7 @@ class Pages:
                 if word in make:
                     try:
                         found[name][word] = make[word](name)
-                    except RestError:  # it has just been made, or is just going
+                    except RestError:  # the connector is being created or deleted
                         log.debug("%s has no %s", name, word)
         return answer(found)
 
@@ -165,26 +165,26 @@ class Pages:
         return answer(self._operations.status(_name(request)))
 
     async def progress(self, request: Request) -> Response:
-        """Snapshots of this worker's tasks: Kafka Connect has nothing like it."""
+        """Return the snapshot progress of this worker's tasks. An Ottla extension."""
         runs = self._worker.tasks.items()
         return answer(
             [{"connector": t.connector, "task": t.task} | r.progress.to_dict() for t, r in runs if r.progress]
         )
 
     async def converters(self, request: Request) -> Response:
-        """The worker's converters, for `preview` and `replay`: Kafka Connect has nothing like it."""
+        """Return the worker's converter settings, for `preview` and `replay`. An Ottla extension."""
         settings = self._worker.settings
         shown = masked(settings.converter_settings())
         provided = [key for key in shown if settings.written.get(key, settings.texts[key]) != settings.texts[key]]
         return answer(shown | dict.fromkeys(provided, HIDDEN))
 
     async def access(self, request: Request) -> Response:
-        """A connector's rights, which `preview` and `replay` keep to. Kafka Connect has nothing like it."""
+        """Return a connector's permissions, which `preview` and `replay` enforce. An Ottla extension."""
         access = self._worker.access_of(self._operations.config(_name(request)))
         return answer(asdict(access))
 
     async def replay(self, request: Request) -> Response:
-        """Send a connector's dead letters through it again. Kafka Connect has nothing like it."""
+        """Replay a connector's dead letter queue. An Ottla extension."""
         from ottla.connect.runtime.parts import make_parts
         from ottla.connect.runtime.replay import replay
 
@@ -340,20 +340,20 @@ async def _in_thread(function: Callable[..., Any], *arguments: Any, **named: Any
 
 
 class _Forwarding:
-    """What people ask for is written by the leader alone, and a task restarted by whoever has it."""
+    """Forwarding of write requests to the leader, and of task restarts to the task's owner."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
 
     def _url(self, request: Request) -> str | None:
-        """The other worker that has to answer; None: this one does. Raises RestError."""
+        """Return the URL of the worker to forward to, or None. Raise `RestError` during a rebalance."""
         worker, path = self._worker, request.url.path
         if worker.is_alone or request.method in ("GET", "HEAD") or not path.startswith("/connectors"):
             return None
         if request.query_params.get("forward", "").lower() == "false":
             return None
         if worker.members is None:
-            raise RestError(409, "The group of workers is changing (rebalance): ask again")
+            raise RestError(409, "The group of workers is changing (rebalance): retry the request")
         whose = worker.members.leader
         if "task" in request.path_params:
             task = TaskId(_name(request), _number(request))
@@ -362,7 +362,7 @@ class _Forwarding:
         return worker.members.urls.get(whose) if whose != worker.worker_id else None
 
     async def __call__(self, request: Request) -> Response | None:
-        """The other worker's answer; None: this one answers."""
+        """Forward the request and return the response, or return None if this worker handles it."""
         url = self._url(request)
         if url is None:
             return None
@@ -371,7 +371,7 @@ class _Forwarding:
         target = f"{url}{request.scope['path']}?{query}"
         response: Response = await _in_thread(_forward, request.method, target, headers, await request.body())
         with suppress(KafkaError):
-            await self._worker.journal.catch_up()  # the caller's next request may read here what it has just written
+            await self._worker.journal.catch_up()  # read-your-writes for the client's next request
         return response
 
 
@@ -382,7 +382,7 @@ def _forward(method: str, url: str, headers: Mapping[str, str], body: bytes) -> 
     try:
         found = request(method, url, timeout_s=FORWARD_TIMEOUT_S, headers=headers, content=body)
     except OSError as error:
-        raise RestError(409, f"the leader of the workers does not answer (rebalance): {error}") from error
+        raise RestError(409, f"the leader of the workers does not respond (rebalance): {error}") from error
     location = {"Location": found.headers["Location"]} if "Location" in found.headers else None
     return Response(found.content, found.status_code, location, "application/json" if found.content else None)
 

@@ -1,4 +1,4 @@
-"""SHELL. Runs a worker: its journal, its tasks, and HTTP in front of them."""
+"""The worker's entry point, which runs its storage, tasks and HTTP server."""
 
 from __future__ import annotations
 
@@ -36,8 +36,10 @@ LOOPBACK: Final = "127.0.0.1"
 
 
 def listening_address(settings: WorkerSettings) -> str:
-    """`host:port` of the first listener; this machine alone where none is set, as there is no login. Raises
-    InvalidConfig.
+    """Return `host:port` of the first listener. The default is loopback, because the API has no authentication.
+
+    Raises:
+        InvalidConfig: The listener is not `http://HOST:PORT`.
     """
     if "listeners" not in settings.texts:
         return f"{LOOPBACK}:8083"
@@ -54,7 +56,7 @@ def listening_address(settings: WorkerSettings) -> str:
 
 
 def make_journal(settings: WorkerSettings) -> Journal:
-    """Of a distributed worker where there is a group.id, else of one that is alone."""
+    """Create the storage: distributed if `group.id` is set, otherwise standalone."""
     config = settings.config
     if config.group_id is None:
         return LocalJournal(Path(config.offset_storage_file_filename) if config.offset_storage_file_filename else None)
@@ -80,7 +82,7 @@ def make_journal(settings: WorkerSettings) -> Journal:
 
 
 def worker_id(settings: WorkerSettings, address: str) -> str:
-    """How other workers and people name this one: `host:port`."""
+    """Return the worker ID, which is the advertised `host:port`."""
     host, _, port = address.rpartition(":")
     if host in ("0.0.0.0", "[::]"):
         host = socket.gethostname()
@@ -88,7 +90,7 @@ def worker_id(settings: WorkerSettings, address: str) -> str:
 
 
 async def _join(settings: WorkerSettings, worker: Worker, task_status: trio.TaskStatus[None]) -> None:
-    """Stay in the group of workers; started when the others are known."""
+    """Stay in the group of workers. Report the task as started after the first assignment."""
     config = settings.config
     assert config.group_id is not None
     membership = WorkerMembership(
@@ -123,10 +125,16 @@ async def run(
     """Serve until SIGTERM or SIGINT.
 
     Args:
-        connectors: Made at the start, for a worker alone. They are the operator's, and may use any file and module.
-        files: The configuration files, beside which the operator's modules may be.
-        on_ready: Told the address once requests are answered.
-    Raises: KafkaError, OSError, InvalidConfig, RestError for a connector that cannot be made.
+        settings: The worker's settings.
+        connectors: The operator's connectors, created at startup in standalone mode. They may use any file and module.
+        files: The configuration files, whose folders may hold the operator's modules.
+        on_ready: Called with the address once the REST API is serving.
+
+    Raises:
+        InvalidConfig: A worker setting is invalid.
+        RestError: A connector cannot be created.
+        KafkaError: The storage cannot be loaded, or the group cannot be joined.
+        OSError: The port or the offsets file cannot be used.
     """
     access = settings.access(files)
     set_default(access)
@@ -173,6 +181,6 @@ async def run(
                         await operations.put(config["name"], config)
                 on_ready(address)
                 await worker.run(stop)
-                everything.cancel_scope.relative_deadline = CLOSE_TIMEOUT_S  # the brokers may be gone
+                everything.cancel_scope.relative_deadline = CLOSE_TIMEOUT_S  # the brokers may be down
                 nursery.cancel_scope.cancel()
         everything.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""SHELL. Runs a sink's task: consumes, converts, transforms, puts, and commits offsets behind what is flushed."""
+"""The sink task loop: consume, convert, transform, put, and commit the offsets of flushed records."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ GONE_ON = frozenset(
         ErrorCode.FENCED_MEMBER_EPOCH,
     }
 )
-"""The group has gone on: whoever has the partitions now reads from the last commit."""
+"""Commit errors caused by a rebalance. The new owner of the partitions resumes from the last commit."""
 
 
 class Worker(Protocol):
-    """What the task asks of its worker."""
+    """The sink runner's interface to its worker."""
 
     async def on_topics(self, topics: set[str]) -> None: ...
     async def on_healthy(self) -> None: ...
@@ -45,7 +45,7 @@ class Worker(Protocol):
 
 
 class Context:
-    """What the task may ask; see `ottla.connect.api.SinkContext`."""
+    """The implementation of `ottla.connect.api.SinkContext`."""
 
     def __init__(self, connector: str, task: int) -> None:
         self.connector, self.task = connector, task
@@ -69,7 +69,7 @@ class Context:
 
 
 class Topics:
-    """`topics`, or those that match `topics.regex`."""
+    """A sink's subscription: `topics`, or the topics that match `topics.regex`."""
 
     def __init__(self, config: Mapping[str, Any], settings: Mapping[str, str]) -> None:
         self._names: Sequence[str] = config["topics"]
@@ -81,7 +81,7 @@ class Topics:
         return self._regex is not None
 
     async def find(self) -> list[str]:
-        """Raises KafkaError."""
+        """Return the sorted topic names, or raise `KafkaError`."""
         if self._regex is None:
             return sorted(self._names)
         async with open_admin(self._settings) as admin:
@@ -90,7 +90,7 @@ class Topics:
 
 
 class SinkRunner:
-    """One task, from `start` to `stop`."""
+    """The driver of one sink task, from `start` to `stop`."""
 
     def __init__(
         self,
@@ -112,24 +112,24 @@ class SinkRunner:
         self._calls = Calls()
         self._stop = trio.Event()
         self._offsets: dict[TopicPartition, OffsetAndMetadata] = {}
-        """Behind the records that the task has taken."""
+        """The next offset after the records passed to the task, by partition."""
         self._committed: dict[TopicPartition, OffsetAndMetadata] = {}
         self._holds: dict[TopicPartition, trio.CancelScope] = {}
         self._revoked: set[TopicPartition] = set()
-        """The group waits until the task has closed these."""
+        """Revoked partitions. The rebalance waits until the task has closed them."""
         self._closed: set[TopicPartition] = set()
         """Closed by the task, though the consumer may still list them during the rebalance."""
 
     def stop(self) -> None:
-        """End after the present call of `put`."""
+        """Stop after the current call of `put`."""
         self._stop.set()
 
     async def leave(self) -> None:
-        """The worker is gone, and so will be this process: others need not wait for it."""
+        """Leave the group before exiting after the worker has died, so that other members need not wait."""
         await say_goodbye(self._consumer.network, self._consumer.group_id, self._consumer.identity()[1])
 
     async def run(self) -> None:
-        """Raises whatever fails the task."""
+        """Run the task until it stops, or raise the error that fails it."""
         try:
             await self._calls(self._task.start)
             await self._subscribe()
@@ -189,7 +189,7 @@ class SinkRunner:
             await self._stop.wait()
 
     async def _open(self, records: Sequence[Any]) -> Collection[TopicPartition]:
-        """Open the partitions that are new. Returns those whose position the target has set."""
+        """Open newly assigned partitions, and return those whose position the task has set."""
         now = set(self._consumer.assignment())
         if self._closed:
             self._closed &= now - {TopicPartition(r.topic, r.partition) for r in records}
@@ -206,7 +206,7 @@ class SinkRunner:
         return found
 
     async def _hold(self, partition: TopicPartition, hold: trio.CancelScope) -> None:
-        """Keep the group from giving the partition to another task until `_close` cancels the hold."""
+        """Delay the partition's reassignment to another task until `_close` cancels the hold."""
         with hold, self._consumer.partition_scope(partition) as revocation:
             try:
                 await trio.sleep_forever()
@@ -221,7 +221,7 @@ class SinkRunner:
             return
         await self._call(self._task.finish, partitions)
         held = await self._commit()
-        self._seek({p: held[p] for p in partitions if p in held})  # the group may give the partition back at once
+        self._seek({p: held[p] for p in partitions if p in held})  # the partition may be reassigned here at once
         await self._call(self._task.close, partitions)
         for partition in partitions:
             self._holds.pop(partition).cancel()
@@ -236,7 +236,7 @@ class SinkRunner:
             self._offsets[partition] = OffsetAndMetadata(offsets[partition])
 
     async def _call(self, method: Callable[..., Any], *args: Any) -> Any:
-        """Call the task until it succeeds. The records that it reports are dealt with before its next call."""
+        """Call a task method with retries, then handle the errant records that it reported."""
         result = await self._retries(partial(self._calls, method, *args), self._pause_and_stay)
         reported, self._context.reported = self._context.reported, []
         name = f"{type(self._task).__module__}.{type(self._task).__qualname__}"
@@ -266,27 +266,27 @@ class SinkRunner:
             await self._worker.on_topics({record.topic for record in read})
 
     def _made(self, record: Any) -> SinkRecord | None:
-        """Raises StageError."""
+        """Convert and transform a record, or raise `StageError`."""
         return self._transforms.apply(self._converters.from_kafka(record))
 
     async def _pause_and_stay(self, seconds: float) -> None:
-        """Wait, and stay a member of the group meanwhile."""
+        """Sleep while polling, so that the consumer stays in its group."""
         deadline = trio.current_time() + seconds
         self._consumer.pause()
         try:
             while (left := deadline - trio.current_time()) > 0 and not self._stop.is_set():
                 self._consumer.pause()
-                for record in reversed(await self._consumer.poll(0)):  # of a partition that came in this moment
+                for record in reversed(await self._consumer.poll(0)):  # records of a newly assigned partition
                     self._consumer.seek(TopicPartition(record.topic, record.partition), record.offset)
                 await self._pause(min(left, 1.0))
         finally:
             self._consumer.resume()
-        if self._stop.is_set():  # give up: nothing of this call is committed
+        if self._stop.is_set():  # abandon the call without committing its records
             self._nursery.cancel_scope.cancel()
             await trio.lowlevel.checkpoint()
 
     async def _commit(self) -> Mapping[TopicPartition, int]:
-        """Commit the offsets of the records that are safe at the target. Returns what the task holds back."""
+        """Commit the offsets of flushed records, and return the offsets that the task holds back."""
         held: Mapping[TopicPartition, int] = await self._call(self._task.flush) or {}
         self._context.wants_commit = False
         offsets = {p: OffsetAndMetadata(held[p]) if p in held else at for p, at in self._offsets.items()}
@@ -299,5 +299,5 @@ class SinkRunner:
         except KafkaError as error:
             if error.code not in GONE_ON and not error.retriable:
                 raise
-            log.warning("offsets are not committed, so that records may come again: %s", error)
+            log.warning("the offset commit failed, so records may be redelivered: %s", error)
         return held

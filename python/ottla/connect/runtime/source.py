@@ -1,4 +1,4 @@
-"""SHELL. Runs a source's task: polls, transforms, converts, produces, and commits offsets behind what is written."""
+"""The source task loop: poll, transform, convert, produce, and commit the offsets of acknowledged records."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ log = logging.getLogger("ottla.connect.source")
 Offsets = list[tuple[Json, Json]]
 RECORD_ERRORS = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD, ErrorCode.INVALID_TIMESTAMP)
 POLLS_IN_FLIGHT_MAX = 8
-"""A source that is faster than the brokers waits, so that its records do not pile up in memory."""
+"""Backpressure: a source that is faster than the brokers waits, which bounds its memory use."""
 
 
 class Worker(Protocol):
-    """What the task asks of its worker."""
+    """The source runner's interface to its worker."""
 
     async def read_offsets(self) -> Offsets: ...
     async def write_offsets(self, offsets: Offsets) -> None: ...
@@ -41,7 +41,7 @@ class Worker(Protocol):
 
 
 class Context:
-    """What the task may ask; see `ottla.connect.api.SourceContext`."""
+    """The implementation of `ottla.connect.api.SourceContext`."""
 
     def __init__(self, connector: str, task: int, client_settings: Mapping[str, str] | None = None) -> None:
         self.connector, self.task, self.client_settings = connector, task, client_settings
@@ -73,7 +73,7 @@ class Context:
 
 @dataclass(slots=True)
 class _Sent:
-    """What one call of `poll` returned, on its way."""
+    """The in-flight records of one call of `poll`."""
 
     records: Sequence[SourceRecord]
     kept: Sequence[SourceRecord]
@@ -81,11 +81,11 @@ class _Sent:
     topics: set[str]
     deliveries: Deliveries | list[Delivery]
     advanced: Offsets | None = None
-    """Offsets that moved without a record."""
+    """Offsets that advanced without a record."""
 
 
 def last_offsets(records: Sequence[SourceRecord]) -> Offsets:
-    """Where each source partition has come to, behind these records."""
+    """Return the last offset of each source partition in these records."""
     seen: set[int] = set()
     newest: dict[str, tuple[Json, Json]] = {}
     for record in records[-1:] if isinstance(records, SourceValues) else reversed(records):
@@ -96,7 +96,7 @@ def last_offsets(records: Sequence[SourceRecord]) -> Offsets:
 
 
 class SourceRunner:
-    """One task, from `start` to `stop`."""
+    """The driver of one source task, from `start` to `stop`."""
 
     def __init__(
         self,
@@ -114,9 +114,10 @@ class SourceRunner:
         offsets_topics: Sequence[str],
         transaction_interval_ms: int,
     ) -> None:
-        """Args:
-        offsets_topics: Records and offsets are written in one transaction, the offsets to these topics.
-        transaction_interval_ms: So long a transaction takes; 0: one call of `poll`.
+        """Create the runner.
+
+        If `offsets_topics` is not empty, records and offsets are written in one transaction, the offsets to these
+        topics. `transaction_interval_ms` is the duration of a transaction, where 0 means one call of `poll`.
         """
         self._task, self._context, self._worker, self._producer = task, context, worker, producer
         self._transforms, self._converters = transforms, converters
@@ -128,18 +129,18 @@ class SourceRunner:
         self._sent: deque[_Sent] = deque()
         self._news, self._drained = trio.Event(), trio.Event()
         self._written: dict[str, tuple[Json, Json]] = {}
-        """Offsets behind what is written, not committed yet."""
+        """The offsets of acknowledged records that are not yet committed."""
         self._committing = trio.Lock()
 
     def stop(self) -> None:
-        """End after the present call of `poll`."""
+        """Stop after the current call of `poll`."""
         self._stop.set()
 
     async def run(self) -> None:
-        """Raises whatever fails the task."""
+        """Run the task until it stops, or raise the error that fails it."""
         if self._offsets_topics:
             async with self._producer.transaction():
-                pass  # fences off who had this task before: what it has written by now counts, nothing comes later
+                pass  # fences the task's previous producer, so that the offsets read next are final
         self._context.on_offsets(await self._worker.read_offsets())
         try:
             await self._calls(self._task.start)
@@ -153,7 +154,7 @@ class SourceRunner:
             await stop_task(self._calls, self._task)
 
     async def _advance(self) -> None:
-        """Commit the offsets that moved without a record."""
+        """Commit the offsets that advanced without a record."""
         offsets, self._context.advanced = self._context.advanced, []
         if offsets and not self._offsets_topics:
             self._sent.append(_Sent((), (), set(), [], offsets))
@@ -188,11 +189,11 @@ class SourceRunner:
             self._context.on_offsets(last_offsets(records))
             self._context.advanced.clear()
         elif trio.current_time() - entered < 0.001:
-            await self._pause(0.05)  # a task that does not wait would keep a CPU busy with nothing
+            await self._pause(0.05)  # avoid a busy loop if `poll` does not wait
         return records
 
     async def _convert(self, records: Sequence[SourceRecord]) -> tuple[list[Produced], list[SourceRecord]]:
-        """What is to be produced, and what it was made of. Dropped records do not move offsets, as in Kafka."""
+        """Return the serialized records and their originals. Dropped records do not advance offsets, as in Kafka."""
         produced, kept, now_ms = [], [], time.time_ns() // 1_000_000
         make = self._made if self._transforms else self._converters.to_kafka
         for record in records:
@@ -210,14 +211,14 @@ class SourceRunner:
         return produced, kept
 
     async def _on_error(self, error: StageError, record: SourceRecord) -> None:
-        """Raises ToleranceExceeded, KafkaError."""
+        """Handle a failed record. This may raise `ToleranceExceeded` or `KafkaError`."""
         await self._tolerance.on_error(error, record)
         if not self._tolerance.topic:
             await self._calls(self._task.on_skipped, record)
 
     async def _send(self, records: Sequence[SourceRecord]) -> _Sent:
-        """Hand the records to the producer. Raises KafkaError, ToleranceExceeded."""
-        # A task that tolerates errors has to know which records the broker refuses.
+        """Pass the records to the producer. This may raise `KafkaError` or `ToleranceExceeded`."""
+        # A task that tolerates errors has to know which records the broker rejects.
         one_by_one = self._tolerance.tolerates_all or is_overridden(self._task.on_offsets_assigned)
         if isinstance(records, SourceValues) and not (self._transforms or one_by_one):  # noqa: SIM102
             if values := self._converters.values_to_kafka(records):
@@ -234,11 +235,11 @@ class SourceRunner:
         delivery = await self._producer.send(
             topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
         )
-        delivery.event(Event)  # `_wait` hears of its error: a later `send` must not raise it
+        delivery.event(Event)  # `_wait` handles its error, so a later `send` must not raise it
         return delivery
 
     async def _wait(self, sent: _Sent) -> None:
-        """Wait for the brokers, then tell the task. Raises KafkaError, ToleranceExceeded."""
+        """Wait for acknowledgements, then notify the task. This may raise `KafkaError` or `ToleranceExceeded`."""
         if isinstance(sent.deliveries, Deliveries):
             await sent.deliveries.wait()
         else:
@@ -256,7 +257,7 @@ class SourceRunner:
         await self._worker.on_topics(sent.topics)
 
     def _made(self, record: SourceRecord, now_ms: int) -> Produced | None:
-        """Raises StageError."""
+        """Transform and convert a record, or raise `StageError`."""
         transformed = self._transforms.apply(record)
         return None if transformed is None else self._converters.to_kafka(transformed, now_ms)
 
@@ -281,7 +282,7 @@ class SourceRunner:
             nursery.cancel_scope.cancel()
 
     async def _follow(self) -> None:
-        """Wait for what is on its way, in order."""
+        """Wait for the in-flight records, in order."""
         while True:
             while self._sent:
                 await self._wait(self._sent[0])
@@ -313,7 +314,7 @@ class SourceRunner:
             await self._advance()
 
     async def _transaction(self, records: Sequence[SourceRecord]) -> None:
-        """Write these records, and what comes within the interval, with their offsets: all or nothing."""
+        """Write these records, those polled within the interval, and their offsets in one transaction."""
         deadline = trio.current_time() + self._transaction_interval_ms / 1000
         everything: list[_Sent] = []
         offsets: dict[str, tuple[Json, Json]] = {}
@@ -334,7 +335,7 @@ class SourceRunner:
 
 
 def transaction_interval_ms(config: Mapping[str, Any], flush_interval_ms: int) -> int:
-    """How long a transaction takes, as `transaction.boundary` says; 0: one call of `poll`."""
+    """Return the transaction duration for `transaction.boundary`, where 0 means one call of `poll`."""
     if str(config["transaction.boundary"]).lower() != "interval":
         return 0
     interval: int | None = config["transaction.boundary.interval.ms"]

@@ -1,7 +1,6 @@
-"""SHELL. The process of one task: `python -m ottla.connect.runtime.task_process FD`, where FD is a socket to the
-worker.
+"""The task process: `python -m ottla.connect.runtime.task_process FD`, where FD is a socket to the worker.
 
-The worker says what to run; the task says how it is. When the worker is gone, the process ends at once.
+The worker sends the task's configuration, and the task reports its status. The process exits when the worker dies.
 """
 
 from __future__ import annotations
@@ -32,11 +31,11 @@ from ottla.connect.runtime.tolerance import Tolerance
 
 PROGRESS_INTERVAL_S: Final = 1.0
 GOODBYE_TIMEOUT_S: Final = 4.0
-"""A sink has this long to leave its consumer group after its worker has died."""
+"""The time that a sink has to leave its consumer group after its worker has died."""
 
 
 class WorkerLink:
-    """Asks the worker for what only it can do."""
+    """The task's client for requests to its worker."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
@@ -46,7 +45,7 @@ class WorkerLink:
         self._topics_due = 0.0
 
     async def _ask(self, question: str, **details: Any) -> Message:
-        """One question of a kind at a time."""
+        """Send a request and wait for the response. Only one request of each kind may be in flight."""
         answered = self._answers[question] = trio.Event()
         await self._channel.send({question: details})
         await answered.wait()
@@ -83,7 +82,7 @@ Listen = Callable[[source.SourceRunner | sink.SinkRunner, source.Context | sink.
 
 
 async def run_task(start: Message, worker: WorkerLink, listen: Listen) -> None:
-    """Run what the worker has asked for until it says stop. Raises whatever fails the task."""
+    """Run the task in the start message until the worker stops it, or raise the error that fails it."""
     parts = make_parts(start["config"], start["worker"])
     tolerance = Tolerance(parts.common, connector=start["connector"], task=start["task"])
     async with AsyncExitStack() as stack:
@@ -160,7 +159,7 @@ async def main(end: socket.socket) -> None:
                     set_levels(message["loggers"])
                 elif "stop" in message:
                     runner.stop()
-            # The worker is gone: another one may have this task by now.
+            # The worker has died, so another worker may own this task by now.
             if isinstance(runner, sink.SinkRunner):
                 await runner.leave()
             os._exit(1)
@@ -193,7 +192,7 @@ def set_levels(loggers: Mapping[str, str]) -> None:
 
 
 def end_with_worker(descriptor: int) -> None:
-    """Block until the worker is gone, then end the process, even if the task hangs or has not started yet."""
+    """Block until the worker dies, then exit, even if the task hangs or has not started yet."""
     poller = select.poll()
     poller.register(descriptor, select.POLLHUP)
     poller.poll()
@@ -203,11 +202,11 @@ def end_with_worker(descriptor: int) -> None:
 
 if __name__ == "__main__":
     threading.Thread(target=end_with_worker, args=[int(sys.argv[1])], daemon=True).start()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole group; the worker says when to stop
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the process group; the worker stops its tasks
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", level=logging.INFO)
     logging.getLogger("httpx").setLevel(logging.WARNING)  # it logs each request with its address
     gc.freeze()
-    gc.set_threshold(50_000)  # records come in thousands and form no cycles
+    gc.set_threshold(50_000)  # records are allocated in thousands and form no cycles
     trio.run(main, socket.socket(fileno=int(sys.argv[1])))
     sys.stderr.flush()
-    os._exit(0)  # a thread of the connector that hangs holds nobody up
+    os._exit(0)  # do not wait for a hanging connector thread

@@ -1,4 +1,4 @@
-"""SHELL. A task as its worker sees it: a process, its state, and what happens when it fails."""
+"""The worker's supervision of a task: its process, its status and its restarts."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def now_ms() -> int:
 
 
 class TaskRun:
-    """Runs a task until `stop`, anew after failures."""
+    """The supervisor of one task, which restarts it after failures until `stop` is called."""
 
     def __init__(
         self,
@@ -45,11 +45,16 @@ class TaskRun:
         restarts: Restarts,
         graceful_timeout_ms: int,
     ) -> None:
-        """Args:
-        make_start: What the process is told to do; it is asked for each start, as secrets may have changed.
-        answer: Deals with a message of the task.
-        report: Told of each state, with a trace where it is FAILED.
-        scrub: Removes secrets from a trace.
+        """Create the supervisor.
+
+        Args:
+            task: The task ID.
+            make_start: Builds the start message. Called for each start, because secrets may have changed.
+            handle: Handles a message from the task, and returns the response if there is one.
+            report: Called with each new state, and with a trace for FAILED.
+            scrub: Removes secrets from a trace.
+            restarts: The restart policy.
+            graceful_timeout_ms: The time after which a stopping process is killed.
         """
         self._scrub = scrub
         self.task = task
@@ -65,20 +70,20 @@ class TaskRun:
         self.is_failed = False
 
     async def stop(self) -> None:
-        """Return when the process has ended; what it has written by then is committed, if it ends in time."""
+        """Stop the process and wait for it to exit. It commits its offsets if it stops within the timeout."""
         self._is_stopping = True
         await self._tell_stop()
         await self.ended.wait()
 
     async def restart(self) -> None:
-        """End the process, if there is one, and start again at once."""
+        """Stop the process, if there is one, and restart it without backoff."""
         self._restarts.forget()
         self.is_failed = False
         self._wake.set()
         await self._tell_stop()
 
     async def send(self, message: Message) -> None:
-        """Tell the process, if there is one."""
+        """Send a message to the process, if there is one."""
         if self._channel is not None:
             try:
                 await self._channel.send(message)
@@ -98,7 +103,7 @@ class TaskRun:
                 if self._is_stopping:
                     return
                 if trace is None:
-                    continue  # a restart was asked for
+                    continue  # a restart was requested
                 self.is_failed, trace = True, self._scrub(trace)
                 pause_ms = self._restarts.on_failure(now_ms())
                 again = "" if pause_ms is None else f"; it starts again in {pause_ms / 1000:g} s"
@@ -111,7 +116,7 @@ class TaskRun:
             self.ended.set()
 
     async def _run_once(self) -> str | None:
-        """Run a process to its end. Returns why it failed; None: it was told to stop."""
+        """Run one process until it exits. Return the failure trace, or None after a requested stop."""
         try:
             start = await self._make_start()
         except Exception as error:
@@ -119,7 +124,7 @@ class TaskRun:
 
             return described(error)
         if not self.is_failed:
-            # After a failure it stays FAILED until it has done something, so that nobody sees it come and go.
+            # After a failure the task stays FAILED until it reports healthy, so that its status does not flap.
             with trio.CancelScope() as self._process_scope:
                 await self._report(self.task, State.RUNNING, None)
         if self._is_stopping:
@@ -130,7 +135,7 @@ class TaskRun:
                 [sys.executable, "-P", "-m", MODULE, str(theirs.fileno())],
                 stdin=None if start["access"]["is_operator"] else subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
-                start_new_session=True,  # signals to the worker's group are for the worker, which stops its tasks
+                start_new_session=True,  # only the worker gets signals to its process group; it stops its tasks
             )
         self._channel = channel = Channel(ours)
         self._process_scope = trio.CancelScope()

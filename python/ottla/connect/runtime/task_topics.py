@@ -1,4 +1,4 @@
-"""SHELL. Makes the topics that a source writes to, as `topic.creation.*` says."""
+"""Creation of a source's topics from the `topic.creation.*` settings (KIP-158)."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ _OWN: Final = frozenset({"include", "exclude", "partitions", "replication.factor
 
 
 class TopicCreation:
-    """The first group whose `include` matches the whole name, and `exclude` does not, says how a topic is made.
+    """The topic creation rules of a source.
 
-    Without `topic.creation.default.*` the broker makes topics, if it does.
+    A topic uses the first group whose `include` matches its whole name and whose `exclude` does not. Without
+    `topic.creation.default.*`, topics are left to the broker's auto-creation.
     """
 
     def __init__(self, config: Mapping[str, str], settings: Mapping[str, str], *, is_enabled: bool) -> None:
@@ -31,7 +32,7 @@ class TopicCreation:
         self._default = default
 
     def settings_of(self, topic: str) -> NewTopic:
-        """How a topic is made."""
+        """Return the settings with which to create a topic."""
 
         def matches(text: str) -> bool:
             return any(re.fullmatch(expression, topic) for expression in names(text))
@@ -46,7 +47,7 @@ class TopicCreation:
         )
 
     async def prepare(self, topics: set[str]) -> None:
-        """Make those that are missing. Raises KafkaError."""
+        """Create the missing topics, or raise `KafkaError`."""
         if not self._is_enabled or topics <= self._known:
             return
         async with open_admin(self._settings) as admin:

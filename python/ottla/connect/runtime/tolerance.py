@@ -1,4 +1,4 @@
-"""SHELL. What becomes of records that fail: the task fails, or they are left out, logged, and kept as dead letters."""
+"""Error handling for records (KIP-298): fail the task, or skip them, log them and use a dead letter queue."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ TOLERANCE_EXCEEDED: Final = "Tolerance exceeded in error handler"
 
 
 class ToleranceExceeded(ConnectError):
-    """A record failed, and `errors.tolerance` is none."""
+    """The failure of a record with `errors.tolerance=none`."""
 
 
 class Tolerance:
-    """`errors.*` of one task."""
+    """The error handler of one task, configured by `errors.*`."""
 
     def __init__(self, config: Mapping[str, Any], *, connector: str, task: int) -> None:
         self._connector, self._task = connector, task
@@ -38,7 +38,7 @@ class Tolerance:
         self.producer: Producer | None = None
 
     async def make_topic(self, settings: Mapping[str, str]) -> None:
-        """Make the topic for dead letters if it is missing. Raises KafkaError."""
+        """Create the dead letter queue topic if it is missing, or raise `KafkaError`."""
         async with open_admin(settings) as admin:
             brokers = len((await admin.describe_cluster()).brokers)
             replicas = min(self._replication_factor, brokers)
@@ -49,10 +49,15 @@ class Tolerance:
                     raise
 
     async def on_error(self, error: StageError, record: Any) -> None:
-        """Deal with a record that failed. Raises ToleranceExceeded, KafkaError.
+        """Handle a failed record.
 
         Args:
-            record: As the consumer read it, or a source's record.
+            error: The failure.
+            record: The raw consumer record, or the source record.
+
+        Raises:
+            ToleranceExceeded: `errors.tolerance` is `none`.
+            KafkaError: The dead letter cannot be written.
         """
         is_source = isinstance(record, SourceRecord)
         place = f"for {record.topic}" if is_source else f"{record.topic}-{record.partition}@{record.offset}"
@@ -73,13 +78,13 @@ class Tolerance:
             )
 
     def letter(self, error: StageError, record: Any) -> ProducerRecord:
-        """The record as it was, and behind its headers what happened."""
+        """Build a dead letter: the original record, with the error context appended to its headers."""
         headers: list[tuple[str, bytes | None]]
         if isinstance(record, SourceRecord):
             key, value, headers = written(record)
         else:
             key, value, headers = record.key, record.value, list(record.headers)
-        if self._with_context or isinstance(record, SourceRecord):  # who sends a source's again has to know the topic
+        if self._with_context or isinstance(record, SourceRecord):  # replaying a source record needs its topic
             headers += self._context(error, record)
         return ProducerRecord(value, key=key, headers=headers, timestamp_ms=known_timestamp(record.timestamp_ms))
 
@@ -99,7 +104,7 @@ class Tolerance:
 
 
 def written(record: SourceRecord) -> tuple[bytes | None, bytes | None, list[tuple[str, bytes | None]]]:
-    """A source's record in JSON with schemas, so that it can be sent again; what does not fit its schema, without."""
+    """Serialize a source record as JSON with schemas, for replay. A value that violates its schema is schemaless."""
     from ottla.connect.convert.json import JsonConfig, JsonConverter
     from ottla.connect.convert.text import header_text
 

@@ -1,4 +1,4 @@
-"""SHELL. A worker: starts the connectors and tasks that are its own, and tells how they are."""
+"""The worker, which runs its assigned connectors and tasks and reports their statuses."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ log = logging.getLogger("ottla.connect.worker")
 RETRY_S: Final = 1.0
 HAND_OVER_TIMEOUT_S: Final = 5.0
 START_TIMEOUT_S: Final = 60.0
-"""How long a connector may take to make its tasks."""
+"""The maximum time for a connector to generate its task configurations."""
 
 
 class Worker:
-    """`run` follows the journal and the assignment; everything else is called by it or asks for something."""
+    """A Connect worker. `run` reconciles the running connectors and tasks with the storage and the assignment."""
 
     worker_id = ""
-    """`host:port`, known when the port is."""
+    """`host:port`, set once the listener is bound."""
 
     def __init__(
         self,
@@ -65,33 +65,33 @@ class Worker:
         making.resolved(settings.written, settings.written, self._provided_to_worker)
         self.is_alone = settings.config.group_id is None
         self.members: Members | None = None
-        """None, unless this worker is alone: others may have all that it had."""
+        """The group's members. None in distributed mode means that other workers may own all of its tasks."""
         self.generation = 0
         self._assignment = Assignment()
         self.tasks: dict[TaskId, TaskRun] = {}
         self._task_configs: dict[TaskId, Config] = {}
         self._started: dict[str, tuple[int, TargetState]] = {}
-        """Connectors of this worker: which record of their configuration they run with, and in which state."""
+        """The configuration revision and target state of each connector started on this worker."""
         self._reported: dict[str | TaskId, Status] = {}
         """The last status that this worker wrote for each of its connectors and tasks."""
         self._has_stale_claims = True
-        """Claims from before a restart, or from before a lost session, count no longer: others may have the tasks."""
+        """Whether claims predate a restart or a lost session. Other workers may own those tasks by now."""
         self._reporting = trio.Lock()
         self._starting: dict[str, trio.CancelScope] = {}
         self._loggers: dict[str, str] = {}
         self._cluster_loggers: dict[str, str] = {}
-        """What was set for all workers: it counts once, so that it may be set otherwise for one of them."""
+        """The cluster-wide log levels. Each is applied once, so that it can be overridden on one worker."""
         self._members_of_groups: dict[TaskId, tuple[str, str]] = {}
-        """Group and member id of each sink's task that has partitions."""
+        """The group ID and member ID of each sink task that has partitions."""
         self._nudge = trio.Event()
 
     def access_of(self, config: Mapping[str, str]) -> Access:
-        """Return the rights of a connector or of a task with exactly this configuration."""
+        """Return the permissions of a connector or task with exactly this configuration."""
         is_operator = config in self._operator_configs or config in self._operator_tasks.get(config.get("name", ""), ())
         return replace(self._access, is_operator=is_operator)
 
     def plugin_of(self, config: Mapping[str, str]) -> Plugin:
-        """Return the plugin of a stored connector. Raises UnknownPlugin."""
+        """Return the plugin of a stored connector, or raise `UnknownPlugin`."""
         return self.access_of(config).call(find, config.get("connector.class", ""), "source", "sink")
 
     def provided(self, name: str) -> set[str]:
@@ -99,7 +99,7 @@ class Worker:
         return self._provided.setdefault(name, set(self._provided_to_worker))
 
     async def resolve(self, name: str, config: Mapping[str, str]) -> dict[str, str]:
-        """Fill in a stored configuration, and check the files of its clients. Raises ValueError."""
+        """Resolve a stored configuration and check its clients' file paths, or raise `ValueError`."""
         values: set[str] = set()
         try:
             call = self.access_of(config).call
@@ -108,20 +108,20 @@ class Worker:
             self.provided(name).update(values)
 
     async def refresh_provided(self, name: str) -> set[str]:
-        """`provided`, also for a connector that runs on another worker."""
+        """Refresh and return `provided`, also for a connector that runs on another worker."""
         with suppress(ValueError):  # the connector has failed with the same error
             await self.resolve(name, self.journal.configs.connectors.get(name, {}))
         return self.provided(name)
 
     def nudge(self) -> None:
-        """Have `run` look again."""
+        """Trigger a reconciliation."""
         self._nudge.set()
 
     async def run(self, stop: trio.Event) -> None:
-        """Raises KafkaError, OSError where the journal cannot be written."""
+        """Run until `stop` is set. A failure to write to the storage raises `KafkaError` or `OSError`."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self.journal.configs.restarts.clear()  # these were meant for earlier workers
+            self.journal.configs.restarts.clear()  # these requests predate this worker
             try:
                 async with trio.open_nursery() as following:
                     following.start_soon(self._follow)
@@ -132,7 +132,7 @@ class Worker:
                 nursery.cancel_scope.cancel()
 
     def on_members(self, members: Members | None, generation: int) -> None:
-        """The group has changed."""
+        """Handle a change of the group's members."""
         self.members, self.generation = members, generation
         if members is not None:
             self.journal.statuses.keep_claims_of(members.urls)
@@ -143,7 +143,7 @@ class Worker:
             changed, self._nudge = self.journal.changed, trio.Event()
             try:
                 await self._reconcile()
-            except KafkaError as error:  # the brokers are away: tasks wait for them too
+            except KafkaError as error:  # the brokers are unavailable; the tasks wait for them too
                 log.warning("trying again: %s", error)
                 await trio.sleep(RETRY_S)
                 continue
@@ -152,7 +152,7 @@ class Worker:
                     waiting.start_soon(_first, wait, waiting.cancel_scope)
 
     async def _hand_over(self) -> None:
-        """Stop, and let others begin at once."""
+        """Stop all tasks and report them UNASSIGNED, so that other workers can start them at once."""
         had: list[str | TaskId] = [*self.tasks, *self._started]
         await self._stop_tasks(list(self.tasks))
         if not self.is_alone:
@@ -160,13 +160,13 @@ class Worker:
                 for whose in had:
                     await self._report(whose, State.UNASSIGNED, None)
 
-    # what shall be, and what is
+    # reconciliation
 
     def _owns(self, name: str) -> bool:
         return name in self._assignment.connectors
 
     def _assign(self) -> dict[TaskId, Config]:
-        """Reckon what this worker has; return all tasks that there are to run, whoever has them."""
+        """Compute this worker's assignment, and return the runnable tasks of the whole cluster."""
         configs = self.journal.configs
         tasks = {
             TaskId(name, number): config
@@ -184,7 +184,7 @@ class Worker:
         return self.journal.statuses.holder(task, self._workers())
 
     async def _claim(self, task: TaskId) -> bool:
-        """Whether this worker may run the task. If two workers claim it at once, the status topic's order decides."""
+        """Claim a task, and return whether this worker may run it. The status topic's order breaks ties."""
         if self._holder(task) is None:
             await self._report(task, State.RUNNING, None)
         return self._holder(task) == self.worker_id
@@ -203,7 +203,7 @@ class Worker:
         await self._stop_tasks(ending)
         if not self._workers():
             self._has_stale_claims = True
-            return  # cut off from the group: the others report from now on
+            return  # disconnected from the group: other workers report the statuses now
         await self._remove_statuses()
         for task, claims in list(self.journal.statuses.claims.items()):
             if self.worker_id in claims and (task not in wanted or self._has_stale_claims):
@@ -225,7 +225,7 @@ class Worker:
             await self._fence(name)
 
     def _obsolete(self) -> list[str | TaskId]:
-        """Connectors and tasks that have a status, no longer exist, and run nowhere."""
+        """Return the connectors and tasks that have a status but no longer exist or run."""
         configs, statuses = self.journal.configs, self.journal.statuses
         tasks = [
             task
@@ -243,7 +243,7 @@ class Worker:
             await self._write_statuses([status_record(whose, None) for whose in self._obsolete() if whose in suspects])
 
     async def _repair_statuses(self) -> None:
-        """Write a status again where the late record of a former owner has replaced it."""
+        """Rewrite statuses that a late record from a former owner has overwritten."""
         async with self._reporting:
             self._reported = {w: s for w, s in self._reported.items() if w in self.tasks or w in self._started}
             if lost := [status_record(w, s) for w, s in self._reported.items() if self._state_of(w) is not s.state]:
@@ -262,7 +262,7 @@ class Worker:
             del self._started[name]
             if scope := self._starting.pop(name, None):
                 scope.cancel()
-        for name in filter(configs.connectors.__contains__, list(configs.connectors)):  # they change at each await
+        for name in filter(configs.connectors.__contains__, list(configs.connectors)):  # may change at each await
             now = configs.revisions[name], configs.target(name)
             if self._owns(name) and self._started.get(name) != now:
                 if now[1] is TargetState.STOPPED and self.journal.statuses.tasks_of(name):
@@ -280,7 +280,7 @@ class Worker:
             await self._report(name, State(target.value), None)
 
     async def _make_tasks(self, name: str, scope: trio.CancelScope) -> None:
-        """Start a connector: ask it for its tasks, and write them down if they are others than before."""
+        """Start a connector: generate its task configurations, and write them if they have changed."""
         with scope:
             if (config := self.journal.configs.connectors.get(name)) is None:
                 return
@@ -311,7 +311,7 @@ class Worker:
         return without_provided(scrubbed(text, secrets), self.provided(name))
 
     async def restart(self, name: str, *, include_tasks: bool, only_failed: bool) -> None:
-        """Restart what is this worker's of a connector."""
+        """Restart the connector instance and the tasks of a connector that run on this worker."""
         if name in self._started and (not only_failed or self._state_of(name) is State.FAILED):
             await self._start_connector(name, self.journal.configs.target(name))
         for task, run in list(self.tasks.items()):
@@ -331,14 +331,14 @@ class Worker:
         return name in self.journal.configs.unfenced and self._is_transactional(name)
 
     async def _fence(self, name: str) -> None:
-        """Shut out the producers of a source's earlier tasks: a new task with another number may have their work."""
+        """Fence the producers of a source's earlier tasks, whose work may have moved to a task with another ID."""
         configs = self.journal.configs
         before, tasks = configs.fenced_tasks.get(name, 0), configs.tasks.get(name, ())
         try:
             texts = await self.resolve(name, configs.connectors[name])
         except ValueError:
             return  # the connector has failed with the same error
-        for number in range(0 if before == len(tasks) == 1 else before):  # a lone task shuts out its predecessor
+        for number in range(0 if before == len(tasks) == 1 else before):  # a single task fences its predecessor
             transactional_id = f"{self.settings.config.group_id}-{TaskId(name, number)}"
             async with Producer(self.settings.producer_settings(texts), transactional_id=transactional_id) as producer:
                 await producer.init_transactions()
@@ -367,10 +367,10 @@ class Worker:
             del self.tasks[task], self._task_configs[task]
 
     async def _start_message(self, task: TaskId, config: Config) -> Message:
-        """What the process of a task has to know. Secrets are in it: it goes through a socket, and nowhere else."""
+        """Build a task's start message. It contains secrets, so it must only be sent over the task's socket."""
         settings = self.settings
         if (member := self._members_of_groups.pop(task, None)) is not None:
-            await say_goodbye_for(settings.consumer_settings(), *member)  # does no harm where it has left
+            await say_goodbye_for(settings.consumer_settings(), *member)  # harmless if the member has already left
         texts = await self.resolve(task.connector, config)
         message: dict[str, Any] = {
             "connector": task.connector,
@@ -399,7 +399,7 @@ class Worker:
         return message
 
     async def _answer(self, task: TaskId, message: Message) -> Message | None:
-        """Deal with what a task asks or tells."""
+        """Handle a request or notification from a task."""
         if (topics := message.get("topics")) is not None:
             await self._on_topics(task, topics)
             return None
@@ -423,7 +423,7 @@ class Worker:
             seen_ms = time.time_ns() // 1_000_000
             await self._write_statuses([topic_record(t, task.connector, task.task, seen_ms) for t in new])
 
-    # states
+    # statuses
 
     async def _report(self, whose: str | TaskId, state: State, trace: str | None) -> None:
         status = Status(
@@ -438,13 +438,13 @@ class Worker:
             await self._write_statuses([status_record(whose, status)])
 
     async def _write_statuses(self, records: list[JournalRecord]) -> None:
-        """Return when they are written, however long the brokers are away."""
+        """Write status records, retrying for as long as the brokers are unavailable."""
         while True:
             try:
                 await self.journal.write_statuses(records)
                 return
             except KafkaError as error:
-                log.warning("states are not written yet: %s", error)
+                log.warning("retrying the write of statuses: %s", error)
                 await trio.sleep(RETRY_S)
 
     def _version(self, name: str) -> str:
@@ -456,7 +456,7 @@ class Worker:
             return version_of("ottla")
 
     async def set_level(self, logger: str, level: str) -> None:
-        """Of this worker and its tasks."""
+        """Set a log level on this worker and its tasks."""
         set_level(logger, level)
         self._loggers[logger] = level
         for run in list(self.tasks.values()):
