@@ -57,7 +57,7 @@ def test_says_what_a_deploy_changes(tmp_path: Path) -> None:
         "+ topic shop-totals-changelog: is created",
         "- topic shop-counts-changelog: is no longer used",
     ]
-    assert "is no topology" in run("describe", tmp_path / "before.py:Materialized", status=2)
+    assert "not a topology" in run("describe", tmp_path / "before.py:Materialized", status=2)
 
 
 @pytest.mark.parametrize("protocol", ["classic", "streams"])

@@ -1,1 +1,1 @@
-"""The command `ottla`: one module a noun."""
+"""The `ottla` command line, with one module per subcommand."""

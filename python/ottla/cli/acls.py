@@ -22,42 +22,42 @@ from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, print_rows, run
 
-app = typer.Typer(add_completion=False, no_args_is_help=True, help="Say who may do what: list, add and remove ACLs.")
+app = typer.Typer(add_completion=False, no_args_is_help=True, help="List, add and remove ACLs.")
 
 KINDS = {kind.name.lower().replace("_", "-"): kind for kind in ResourceType if kind > ResourceType.ANY}
 OPERATIONS = {o.name.lower().replace("_", "-"): o for o in Operation if o > Operation.ANY}
 
-User = Annotated[str, typer.Argument(help="A user's name; * is everybody.")]
+User = Annotated[str, typer.Argument(help="A user name, or * for all users.")]
 OperationName = Annotated[
     str, typer.Argument(metavar="OPERATION", help="read, write, create, all, ...", autocompletion=lambda: [*OPERATIONS])
 ]
 Resource = Annotated[
     str,
-    typer.Argument(help="topic:NAME, group:NAME, transactional-id:NAME or cluster; a * at the end: all that so begin."),
+    typer.Argument(help="topic:NAME, group:NAME, transactional-id:NAME or cluster; a trailing * matches a prefix."),
 ]
 Host = Annotated[str, typer.Option("--host", help="Only from this address.")]
 
 
 def principal_of(user: str) -> str:
-    """`alice` is `User:alice`."""
+    """Return the principal for a user name: `alice` becomes `User:alice`."""
     return user if user.startswith(f"{USER}:") else f"{USER}:{user}"
 
 
 def operation_of(word: str) -> Operation:
     found = OPERATIONS.get(word.lower().replace("_", "-"))
     if found is None:
-        raise typer.BadParameter(f"{word!r} is no operation; there are {', '.join(OPERATIONS)}")
+        raise typer.BadParameter(f"{word!r} is not an operation; use one of {', '.join(OPERATIONS)}")
     return found
 
 
 def resource_of(text: str) -> tuple[ResourceType, PatternType, str]:
-    """The type, the pattern's type and the name in `topic:clicks`, `topic:click*`, `topic:*` or `cluster`."""
+    """Parse `topic:clicks`, `topic:click*`, `topic:*` or `cluster` into resource type, pattern type and name."""
     word, colon, name = text.partition(":")
     kind = KINDS.get(word.lower().replace("_", "-"))
     if kind is ResourceType.CLUSTER and name in ("", CLUSTER_NAME):
         return kind, PatternType.LITERAL, CLUSTER_NAME
     if kind is None or not colon or not name:
-        raise typer.BadParameter(f"{text!r} is none of cluster, {', '.join(f'{k}:NAME' for k in KINDS)}")
+        raise typer.BadParameter(f"{text!r} is not one of cluster, {', '.join(f'{k}:NAME' for k in KINDS)}")
     if name != WILDCARD and name.endswith(WILDCARD):
         return kind, PatternType.PREFIXED, name.removesuffix(WILDCARD)
     return kind, PatternType.LITERAL, name
@@ -66,9 +66,9 @@ def resource_of(text: str) -> tuple[ResourceType, PatternType, str]:
 @app.command("list")
 def list_acls(
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
-    user: Annotated[str | None, typer.Option("--user", help="Only those of this user.")] = None,
+    user: Annotated[str | None, typer.Option("--user", help="Only the ACLs of this user.")] = None,
     resource: Annotated[
-        str | None, typer.Option("--resource", help="Only those that count for topic:NAME, ...")
+        str | None, typer.Option("--resource", help="Only ACLs that apply to topic:NAME, ...")
     ] = None,
     as_json: AsJson = False,
 ) -> None:
@@ -107,11 +107,11 @@ def add(
     operation: OperationName,
     resource: Resource,
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
-    deny: Annotated[bool, typer.Option("--deny", help="Forbid it, whatever else allows it.")] = False,
+    deny: Annotated[bool, typer.Option("--deny", help="Deny the operation. Overrides allow ACLs.")] = False,
     host: Host = WILDCARD,
     as_json: AsJson = False,
 ) -> None:
-    """Allow a user something, or forbid it.
+    """Allow or deny a user an operation on a resource.
 
     Example: ottla acls add alice read topic:clicks
     """

@@ -15,11 +15,11 @@ from ottla.cli.output import print_done, run
 from ottla.client import Admin, ResourceType
 from ottla.errors import ErrorCode, KafkaError
 
-app = typer.Typer(add_completion=False, help="Say whether a user may do something, and by which ACL.")
+app = typer.Typer(add_completion=False, help="Check whether a user is authorized, and by which ACL.")
 
 
 async def _authorizer_settings(admin: Admin) -> dict[str, str | None]:
-    """Those that one broker has set; None where it withholds the value."""
+    """Return one broker's authorizer settings. A value that the broker withholds is None."""
     await admin.network.refresh(())
     broker_id = min(admin.network.view.brokers)
     try:
@@ -40,10 +40,10 @@ def can(
     host: Host = WILDCARD,
     as_json: AsJson = False,
 ) -> None:
-    """Say whether a user may do something, and which ACL decides. The exit status is 1 if not.
+    """Check whether a user is authorized for an operation, and by which ACL. The exit status is 1 if not.
 
-    The answer takes super.users and allow.everyone.if.no.acl.found into account. If the broker withholds them,
-    as Apache Kafka does, the answer says so.
+    The check takes super.users and allow.everyone.if.no.acl.found into account. If the broker withholds them,
+    as Apache Kafka does, the output notes that.
 
     Example: ottla can alice read topic:clicks
     """

@@ -24,9 +24,9 @@ def check(
     ],
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:
-    """Read every batch and index of a directory and say exactly what is damaged, and where.
+    """Verify every batch and index in a directory, and report the location of any corruption.
 
-    Changes nothing. The exit status is 1 if records are damaged, 2 if there is no Kafka data, and 0 otherwise: a torn
+    Changes nothing. The exit status is 1 if records are corrupt, 2 if there is no Kafka data, and 0 otherwise: a torn
     tail is normal after a crash.
 
     Example: ottla check ./data

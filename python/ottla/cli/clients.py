@@ -1,4 +1,4 @@
-"""Clients that find a broker soon, or say what is in the way and what to do about it."""
+"""Client setup for commands: connect to a broker quickly, or report the cause and the next step."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from ottla.client.lowlevel import Network
 from ottla.errors import ErrorCode, KafkaError
 
 REACH_TIMEOUT_MS = 3_000
-"""How long a command tries to find a broker before it says that there is none."""
+"""The time after which a command reports that no broker is reachable."""
 SILENCE = "no response within"
-"""In the error of a server that may only be busy: it is asked once more."""
+"""The text of a timeout error. The server may only be busy, so the request is retried once."""
 PATIENCE_MS = 1_000
-"""How long nothing is said of a broker that does not answer, and how long a topic may take to appear."""
+"""The delay before an unresponsive broker is reported, and the time to wait for a topic to appear."""
 CREATION_TIMEOUT_MS = 10_000
 AUTO_CREATE_KEY = "auto.create.topics.enable"
 LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
@@ -27,11 +27,15 @@ LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 @asynccontextmanager
 async def open_admin(servers: str, *, topics: Collection[str] = (), group: str | None = None) -> AsyncIterator[Admin]:
-    """An administrator's client that has found a broker.
+    """Open an admin client that is connected to a broker.
 
     Args:
-        topics, group: What the command is about. Where it does not exist, the error names what is like it.
-    Raises: KafkaError.
+        servers: The bootstrap servers.
+        topics: The command's topics. If one does not exist, the error suggests similar names.
+        group: The command's group, with the same suggestions.
+
+    Raises:
+        KafkaError: No broker is reachable, or a request failed.
     """
     async with Admin(servers) as admin:
         await reach(admin.network, servers, timeout_ms=REACH_TIMEOUT_MS)
@@ -47,7 +51,7 @@ async def open_admin(servers: str, *, topics: Collection[str] = (), group: str |
 
 
 async def reach(network: Network, servers: str, *, timeout_ms: int) -> None:
-    """Find a broker. What it waits for is said on standard error after a second. Raises KafkaError."""
+    """Connect to a broker, or raise `KafkaError`. Print a waiting notice to standard error after one second."""
     found: list[str] = []
     lost: ConnectionLost | None = None
     async with anyio.create_task_group() as tasks:
@@ -73,7 +77,7 @@ async def reach(network: Network, servers: str, *, timeout_ms: int) -> None:
                     break
         tasks.cancel_scope.cancel()
     if not found and lost is not None and SILENCE in str(lost):
-        # A server that takes one connection at a time answers now that ours has ended.
+        # A server that accepts one connection at a time can respond now that ours is closed.
         found += filter(None, [await _stranger_among(servers)])
     if found:
         raise KafkaError(ErrorCode.NETWORK_EXCEPTION, found[0])
@@ -96,7 +100,7 @@ def _how_to_start(servers: str, reason: str) -> str:
 
 
 async def find_topic(network: Network, topic: str, *, auto_create: bool) -> None:
-    """Wait until a topic is there with leaders; one that nobody will create is not waited for. Raises KafkaError."""
+    """Wait until a topic exists and has leaders. Raise `KafkaError` early if it will not be auto-created."""
     try:
         timeout_ms = PATIENCE_MS
         if auto_create:
@@ -109,7 +113,7 @@ async def find_topic(network: Network, topic: str, *, auto_create: bool) -> None
 
 
 async def _creates_topics(network: Network) -> bool:
-    """Whether brokers create what is asked for; one that does not tell is taken to do so."""
+    """Return whether the brokers auto-create topics. Assume so if the setting cannot be read."""
     from ottla.client import ConfigsClient, ResourceType
 
     broker = str(next(iter(network.view.brokers), -1))
@@ -123,7 +127,7 @@ async def _creates_topics(network: Network) -> bool:
 async def explain_missing_topic(
     network: Network, error: KafkaError, topics: Iterable[str], *, is_wanted: bool = False
 ) -> KafkaError:
-    """The error with what is like the missing one of `topics`, and, if it `is_wanted`, with what creates it."""
+    """Add similar topic names to an unknown-topic error and, with `is_wanted`, the command that creates it."""
     if error.code is not ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
         return error
     import shlex

@@ -14,7 +14,7 @@ from ottla.cli.output import print_done, print_json, print_rows, run
 from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(
-    add_completion=False, no_args_is_help=True, help="Start a cluster here; show its nodes; add and remove controllers."
+    add_completion=False, no_args_is_help=True, help="Start a local cluster, show nodes, and manage controllers."
 )
 
 
@@ -41,11 +41,11 @@ def describe(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = 
 
 @app.command()
 def up(
-    brokers: Annotated[int, typer.Option("--brokers", min=1, help="How many.")] = 3,
+    brokers: Annotated[int, typer.Option("--brokers", min=1, help="The number of brokers.")] = 3,
     port: Annotated[
-        int, typer.Option("--port", "-p", help="Of the first; the others follow. 0 picks free ones.")
+        int, typer.Option("--port", "-p", help="The first of consecutive broker ports. 0 picks free ones.")
     ] = 9092,
-    data_dir: Annotated[Path, typer.Option("--data-dir", "-d", help="Where their data is kept.")] = Path(
+    data_dir: Annotated[Path, typer.Option("--data-dir", "-d", help="The data directory.")] = Path(
         "./ottla-cluster"
     ),
 ) -> None:
@@ -60,7 +60,7 @@ def up(
 
 @app.command("log-dirs")
 def log_dirs(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
-    """Show where brokers keep partitions and how much room is left.
+    """Show the brokers' log directories and their free space.
 
     Example: ottla cluster log-dirs
     """
@@ -139,7 +139,7 @@ def add_controller(node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFA
 def remove_controller(
     node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False
 ) -> None:
-    """Take a controller out of the voters.
+    """Remove a controller from the voters.
 
     Example: ottla cluster remove-controller 4
     """
@@ -148,7 +148,7 @@ def remove_controller(
         async with open_admin(bootstrap_server) as admin:
             found = await admin.cluster.describe_quorum()
             if node_id not in {voter.node_id for voter in found.voters}:
-                raise KafkaError(ErrorCode.VOTER_NOT_FOUND, f"node {node_id} is no voter")
+                raise KafkaError(ErrorCode.VOTER_NOT_FOUND, f"node {node_id} is not a voter")
             await admin.cluster.remove_voter(node_id, found.directory_id(node_id))
 
     run(main)
@@ -157,7 +157,7 @@ def remove_controller(
 
 @app.command("unregister")
 def unregister(node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
-    """Forget a broker that was stopped for good. Reassign its partitions first.
+    """Unregister a permanently stopped broker. Reassign its partitions first.
 
     Example: ottla cluster unregister 4
     """
@@ -173,10 +173,10 @@ def unregister(node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
 @app.command()
 def recover(
     data_dir: Annotated[Path, typer.Argument(help="The metadata directory of a stopped controller.")],
-    execute: Annotated[bool, typer.Option("--execute", help="Do it. Without this, only show the log's end.")] = False,
+    execute: Annotated[bool, typer.Option("--execute", help="Recover. Default: only show the log's end.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Make one controller the only voter, after most voters were lost for good. Metadata that it lacks is lost.
+    """Make one controller the only voter, after the permanent loss of a majority. Metadata that it lacks is lost.
 
     Example: ottla cluster recover /var/lib/ottla --execute
     """

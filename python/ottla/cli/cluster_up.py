@@ -1,4 +1,4 @@
-"""`ottla cluster up`: a cluster on this machine, live, with a prompt that kills and starts its nodes."""
+"""`ottla cluster up`: a local cluster with a live view and a prompt that kills and starts its nodes."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from ottla.testing.cluster import LocalCluster
 
 HELP: Final = "kill N, start N, stop N, pause N, resume N, quit"
 LOOK_S: Final = 0.5
-"""Between looks at the cluster."""
+"""The interval between polls of the cluster."""
 ANSWER_S: Final = 2.0
-"""How long a look may take before another broker is asked."""
+"""The timeout of a poll, after which the next broker is tried."""
 
 
 class Prompt:
-    """What is typed, and what came of it."""
+    """The prompt's input line and the result of its last command."""
 
     def __init__(self, cluster: LocalCluster, quit_: Callable[[], None]) -> None:
         self.typed = ""
@@ -42,7 +42,7 @@ class Prompt:
         self._quit = quit_
 
     async def obey(self, line: str) -> None:
-        """Carry out one command."""
+        """Execute one command."""
         verb, _, name = line.strip().lower().partition(" ")
         if verb in ("quit", "exit", "q"):
             self._quit()
@@ -69,7 +69,7 @@ class Prompt:
         act, needs_running, done = acts[verb]
         assert node is not None
         if node.is_running is not needs_running:
-            self.said = f"node {name} {'runs already' if node.is_running else 'does not run'}"
+            self.said = f"node {name} {'is already running' if node.is_running else 'is not running'}"
             return
         self.said = f"{verb} {name} ..."
         try:
@@ -89,7 +89,7 @@ def _signal(pid: int, number: signal.Signals) -> None:
 
 
 def run(*, brokers: int, port: int, data_dir: Path) -> None:
-    """Start a cluster, show it and do what is typed, until `quit` or Ctrl-C."""
+    """Start a cluster, display it and execute commands until `quit` or Ctrl-C."""
     data_dir.mkdir(parents=True, exist_ok=True)
     cluster = LocalCluster(data_dir, brokers=brokers, port=port)
     console = Console()
@@ -133,7 +133,7 @@ async def _serve(cluster: LocalCluster, console: Console) -> None:
 
 
 async def _obey_lines(cluster: LocalCluster, prompt: Prompt, console: Console) -> None:
-    """Commands from a pipe, one a line; the cluster goes on when there are no more."""
+    """Execute commands from a pipe, one per line. The cluster keeps running after the end of input."""
     console.print(_table(cluster, await _look_at(cluster) or ClusterState()))
     while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
         await prompt.obey(line)
@@ -143,7 +143,7 @@ async def _obey_lines(cluster: LocalCluster, prompt: Prompt, console: Console) -
 
 
 async def _look_at(cluster: LocalCluster) -> ClusterState | None:
-    """Ask one broker after the other; None: none answers."""
+    """Fetch the cluster state from the first broker that responds, or return None."""
     for node in cluster.nodes.values():
         if node.is_running:
             with contextlib.suppress(KafkaError, OSError, BaseExceptionGroup), trio.move_on_after(ANSWER_S):
@@ -172,7 +172,7 @@ def _table(cluster: LocalCluster, state: ClusterState) -> Table:
 
 @contextlib.contextmanager
 def _keys() -> Iterator[None]:
-    """Have the terminal hand on each key, and show none."""
+    """Put the terminal in cbreak mode: unbuffered keys, without echo."""
     before = termios.tcgetattr(sys.stdin)
     tty.setcbreak(sys.stdin)
     try:

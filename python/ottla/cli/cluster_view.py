@@ -1,4 +1,4 @@
-"""What `ottla cluster up` shows: the brokers of a cluster, what each leads, and how far its copies are."""
+"""The data of `ottla cluster up`: each broker's leader count, replicas and replica lag."""
 
 from __future__ import annotations
 
@@ -23,26 +23,26 @@ class BrokerRow:
     """One broker."""
 
     leads: int = 0
-    """Partitions that it leads."""
+    """The number of partitions that the broker leads."""
     replicas: int = 0
     in_sync: int = 0
     behind_bytes: int = 0
-    """What its copies lack of what their leaders have."""
+    """The total size by which its replicas lag behind their leaders."""
 
 
 @dataclass(slots=True)
 class ClusterState:
-    """A cluster at one moment, as its brokers tell it."""
+    """A snapshot of a cluster, as reported by its brokers."""
 
     controller_id: int = -1
     brokers: dict[int, BrokerRow] = field(default_factory=dict)
-    """Those that are in service."""
+    """The live brokers."""
     leaderless: int = 0
-    """Partitions that nobody leads."""
+    """The number of partitions without a leader."""
 
 
 async def look(admin: Admin) -> ClusterState:
-    """Ask a cluster how it is. Raises: KafkaError."""
+    """Fetch the state of a cluster, or raise `KafkaError`."""
     network = admin.network
     await network.refresh(None)
     state = ClusterState(brokers={broker_id: BrokerRow() for broker_id in sorted(network.view.brokers)})
@@ -77,7 +77,7 @@ async def _controller(admin: Admin) -> int:
 
 
 async def _sizes(admin: Admin, broker_id: int) -> Mapping[tuple[str, int], int]:
-    """Bytes of each partition that a broker has; none if it does not answer."""
+    """Return the size in bytes of each partition on a broker, or nothing if the request fails."""
     try:
         response: DescribeLogDirsResponse = await admin.network.send(
             broker_id, ApiKey.DESCRIBE_LOG_DIRS, DescribeLogDirsRequest(topics=None)

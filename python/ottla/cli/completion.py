@@ -1,4 +1,4 @@
-"""Names that a shell completes: asked of the broker, and none where it does not answer at once."""
+"""Shell completion of names, fetched from the broker. A broker that does not respond quickly yields none."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ TIMEOUT_MS = 2_000
 
 
 def complete_topics(context: typer.Context, incomplete: str) -> list[str]:
-    """Topics that begin like this."""
+    """Return the topic names with this prefix."""
 
     async def names(admin: Any) -> list[str]:
         return [topic.name for topic in await admin.topics.list_topics(internal=incomplete.startswith("_"))]
@@ -21,7 +21,7 @@ def complete_topics(context: typer.Context, incomplete: str) -> list[str]:
 
 
 def complete_groups(context: typer.Context, incomplete: str) -> list[str]:
-    """Groups that begin like this."""
+    """Return the group IDs with this prefix."""
 
     async def names(admin: Any) -> list[str]:
         return [group.group_id for group in await admin.groups.list_groups()]
@@ -30,7 +30,7 @@ def complete_groups(context: typer.Context, incomplete: str) -> list[str]:
 
 
 def complete_transactional_ids(context: typer.Context, incomplete: str) -> list[str]:
-    """Transactional ids that begin like this."""
+    """Return the transactional IDs with this prefix."""
 
     async def names(admin: Any) -> list[str]:
         return [found.transactional_id for found in await admin.transactions.list_transactions()]
@@ -39,7 +39,7 @@ def complete_transactional_ids(context: typer.Context, incomplete: str) -> list[
 
 
 def complete_resources(context: typer.Context, incomplete: str) -> list[str]:
-    """Names of the kind that was typed before: `ottla configs set topic ...`."""
+    """Complete a name of the resource type in the previous argument, as in `ottla configs set topic ...`."""
     complete = {"topic": complete_topics, "group": complete_groups}.get(context.params.get("kind") or "")
     return complete(context, incomplete) if complete else []
 

@@ -25,7 +25,7 @@ Name = Annotated[
 
 def _kind(word: str) -> ResourceType:
     if word not in KINDS:
-        raise typer.BadParameter(f"{word!r} is none of {', '.join(KINDS)}")
+        raise typer.BadParameter(f"{word!r} is not one of {', '.join(KINDS)}")
     return KINDS[word]
 
 
@@ -35,10 +35,10 @@ def describe(
     name: Name,
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     all_keys: Annotated[bool, typer.Option("--all", help="Show defaults too.")] = False,
-    documentation: Annotated[bool, typer.Option("--doc", help="Say what each key does.")] = False,
+    documentation: Annotated[bool, typer.Option("--doc", help="Show each key's documentation.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Show what is configured and where it comes from.
+    """Show configuration values and their sources.
 
     Example: ottla configs describe topic clicks --all --doc
     """
@@ -92,11 +92,11 @@ def set_values(
 def unset(
     kind: Kind,
     name: Name,
-    keys: Annotated[list[str], typer.Argument(help="Keys that are to have their defaults again.")],
+    keys: Annotated[list[str], typer.Argument(help="The keys to reset to their defaults.")],
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     as_json: AsJson = False,
 ) -> None:
-    """Give keys back their defaults.
+    """Reset keys to their defaults.
 
     Example: ottla configs unset topic clicks retention.ms
     """
@@ -106,7 +106,7 @@ def unset(
         async with open_admin(bootstrap_server, topics=[name]) as admin:
             known = {entry.name for entry in await admin.configs.describe(_kind(kind), name)}
             for key in keys:
-                if key not in known:  # brokers let it pass, as Kafka's do: a misspelt key would stay as it is
+                if key not in known:  # brokers ignore unknown keys, as Kafka does, which would hide a typo
                     raise KafkaError(ErrorCode.INVALID_CONFIG, f"{kind} {name!r} has no key named {key}")
             await admin.configs.alter(_kind(kind), name, changes)
 

@@ -17,17 +17,17 @@ from ottla.cli.output import print_done, print_json
 REACH_TIMEOUT_MS = 30_000
 """A supervisor may start the worker before the broker."""
 
-app = typer.Typer(add_completion=False, no_args_is_help=True, help="Move data in and out by configuration alone.")
+app = typer.Typer(add_completion=False, no_args_is_help=True, help="Run and manage Kafka Connect connectors.")
 app.add_typer(connect_doctor.app, name="doctor")
 Files = Annotated[list[Path], typer.Argument(help="Connectors as JSON, YAML or properties; a worker's settings too.")]
 
 
 def _serve(texts: dict[str, str], found: Any, files: list[Path]) -> None:
-    """Run a worker until somebody ends it."""
+    """Run a worker until it receives a stop signal."""
     import gc
     import logging
 
-    gc.disable()  # until the modules are imported: they leave no garbage
+    gc.disable()  # until the imports are done, because they create no garbage
     with needs_extra("connect", "Connect", "fastavro"):
         import trio
 
@@ -71,7 +71,7 @@ def _refuse(error: BaseException) -> None:
 
 
 def _read(files: list[Path]) -> Any:
-    """Read the operator's files. Until a worker restricts it, this process has the operator's rights."""
+    """Read the operator's files. This process has the operator's permissions until a worker restricts it."""
     import sys
     from dataclasses import replace
 
@@ -101,12 +101,12 @@ def _read(files: list[Path]) -> Any:
 def run(
     files: Files,
     bootstrap_server: BootstrapOverFile = BOOTSTRAP_DEFAULT,
-    port: Annotated[int, typer.Option(min=0, max=65_535, help="Of the REST API; 0 picks a free one.")] = 8083,
-    offsets: Annotated[Path, typer.Option("--offsets", help="The file that keeps how far sources have come.")] = Path(
+    port: Annotated[int, typer.Option(min=0, max=65_535, help="The REST API's port; 0 picks a free one.")] = 8083,
+    offsets: Annotated[Path, typer.Option("--offsets", help="The file that stores source offsets.")] = Path(
         "connect.offsets"
     ),
 ) -> None:
-    """Run connectors in a worker of their own, without a group.
+    """Run connectors in a standalone worker.
 
     Example: ottla connect run lines.yaml
     """
@@ -114,7 +114,7 @@ def run(
 
     found = _read(files)
     if not found.connectors:
-        raise typer.BadParameter("the files name no connector: one has a connector.class")
+        raise typer.BadParameter("the files name no connector: a connector needs a connector.class")
     texts = {
         "listeners": f"http://127.0.0.1:{port}",
         "offset.storage.file.filename": str(offsets),
@@ -131,7 +131,7 @@ def run(
 def worker(
     file: Annotated[Path, typer.Argument(help="Kafka's connect-distributed.properties.")],
 ) -> None:
-    """Run a worker of a group, whose connectors are made by its REST API.
+    """Run a distributed worker, whose connectors are created through its REST API.
 
     Example: ottla connect worker connect-distributed.properties
     """
@@ -141,12 +141,12 @@ def worker(
     _serve(with_servers(found.worker, BOOTSTRAP_DEFAULT), found, [file])
 
 
-Connector = Annotated[str | None, typer.Option("--connector", "-c", help="Which one, where there are several.")]
+Connector = Annotated[str | None, typer.Option("--connector", "-c", help="The connector, if there are several.")]
 Url = Annotated[str, typer.Option("--url", help="A worker's REST API, for connectors by name instead of files.")]
 
 
 def _chosen(words: list[str], wanted: str | None, url: str) -> tuple[dict[str, str], dict[str, str]]:
-    """A connector's configuration, from files or from a worker, and the worker's settings."""
+    """Return a connector's configuration, from files or from a worker, and the worker's settings."""
     paths = [Path(word) for word in words]
     if all(path.exists() for path in paths):
         found = _read(paths)
@@ -163,7 +163,7 @@ def _chosen(words: list[str], wanted: str | None, url: str) -> tuple[dict[str, s
     get = partial(_get, url, context=f"{words[0]} is not a file, and ")
     path = f"/connectors/{quote(words[0], safe='')}"
     config = get(f"{path}/config")
-    set_default(Access(**get(f"{path}/access")))  # the connector has no more rights here than in its worker
+    set_default(Access(**get(f"{path}/access")))  # apply the same permissions as the worker
     if get(f"{path}/config") != config:
         raise typer.BadParameter(f"{words[0]} was changed while it was read: try again")
     converters = get("/converters")
@@ -188,7 +188,7 @@ def _get(url: str, path: str, context: str = "") -> Any:
 
 
 def _parts(config: dict[str, str], worker_texts: dict[str, str], bootstrap_server: str) -> Any:
-    """The connector's parts and the worker's settings. Raises typer.BadParameter."""
+    """Return the connector's components and the worker's settings, or raise `typer.BadParameter`."""
     from ottla.connect.runtime.parts import make_parts
     from ottla.connect.tasks import checked
     from ottla.connect.worker_config import Worker
@@ -202,7 +202,7 @@ def _parts(config: dict[str, str], worker_texts: dict[str, str], bootstrap_serve
 
 @app.command()
 def validate(files: Files, as_json: AsJson = False) -> None:
-    """Say what is wrong with connectors, key by key. Needs no worker.
+    """Validate connector configurations, key by key. Needs no worker.
 
     Example: ottla connect validate lines.yaml
     """
@@ -234,7 +234,7 @@ def validate(files: Files, as_json: AsJson = False) -> None:
 
 @app.command()
 def preview(
-    words: Annotated[list[str], typer.Argument(help="How many rows (10), and the files or the name of a connector.")],
+    words: Annotated[list[str], typer.Argument(help="The row count (default 10), and files or a connector name.")],
     bootstrap_server: BootstrapOverFile = BOOTSTRAP_DEFAULT,
     connector: Connector = None,
     url: Url = "http://localhost:8083",
@@ -273,7 +273,7 @@ def preview(
 
     try:
         if not trio.run(main):
-            print(f"There was nothing within {patience:g} s.")
+            print(f"No records arrived within {patience:g} s.")
     except (ConnectError, ConfigError) as error:
         raise typer.BadParameter(str(error)) from error
 
@@ -286,7 +286,7 @@ def replay(
     url: Url = "http://localhost:8083",
     as_json: AsJson = False,
 ) -> None:
-    """Send dead letters through their connector once more, after what was wrong is repaired.
+    """Replay a connector's dead letter queue after the cause of the failures is fixed.
 
     Example: ottla connect replay my-sink
     """
@@ -317,7 +317,7 @@ def replay(
 
 @app.command()
 def status(url: Url = "http://localhost:8083", as_json: AsJson = False) -> None:
-    """Show what connectors and tasks are doing: those that failed first, with the reason; snapshots with the time left.
+    """Show the status of connectors and tasks: failures first with their cause, and the progress of snapshots.
 
     Example: ottla connect status
     """

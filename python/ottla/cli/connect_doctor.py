@@ -17,14 +17,14 @@ app = typer.Typer(no_args_is_help=True, help="Check whether a database is ready 
 def oracle(
     dsn: Annotated[str, typer.Option(help="HOST:PORT/SERVICE, or USER/PASSWORD@HOST:PORT/SERVICE.")],
     user: Annotated[str, typer.Option(help="The connector's user.")] = "",
-    password: Annotated[str, typer.Option(envvar="ORACLE_PASSWORD", help="Asked for if it is not given.")] = "",
+    password: Annotated[str, typer.Option(envvar="ORACLE_PASSWORD", help="Prompted for if omitted.")] = "",
     pdb: Annotated[str, typer.Option(help="The pluggable database that holds the tables.")] = "",
     tables: Annotated[str, typer.Option(help="As table.include.list; all tables without it.")] = "",
     mode: Annotated[str, typer.Option(help="As capture.mode: logminer, column or rowscn.")] = "logminer",
     column: Annotated[str, typer.Option(help="As poll.column.")] = "",
     as_json: AsJson = False,
 ) -> None:
-    """Check login, archive logs, supplemental logging and grants, and print the SQL that mends each failure.
+    """Check login, archive logs, supplemental logging and grants, and print the SQL that fixes each failure.
 
     Example: ottla connect doctor oracle --dsn db:1521/ORCLCDB --user ottla
     """

@@ -32,7 +32,7 @@ def console(
 ) -> None:
     """Show a cluster in the browser: topics, messages, groups with their lag, connectors.
 
-    The console has no login: every visitor has the rights of the console's own connection.
+    The console has no login: every visitor has the permissions of the console's own connection.
 
     Example: ottla console -b localhost:9092, then open http://localhost:8080
     """
@@ -40,7 +40,7 @@ def console(
         if url is not None and not url.startswith(("http://", "https://")):
             raise typer.BadParameter(f"{url!r} does not begin with http:// or https://")
     listener = listen(host, port, setting="--host and --port")
-    gc.disable()  # imports leave no garbage, and collecting takes a twentieth of the start
+    gc.disable()  # imports create no garbage, and collection costs 5% of the startup time
     with needs_extra("console", "the console"):
         from ottla.console.server import run
         from ottla.console.site import Options

@@ -24,12 +24,12 @@ app = typer.Typer(add_completion=False)
 POLL_MS = 200
 RECORDS_A_POLL = 500
 PATIENCE_MS = 2_000
-"""How long a broker or a topic may be away before that is said."""
+"""The time for which a broker or topic may be unavailable before that is reported."""
 
 
 @app.command()
 def consume(
-    topic: Annotated[str, typer.Argument(help="What to read.", autocompletion=complete_topics)],
+    topic: Annotated[str, typer.Argument(help="The topic to read.", autocompletion=complete_topics)],
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     group: Annotated[
         str | None,
@@ -43,11 +43,11 @@ def consume(
     from_beginning: Annotated[
         bool, typer.Option("--from-beginning", help="Start at the oldest record where no offset is committed.")
     ] = False,
-    partition: Annotated[int | None, typer.Option("--partition", "-p", help="Read only this one.", min=0)] = None,
+    partition: Annotated[int | None, typer.Option("--partition", "-p", help="Read only this partition.", min=0)] = None,
     offset: Annotated[int | None, typer.Option("--offset", "-o", help="Start here; needs --partition.", min=0)] = None,
-    max_messages: Annotated[int | None, typer.Option("--max-messages", "-n", help="Stop after so many.", min=0)] = None,
+    max_messages: Annotated[int | None, typer.Option("--max-messages", "-n", help="Stop after N records.", min=0)] = None,
     timeout_ms: Annotated[
-        int | None, typer.Option("--timeout-ms", help="Stop when nothing came for so long. Default: never.", min=0)
+        int | None, typer.Option("--timeout-ms", help="Stop after this idle time. Default: never.", min=0)
     ] = None,
     read_committed: Annotated[
         bool, typer.Option("--read-committed", help="Leave out records of transactions that were not committed.")
@@ -55,14 +55,14 @@ def consume(
     keys: Annotated[bool, typer.Option("--keys", help="Print the key and a tab before the value.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Print one record a line, as it comes, until interrupted.
+    """Print records as they arrive, one per line, until interrupted.
 
     Example: ottla consume clicks --from-beginning -n 10 --json
     """
     if offset is not None and partition is None:
         raise typer.BadParameter("--offset needs --partition")
     if group is not None and partition is not None:
-        raise typer.BadParameter("--partition reads without a group: leave --group away")
+        raise typer.BadParameter("--partition reads without a group: omit --group")
     isolation: Literal["read_committed", "read_uncommitted"] = (
         "read_committed" if read_committed else "read_uncommitted"
     )
@@ -81,7 +81,7 @@ def consume(
             await _start(consumer, topic, group, partition, offset)
             trouble: KafkaError | BrokenPipeError | None = None
             async with anyio.create_task_group() as tasks:
-                # Interrupted or not, a member commits and leaves, so that others have its partitions at once.
+                # Commit and leave the group even when interrupted, so that the partitions are reassigned at once.
                 reading = anyio.CancelScope()
                 await tasks.start(interruption.watch, reading)
                 with reading:
@@ -107,7 +107,7 @@ def consume(
 async def _read(
     consumer: Consumer, write: Callable[[ConsumerRecord], None], *, count_max: int | None, idle_ms_max: int | None
 ) -> None:
-    """Read until so many came, or nothing for so long. Says on standard error what keeps it from reading."""
+    """Read until the count or the idle timeout is reached. Report persistent errors on standard error."""
     left = count_max
     idle_since = trouble_since = anyio.current_time()
     said: str | None = None
@@ -121,7 +121,7 @@ async def _read(
                 write(record)
             sys.stdout.buffer.flush()
         except BrokenPipeError:
-            for record in reversed(records):  # not to be committed: another member shall print them
+            for record in reversed(records):  # do not commit them, so that they are redelivered
                 consumer.seek(TopicPartition(record.topic, record.partition), record.offset)
             raise
         if not records and _has_left(sys.stdout.fileno()):
@@ -146,14 +146,14 @@ async def _read(
 
 
 def _is_reading(consumer: Consumer) -> bool:
-    """Whether it could have records: joining a group may take longer than somebody wants to wait for them."""
+    """Return whether the consumer can fetch yet. Joining a group does not count towards the idle timeout."""
     assigned = consumer.assignment()
     has_joined = bool(assigned) or consumer.generation_id() >= 0
     return has_joined and all(consumer.position(partition) is not None for partition in assigned)
 
 
 def _has_left(pipe: int) -> bool:
-    """Whether nobody reads our output any more: `| head -1` has its line and waits for us to end."""
+    """Return whether the reader has closed the output pipe, as `| head -1` does after its line."""
     poll = select.poll()
     poll.register(pipe, 0)
     return any(event & select.POLLERR for _, event in poll.poll(0))
@@ -190,7 +190,7 @@ def _line(record: ConsumerRecord, *, keys: bool, as_json: bool) -> bytes:
 
 
 def text_of(name: str, data: bytes | None) -> dict[str, str | None]:
-    """Bytes as text; what is not UTF-8 goes under `<name>_base64`."""
+    """Return bytes as text under `name`, or as Base64 under `<name>_base64` if they are not UTF-8."""
     if data is None:
         return {name: None}
     try:

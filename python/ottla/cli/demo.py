@@ -1,4 +1,4 @@
-"""`ottla demo`: a broker, two producers and two consumer groups in one process, with a live view and a proof."""
+"""`ottla demo`: a broker, two producers and two consumer groups in one process, with a live view and a check."""
 
 from __future__ import annotations
 
@@ -33,26 +33,25 @@ app = typer.Typer(add_completion=False)
 TOPICS = {"clicks": 6, "payments": 4}
 GROUPS = {"recommendations": 3, "billing": 2}
 SETTINGS = {"group.initial.rebalance.delay.ms": "0"}
-"""A new group waits three seconds for more members, unless told otherwise."""
+"""By default, a new group waits three seconds for more members."""
 VIEW_INTERVAL_SECONDS = 0.25
 RECORDS_A_POLL = 2_000
 RECORDS_A_TURN = 500
 WRITING_S = 3.0
-"""How long the producers write, where nobody said how much."""
+"""How long the producers write if no record count is given."""
 HEARTBEAT_INTERVAL_MS = 300
-"""Members hear of a late one by a heartbeat: nobody is to watch them wait."""
+"""Short, because members learn of a rebalance from a heartbeat and the demo should not stall."""
 _partition = cache(TopicPartition)
 LATE_JOIN_SHARE = 0.4
-"""The last member of each group comes when so much is written, or so much time is over: the others hand partitions
-over."""
+"""The fraction of the records or of the time after which each group's last member joins and causes a rebalance."""
 
 
 @dataclass(slots=True)
 class Progress:
-    """All that the live view shows; the tasks write it, nobody else does."""
+    """The state shown in the live view. Only the producer and consumer tasks update it."""
 
     expected: dict[str, int]
-    """Records by topic. A producer whose time is up says how many it wrote."""
+    """The record count by topic. A producer that runs out of time lowers it to the number sent."""
     writing_s_max: float
     sent: dict[str, int] = field(default_factory=dict)
     written: dict[TopicPartition, int] = field(default_factory=dict)
@@ -81,12 +80,12 @@ class Progress:
 @app.command()
 def demo(
     clicks: Annotated[
-        int | None, typer.Option(help="How many clicks. Default: as many as take a few seconds.", min=1)
+        int | None, typer.Option(help="The number of clicks. Default: a few seconds' worth.", min=1)
     ] = None,
-    payments: Annotated[int | None, typer.Option(help="How many payments, likewise.", min=1)] = None,
+    payments: Annotated[int | None, typer.Option(help="The number of payments, likewise.", min=1)] = None,
     data_dir: Annotated[Path | None, typer.Option(help="Keep the broker's data and the logs here.")] = None,
     logs_dir: Annotated[
-        Path | None, typer.Option(help="Where clicks.jsonl and payments.jsonl are; written there if absent.")
+        Path | None, typer.Option(help="The folder of clicks.jsonl and payments.jsonl; created if absent.")
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print only the summary, as JSON.")] = False,
 ) -> None:
@@ -103,7 +102,7 @@ def demo(
             _check_log(path)
             if (found := line_count(path)) < counts[topic]:
                 raise typer.BadParameter(
-                    f"{path} has {found} lines, not {counts[topic]}; without it, it is written anew"
+                    f"{path} has {found} lines, not {counts[topic]}; delete it to regenerate it"
                 )
         began = time.perf_counter()
         try:
@@ -127,14 +126,14 @@ def demo(
 
 
 def _check_log(path: Path) -> None:
-    """Raises: BadParameter for a file of somebody else's; one look at the beginning is enough to tell."""
+    """Raise `typer.BadParameter` if a file's first line shows that it is not a sample log."""
     try:
         line = json.loads(next(_lines(path)))
         known = isinstance(line["user"], str) and line["sequence"] == 0
     except (StopIteration, ValueError, TypeError, KeyError):
         known = False
     if not known:
-        raise typer.BadParameter(f"{path} is no log of the demonstration's; without it, it is written anew")
+        raise typer.BadParameter(f"{path} is not a sample log of the demo; delete it to regenerate it")
 
 
 async def _run(progress: Progress, servers: str, logs: dict[str, Path], console: Console | None) -> None:
@@ -159,7 +158,7 @@ async def _run(progress: Progress, servers: str, logs: dict[str, Path], console:
             for topic, path in logs.items():
                 work.start_soon(_produce, progress, servers, topic, path)
         progress.finished = time.perf_counter()
-        # The broker has all the other threads: the clients are in this one.
+        # The clients run in this thread, and all other threads belong to the broker.
         progress.clients_cpu_s = time.thread_time() - thread_s
         progress.broker_cpu_s = time.process_time() - process_s - progress.clients_cpu_s
         tasks.cancel_scope.cancel()
@@ -183,7 +182,7 @@ async def _produce(progress: Progress, servers: str, topic: str, path: Path) -> 
                 progress.late_join.set()
 
         for count, line in enumerate(islice(_lines(path), progress.expected[topic]), 1):
-            user = line.split(b'"', 4)[3]  # what JSON says is there, at a tenth of the time
+            user = line.split(b'"', 4)[3]  # ten times faster than parsing the JSON
             pending.append(await producer.send(topic, line, key=user))
             progress.sent[topic] = count
             if count % RECORDS_A_TURN == 0:
@@ -218,7 +217,8 @@ async def _consume(progress: Progress, servers: str, group_id: str, number: int)
         await consumer.subscribe(list(TOPICS))
         while not progress.read_all():
             records = await consumer.poll(100, max_records=RECORDS_A_POLL)
-            lines = json.loads(b"[%b]" % b",".join([record.value or b"{}" for record in records]))  # faster than singly
+            # faster than one by one
+            lines = json.loads(b"[%b]" % b",".join([record.value or b"{}" for record in records]))
             for record, line in zip(records, lines, strict=True):
                 partition = _partition(record.topic, record.partition)
                 tally.on_record(partition, record.offset, user=line["user"], sequence=line["sequence"])
@@ -261,7 +261,7 @@ def _picture(progress: Progress) -> Group:
 
 
 def _short(partitions: list[TopicPartition]) -> str:
-    """`clicks 0 1 2, payments 3`, which fits a line."""
+    """Format partitions compactly, as `clicks 0 1 2, payments 3`."""
     by_topic = {topic: [str(p.partition) for p in partitions if p.topic == topic] for topic in TOPICS}
     return ", ".join(" ".join([topic, *found]) for topic, found in by_topic.items() if found) or "-"
 
@@ -299,7 +299,7 @@ def _summary(progress: Progress, console: Console, *, start_ms: float, as_json: 
             console.print(f"[red]failed[/red]  {group_id}: {tally.records:,} of {total:,} records read; {fault}")
     console.print(
         f"\nTry next:\n{_activation()}"
-        "  ottla serve --data-dir ./data                          a broker that stays\n"
+        "  ottla serve --data-dir ./data                          a persistent broker\n"
         "  kcat -b localhost:9092 -t hello -P <<< 'hello'         any Kafka client writes to it\n"
         "  ottla consume hello --from-beginning                   and reads from it\n"
         "  python - <<'PY'\n"
@@ -318,7 +318,7 @@ def _summary(progress: Progress, console: Console, *, start_ms: float, as_json: 
 
 
 def _activation() -> str:
-    """The line after which a shell finds this interpreter's `ottla`; empty where it does, or where nothing helps."""
+    """Return the command that activates this virtualenv, or "" if it is active or there is none."""
     here = Path(sys.executable).parent
     found, script = shutil.which("ottla"), here / "activate"
     if not script.exists() or (found is not None and Path(found).parent == here):

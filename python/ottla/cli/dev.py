@@ -1,4 +1,4 @@
-"""`ottla dev`: all that a developer needs on this machine, until Ctrl-C."""
+"""`ottla dev`: a local development stack that runs until Ctrl-C."""
 
 from __future__ import annotations
 
@@ -28,20 +28,20 @@ RECORDS_A_SECOND: Final = 20
 STOP_WITHIN_S: Final = 15
 START_WITHIN_S: Final = 120
 _CHILD: Final = "import ctypes; ctypes.CDLL(None).prctl(1, 15); from ottla.cli.entry import main; main()"
-"""prctl(PR_SET_PDEATHSIG, SIGTERM): a part ends even if `ottla dev` is killed."""
+"""prctl(PR_SET_PDEATHSIG, SIGTERM) stops a service even if `ottla dev` is killed."""
 _OF_TERMINAL: Final = (signal.SIGINT, signal.SIGHUP)
 _NEEDS: Final = {
     "console": ("httpx", "hypercorn", "jinja2", "starlette"),
     "schema registry": ("avro", "hypercorn", "jsonschema", "proto_schema_parser", "starlette"),
     "connect worker": ("fastavro", "httpx", "hypercorn", "starlette"),
 }
-"""The third-party modules that each part needs."""
+"""The third-party modules that each service needs."""
 
 
 def _reserve(wanted: Sequence[int]) -> list[socket.socket]:
     """Bind these ports, or free ones in place of those that are in use.
 
-    The sockets do not listen. A part can bind the same port, and the system does not hand it out meanwhile.
+    The sockets do not listen, so a service can bind the same port while the system does not reassign it.
     """
     reserved = [socket.socket() for _ in wanted]
     for index, (held, port) in enumerate(zip(reserved, wanted, strict=True)):
@@ -54,13 +54,13 @@ def _reserve(wanted: Sequence[int]) -> list[socket.socket]:
 
 
 class _Parts:
-    """The child processes, in this process group. They do not see Ctrl-C: `stop` ends them, the broker last."""
+    """The child processes, in this process group. They block Ctrl-C, and `stop` terminates them, the broker last."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._started: dict[str, subprocess.Popen[bytes]] = {}
         self.missing = {name for name, modules in _NEEDS.items() if not all(map(find_spec, modules))}
-        """The parts that are not installed. The others run without them."""
+        """The services that are not installed. The others run without them."""
 
     def start(self, name: str, *command: str) -> None:
         if name in self.missing:
@@ -77,7 +77,7 @@ class _Parts:
         return (self._directory / f"{name}.log").read_text(errors="replace")
 
     def announce(self, name: str, address: str) -> None:
-        """Print the address once the part listens. Raises: OSError."""
+        """Print the address once the service listens, or raise `OSError`."""
         if name in self.missing:
             print(f"{name:<16} is not installed: pip install 'ottla[dev]'", flush=True)
             return
@@ -90,7 +90,7 @@ class _Parts:
         print(f"{name:<16} {address}", flush=True)
 
     def check(self) -> None:
-        """Raises OSError with the last output of a part that has ended."""
+        """Raise `OSError` with the last output of a service that has exited."""
         for name, process in self._started.items():
             if process.poll() is not None:
                 raise OSError(f"the {name} ended with status {process.returncode}:\n{self._output(name)[-2000:]}")
@@ -108,7 +108,7 @@ class _Parts:
 
 
 def _run_samples(servers: str, stop: threading.Event) -> None:
-    """Write a shop's clicks in slow waves, and read them in a group."""
+    """Produce sample clicks at a slowly varying rate, and consume them in a group."""
     from ottla.cli.sample_logs import click_lines
     from ottla.client import NewTopic
     from ottla.client.sync import Admin, Consumer, Producer
@@ -150,10 +150,10 @@ def _worker_settings(servers: str, url: str, allowed: Sequence[Path], plugins: S
 @app.command()
 def dev(
     port: Annotated[
-        int, typer.Option("--port", "-p", min=0, max=65_535, help="Of the broker. 0 picks free ports for all parts.")
+        int, typer.Option("--port", "-p", min=0, max=65_535, help="The broker's port. 0 picks free ports for all.")
     ] = 9092,
     data_dir: Annotated[
-        Path | None, typer.Option("--data-dir", "-d", help="Where records are kept. Default: gone at the end.")
+        Path | None, typer.Option("--data-dir", "-d", help="The data directory. Default: a temporary one.")
     ] = None,
     no_samples: Annotated[bool, typer.Option("--no-samples", help=f"Write no sample data into {TOPIC}.")] = False,
     allow_path: Annotated[
@@ -165,7 +165,7 @@ def dev(
 ) -> None:
     """Start a broker, a schema registry, a Connect worker and the console, until Ctrl-C.
 
-    A port that is in use is replaced by a free one. All parts but the broker need the extra named dev.
+    A port that is in use is replaced by a free one. All services but the broker need the extra named dev.
 
     Example: ottla dev, then open the console's address
     """
@@ -184,7 +184,7 @@ def dev(
         parts, settings = _Parts(directory), directory / "worker.properties"
         sampler = threading.Thread(target=_run_samples, args=(servers, stop), daemon=True)
         try:
-            # The first page needs only these two, so they get the processors first.
+            # The console's first page needs only these two, so start them first.
             data = str(data_dir or directory / "data")
             parts.start("broker", "serve", "--host", "127.0.0.1", "--port", ports[0], "--data-dir", data)
             options = {"connect worker": f"--connect={worker}", "schema registry": f"--registry={registry}"}

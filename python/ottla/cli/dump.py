@@ -34,15 +34,15 @@ def dump(
         list[Path], typer.Argument(help=".log, .index, .timeindex, .txnindex, .snapshot, .checkpoint or a checkpoint")
     ],
     records: Annotated[bool, typer.Option("--records", "-r", help="Print the records of each batch too.")] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="One JSON object a line.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="One JSON object per line.")] = False,
 ) -> None:
-    """Show what files of a data directory hold. Records of internal topics are decoded.
+    """Print the contents of files in a data directory. Records of internal topics are decoded.
 
     Example: ottla dump data/clicks-0/00000000000000000000.log --records
     """
     for path in files:
         if not path.is_file():
-            raise typer.BadParameter(f"{path} is no file")
+            raise typer.BadParameter(f"{path} is not a file")
         if not as_json and len(files) > 1:
             print(f"{path}:")
         try:
@@ -57,7 +57,7 @@ def dump(
 
 
 def rows(path: Path, *, records: bool) -> Iterator[Row]:
-    """What a file holds, a row an entry. Raises MalformedFile, OSError."""
+    """Yield one row per entry of a file. Reading may raise `MalformedFile` or `OSError`."""
     base = base_offset_of(path) if path.name[:20].isdigit() else 0
     match path.suffix:
         case ".log" | ".checkpoint":
@@ -111,7 +111,7 @@ def _segment(path: Path, *, records: bool) -> Iterator[Row]:
 
 
 def _record_decoder(directory: str) -> Callable[[bytes | None, bytes | None], Row]:
-    """How the records of a partition's directory are read: internal topics have formats of their own."""
+    """Return the record decoder for a partition directory. Internal topics have dedicated formats."""
     if directory.startswith("__consumer_offsets-"):
         return _offsets_record
     if directory.startswith("__transaction_state-"):

@@ -1,7 +1,7 @@
-"""Where the command `ottla` starts.
+"""The entry point of the `ottla` command.
 
-A broker with plain options starts from here, without the libraries that explain a command line: importing them takes
-a third of what a start takes. Everything else, and whatever has to be explained, goes to `ottla.cli.main`.
+`ottla serve` with simple options starts from here without importing Typer and Rich, which cost a third of the startup
+time. All other commands, help and usage errors go to `ottla.cli.main`.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ import sys
 
 
 def main() -> None:
-    """The entry point. It imports nothing before it can say how an interruption ends."""
+    """Run the command. Imports are deferred until `KeyboardInterrupt` can be handled."""
     import gc
 
     try:
         if sys.argv[1:2] == ["serve"]:
             _serve_if_plain()
-        gc.disable()  # until the modules are there: nothing of them is garbage
+        gc.disable()  # until the imports are done, because they create no garbage
         from ottla.cli.main import main as explain_or_run
 
         gc.enable()
@@ -38,7 +38,7 @@ def _serve_if_plain() -> None:
 
     with contextlib.suppress(UsageError):  # Typer then reports the error
         settings = parse(sys.argv[2:])
-        # What modules make stays: the collector would look through it eighty times, for a twentieth of the start.
+        # Imported objects are permanent. The collector would scan them 80 times, for 5% of the startup time.
         gc.disable()
         from ottla.broker.foreground import run
 
@@ -48,7 +48,7 @@ def _serve_if_plain() -> None:
 
 
 def _end(status: int) -> None:
-    """End without taking the interpreter apart: that takes a fifth of a command's time, and waits for name servers."""
+    """Exit without interpreter finalization, which costs a fifth of a command's time and waits for DNS lookups."""
     import contextlib
     import os
 

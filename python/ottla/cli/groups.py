@@ -18,7 +18,7 @@ from ottla.errors import ErrorCode, KafkaError
 app = typer.Typer(
     add_completion=False,
     no_args_is_help=True,
-    help="List and describe groups, reset and delete the offsets of those that commit them.",
+    help="List and describe groups, and reset or delete their committed offsets.",
 )
 KINDS = ("classic", "consumer", "share")
 STATES = (
@@ -30,7 +30,7 @@ STATES = (
     "Assigning",
     "Reconciling",
 )
-"""Those of Kafka's `GroupState` that groups of our types have."""
+"""The values of Kafka's `GroupState` that apply to the supported group types."""
 Group = Annotated[str, typer.Argument(help="The group's id.", autocompletion=complete_groups)]
 Topics = Annotated[
     list[str],
@@ -54,7 +54,7 @@ def list_groups(
     for words, known in ((kind or [], KINDS), (state or [], STATES)):
         for word in words:
             if word.lower() not in {name.lower() for name in known}:
-                raise typer.BadParameter(f"{word!r} is none of {', '.join(known)}")
+                raise typer.BadParameter(f"{word!r} is not one of {', '.join(known)}")
 
     async def main() -> list[dict[str, Any]]:
         async with open_admin(bootstrap_server) as admin:
@@ -73,10 +73,10 @@ def describe(
     members: Annotated[bool, typer.Option("--members", help="Show members instead of partitions.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Show how far a group is, its lag and who reads what. Of a share group: where it begins in each partition.
+    """Show a group's offsets, lag and assignments. For a share group, show the start offset of each partition.
 
-    Members of consumer groups (KIP-848) have a target, which the assignor wants, and partitions, which they have
-    now: those who have not arrived have an epoch below the group's assignment epoch. --json holds all of it.
+    Members of a consumer group (KIP-848) have a target assignment and a current one. A member that has not reached its
+    target has an epoch below the group's assignment epoch. --json includes all details.
 
     Example: ottla groups describe billing --members
     """
@@ -148,13 +148,13 @@ def reset_offsets(
     topic: Topics,
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     to_earliest: Annotated[bool, typer.Option("--to-earliest", help="To the oldest record.")] = False,
-    to_latest: Annotated[bool, typer.Option("--to-latest", help="Behind the newest record.")] = False,
+    to_latest: Annotated[bool, typer.Option("--to-latest", help="To the log end offset.")] = False,
     to_offset: Annotated[int | None, typer.Option("--to-offset", help="To this offset.")] = None,
-    shift_by: Annotated[int | None, typer.Option("--shift-by", help="So many offsets on, or back if negative.")] = None,
+    shift_by: Annotated[int | None, typer.Option("--shift-by", help="By N offsets; backwards if negative.")] = None,
     to_datetime: Annotated[
         datetime | None, typer.Option("--to-datetime", help="To the first record not older than this.")
     ] = None,
-    execute: Annotated[bool, typer.Option("--execute", help="Do it. Without this it is only shown.")] = False,
+    execute: Annotated[bool, typer.Option("--execute", help="Apply the reset. Default: a dry run.")] = False,
     as_json: AsJson = False,
 ) -> None:
     """Move a group's committed offsets. The group must have no members. Shows what it would do unless --execute.
@@ -211,7 +211,7 @@ def reset_offsets(
 
 
 def _topic_and_partition(word: str) -> tuple[str, int | None]:
-    """`topic:partition`, or a topic alone."""
+    """Parse `topic:partition` or `topic`."""
     name, colon, index = word.rpartition(":")
     return (name, int(index)) if colon and index.isascii() and index.isdigit() else (word, None)
 
@@ -236,7 +236,7 @@ async def _partitions(admin: Admin, words: list[str]) -> list[TopicPartition]:
 def delete(
     group: Group,
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation.")] = False,
     as_json: AsJson = False,
 ) -> None:
     """Delete an empty group with its committed offsets.
@@ -261,7 +261,7 @@ def delete_offsets(
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     as_json: AsJson = False,
 ) -> None:
-    """Forget a group's offsets of topics that none of its members reads.
+    """Delete a group's offsets for topics that none of its members reads.
 
     Example: ottla groups delete-offsets billing -t payments:0
     """

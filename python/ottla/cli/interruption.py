@@ -1,4 +1,4 @@
-"""Ctrl-C and its like: the first ends what can be ended without a loss, the second ends the process."""
+"""Stop signals such as Ctrl-C: the first starts a graceful shutdown, and the second kills the process."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Interruption:
-    """`await tasks.start(interruption.watch, scope)`: the first signal cancels the scope."""
+    """A signal watcher. After `await tasks.start(interruption.watch, scope)`, the first signal cancels the scope."""
 
     def __init__(self) -> None:
         self.number: int | None = None
@@ -20,7 +20,7 @@ class Interruption:
     async def watch(
         self, scope: anyio.CancelScope, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED
     ) -> None:
-        # What was ignored from the start, as under nohup or behind `&` in a script, stays ignored.
+        # Signals ignored at startup, as under nohup or with `&` in a script, stay ignored.
         heard = [number for number in STOPPING if signal.getsignal(number) is not signal.SIG_IGN]
         with anyio.open_signal_receiver(*heard) as signals:
             task_status.started()
@@ -32,6 +32,6 @@ class Interruption:
         scope.cancel()
 
     def exit_if_any(self) -> None:
-        """End with the status that says which signal it was: 130 is Ctrl-C. Raises SystemExit."""
+        """Exit with status 128 plus the signal number (130 for Ctrl-C) if a signal was received."""
         if self.number is not None:
             sys.exit(128 + self.number)

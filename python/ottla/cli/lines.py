@@ -1,25 +1,25 @@
-"""Records from lines: bytes as they come are cut into lines, lines into keys and values. No I/O."""
+"""Sans-I/O parsing of a byte stream into lines, and of lines into keys and values."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 
 LINE_BYTES_MAX = 64 * 1024 * 1024
-"""More without a newline is no text, and would fill the memory."""
+"""The maximum line length, which bounds the memory use for input without newlines."""
 
 
 class UnusableLine(ValueError):
-    """A line that cannot be written as it was asked for."""
+    """A line that cannot be converted to a record with the given options."""
 
 
 @dataclass(slots=True)
 class LineCutter:
-    """Takes bytes in pieces of any size and gives whole lines, without `\\n` or `\\r\\n`."""
+    """A splitter of byte chunks into complete lines, without their LF or CRLF terminators."""
 
     _rest: bytearray = field(default_factory=bytearray)
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Raises: UnusableLine."""
+        """Return the lines that this chunk completes. A line that is too long raises `UnusableLine`."""
         if b"\n" not in data:
             self._rest += data
             if len(self._rest) > LINE_BYTES_MAX:
@@ -31,14 +31,14 @@ class LineCutter:
         return [line.removesuffix(b"\r") for line in lines]
 
     def finish(self) -> list[bytes]:
-        """The last line, if nothing ends it."""
+        """Return the last line if it has no terminator."""
         last, self._rest = bytes(self._rest), bytearray()
         return [last] if last else []
 
 
 @dataclass(slots=True, kw_only=True)
 class LineParser:
-    """What a line is as a record. `key`: of every record, unless the line has one of its own."""
+    """A parser of lines into records. `key` is the default for lines without a key."""
 
     key: bytes | None = None
     key_separator: bytes | None = None
@@ -46,7 +46,7 @@ class LineParser:
     null_marker: bytes | None = None
 
     def parse(self, line: bytes) -> tuple[bytes | None, bytes | None]:
-        """Return key and value. Raises: UnusableLine."""
+        """Return the key and the value, or raise `UnusableLine`."""
         key, value = self.key, line
         if self.key_separator is not None:
             before, found, after = line.partition(self.key_separator)

@@ -1,4 +1,4 @@
-"""The command `ottla`. A noun's module is imported when it is named, so that `ottla serve` starts at once."""
+"""The `ottla` command. Subcommand modules are imported on demand, so that `ottla serve` starts quickly."""
 
 from __future__ import annotations
 
@@ -18,41 +18,41 @@ from ottla.cli.plain import parse
 
 COMMANDS: Final = {
     "serve": "Start a broker in the foreground.",
-    "dev": "Start all that a developer needs: broker, schema registry, Connect worker, console.",
+    "dev": "Start a development stack: broker, schema registry, Connect worker, console.",
     "demo": "See a broker, two producers and two consumer groups at work.",
     "topics": "List, create, describe, grow and delete topics.",
     "produce": "Write records from standard input or a file.",
     "consume": "Read records, alone or as a member of a group.",
     "groups": "List and describe groups, reset and delete their offsets.",
-    "transactions": "Show transactions, find those that hang, and end them.",
+    "transactions": "Show transactions, and find and abort hanging ones.",
     "configs": "Show and change configurations of topics, brokers and groups.",
-    "acls": "Say who may do what.",
-    "can": "Say whether a user may do something, and by which ACL.",
-    "users": "Make and delete users who log in with a password.",
-    "quotas": "Bound what clients may use.",
+    "acls": "List, add and remove ACLs.",
+    "can": "Check whether a user is authorized, and by which ACL.",
+    "users": "Create and delete users who log in with a password.",
+    "quotas": "List, set and remove client quotas.",
     "cluster": "Show brokers and log directories.",
-    "connect": "Move data in and out by configuration alone: Kafka Connect without a JVM.",
+    "connect": "Run and manage connectors: Kafka Connect without a JVM.",
     "migrate": "Copy topics, records and group offsets from another Kafka cluster.",
     "console": "Show a cluster in the browser.",
     "top": "Show throughput, lag and health live in the terminal.",
-    "why": "Say why a group, a topic or the cluster is unhealthy, and what to do.",
+    "why": "Diagnose an unhealthy group, topic or cluster, and suggest a fix.",
     "registry": "Run a schema registry with Confluent's API.",
-    "streams": "Show, compare and reset applications of streams.",
-    "dump": "Show what segments, indexes and internal topics hold, without a server.",
-    "check": "Verify a data directory offline: says exactly what is damaged and where.",
+    "streams": "Show, compare and reset Streams applications.",
+    "dump": "Print the contents of segments, indexes and internal topics, without a server.",
+    "check": "Verify a data directory offline, and report the location of any corruption.",
 }
 COMPLETION_VARIABLE: Final = "_OTTLA_COMPLETE"
-"""What Typer's scripts for shells set."""
+"""The variable that Typer's shell completion scripts set."""
 
 
 class NounGroup(TyperGroup):
-    """Finds a command by importing `ottla.cli.<name>`, whose `app` it is."""
+    """A command group that loads each subcommand from the `app` of `ottla.cli.<name>`."""
 
     def list_commands(self, ctx: Any) -> list[str]:
         return list(COMMANDS)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        self.commands = dict.fromkeys(COMMANDS, typer.core.TyperCommand(None))  # what Typer looks for near names in
+        self.commands = dict.fromkeys(COMMANDS, typer.core.TyperCommand(None))  # for Typer's name suggestions
         return super().resolve_command(ctx, args)
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
@@ -88,16 +88,16 @@ def ottla(
 ) -> None:
     """Ottla: the Kafka that you pip install.
 
-    Start with [bold]ottla demo[/bold], then [bold]ottla serve[/bold]. Every Kafka client is a client of it.
+    Start with [bold]ottla demo[/bold], then [bold]ottla serve[/bold]. Every Kafka client can connect to it.
     """
 
 
 def main() -> None:
-    """The entry point. Errors of a broker, the network or a file are one line on standard error and exit status 1."""
+    """Run the command. Print a broker, network or file error as one line on standard error, with exit status 1."""
     from ottla.errors import InvalidClientConfig, KafkaError
 
     if isinstance(sys.stdout, TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # names that the terminal's encoding does not have
+        sys.stdout.reconfigure(errors="backslashreplace")  # for names outside the terminal's encoding
     try:
         try:
             _call(sys.argv[1:])
@@ -125,7 +125,7 @@ def main() -> None:
 
 
 def _call(words: list[str]) -> None:
-    """Run the command that these words name. Raises what it raises, and SystemExit."""
+    """Run the command for these arguments. Its exceptions propagate, and it may raise `SystemExit`."""
     name = _plural(words[0]) if words else ""
     command = None
     if name in COMMANDS and COMPLETION_VARIABLE not in os.environ:
@@ -146,12 +146,12 @@ def _call(words: list[str]) -> None:
 
 
 def _plural(name: str) -> str:
-    """`ottla topic list`, as other tools have it, is `ottla topics list`."""
+    """Resolve a singular alias: `ottla topic list` means `ottla topics list`."""
     return f"{name}s" if f"{name}s" in COMMANDS else name
 
 
 def _leave_quietly() -> NoReturn:
-    """The reader of our output (`| head`) has seen enough; what is left in the buffer has nowhere to go."""
+    """Exit after the reader (`| head`) has closed the pipe, and discard the buffered output."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     sys.exit(1)
 
@@ -166,6 +166,6 @@ def _fail(error: BaseException) -> NoReturn:
     if isinstance(error, OSError) and error.filename is not None:
         text = f"{error.filename}: {error.strerror}"
     elif isinstance(error, UnicodeEncodeError):
-        text = f"{error.object!r} is no text in UTF-8"
+        text = f"{error.object!r} is not valid UTF-8"
     print(f"ottla: {text}", file=sys.stderr)
     sys.exit(1)

@@ -20,7 +20,7 @@ app = typer.Typer(add_completion=False)
 
 
 def _settings(servers: str, file: Path | None) -> Mapping[str, str]:
-    """The settings in `file`. An address on the command line wins over the file's, and that over the default."""
+    """Return the settings in `file`. The command line's address overrides the file's, which overrides the default."""
     from ottla._config.properties import InvalidProperties, decode_properties, parse_properties
 
     try:
@@ -38,13 +38,13 @@ def migrate(
     target: Annotated[
         str,
         typer.Option(
-            "--to", "--bootstrap-server", "-b", show_default=BOOTSTRAP_DEFAULT_HELP, help="host:port of the new one."
+            "--to", "--bootstrap-server", "-b", show_default=BOOTSTRAP_DEFAULT_HELP, help="host:port of the target."
         ),
     ] = BOOTSTRAP_DEFAULT,
     topics: Annotated[str, typer.Option(help="Regular expressions of topics, separated by commas.")] = ".*",
-    exclude: Annotated[str, typer.Option(help="The same for topics that stay out.")] = "",
+    exclude: Annotated[str, typer.Option(help="The same for topics to exclude.")] = "",
     groups: Annotated[str, typer.Option(help="The same for consumer groups.")] = ".*",
-    exclude_configs: Annotated[str, typer.Option(help="The same for topic settings that stay out.")] = "",
+    exclude_configs: Annotated[str, typer.Option(help="The same for topic settings to exclude.")] = "",
     follow: Annotated[bool, typer.Option("--follow", help="Keep copying until Ctrl-C.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="List the topics, and write nothing.")] = False,
     from_config: Annotated[Path | None, typer.Option(help="Client properties for the source: TLS, SASL.")] = None,
@@ -90,7 +90,7 @@ def migrate(
 
     def stop(number: int, _: object) -> None:
         migration.is_stopping = True
-        signal.signal(number, signal.SIG_DFL)  # the first signal lets the transaction end, the second does not
+        signal.signal(number, signal.SIG_DFL)  # the first signal finishes the transaction, the second kills
 
     async def main() -> None:
         async with AsyncExitStack() as stack:

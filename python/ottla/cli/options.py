@@ -8,12 +8,12 @@ from typing import Annotated
 import typer
 
 BOOTSTRAP_DEFAULT = "<default>"
-"""Stands for an option that was not given: `resolve_servers` replaces it."""
+"""The placeholder for an omitted option, which `resolve_servers` replaces."""
 BOOTSTRAP_DEFAULT_HELP = "OTTLA_BOOTSTRAP_SERVER, bootstrap.servers in OTTLA_CLIENT_CONFIG, or localhost:9092"
 
 
 def resolve_servers(value: str) -> str:
-    """Return the brokers that an option names, or the environment's. Raises: typer.BadParameter, OSError."""
+    """Return the option's brokers, or else the environment's. May raise `typer.BadParameter` or `OSError`."""
     from ottla.client import InvalidServers
     from ottla.client._environment import default_servers
     from ottla.client._network.network import parse_servers
@@ -52,12 +52,12 @@ BootstrapOverFile = Annotated[
         help="host:port of any broker; several are separated by commas.",
     ),
 ]
-"""For `with_servers`."""
+"""An unresolved option, for `with_servers`."""
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON instead of a table.")]
 
 
 def key_values(pairs: list[str]) -> dict[str, str]:
-    """`key=value` words as a dict. Raises typer.BadParameter for a word without an equals sign."""
+    """Parse `key=value` arguments. One without an equals sign raises `typer.BadParameter`."""
     found = {}
     for pair in pairs:
         key, equals, value = pair.partition("=")

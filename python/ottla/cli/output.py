@@ -1,4 +1,4 @@
-"""Tables for people, JSON for programs."""
+"""Command output as tables or JSON."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ T = TypeVar("T")
 
 
 def run(main: Callable[[], Awaitable[T]]) -> T:
-    """Run a command's coroutine function. On asyncio: importing Trio takes longer than most commands live."""
+    """Run a command's coroutine function on asyncio, because importing Trio takes longer than most commands."""
     return anyio.run(main, backend="asyncio", backend_options={"loop_factory": _make_loop})
 
 
 def _make_loop() -> Any:
-    """An event loop that does not wait, when it ends, for a name server that does not answer."""
+    """Create an event loop whose shutdown does not wait for a hanging DNS lookup."""
     import asyncio
 
     class Loop(asyncio.SelectorEventLoop):
@@ -36,7 +36,7 @@ def print_json(value: Any) -> None:
 
 
 def print_rows(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], *, as_json: bool, empty: str) -> None:
-    """One row a mapping; `columns` name what is shown and in which order. JSON holds all of each row."""
+    """Print rows as a table of `columns`, or as JSON with all of their keys."""
     if as_json:
         print_json(list(rows))
         return
@@ -51,7 +51,7 @@ def print_rows(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], *, as_
 
 
 def print_done(text: str, *, as_json: bool, **fields: Any) -> None:
-    """Say that a change was made: in words, or as an object of what it was made to."""
+    """Confirm a change, as text or as a JSON object of `fields`."""
     if as_json:
         print_json(fields)
     else:

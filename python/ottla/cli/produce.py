@@ -33,7 +33,7 @@ READ_BYTES_MAX = 64 * 1024
 LINES_A_TURN = 100
 CHECK_INTERVAL_S = 0.25
 PATIENCE_S = 2.0
-"""How long a record may wait for its broker before that is said."""
+"""The time for which a record may be unacknowledged before that is reported."""
 PIPE_BYTES_MAX = 1024 * 1024
 COMPRESSIONS = ("none", "gzip", "snappy", "lz4", "zstd")
 Connect = Callable[[], Awaitable[None]]
@@ -43,7 +43,7 @@ Send = Callable[[bytes], Awaitable[Delivery]]
 @app.command()
 def produce(
     topic: Annotated[
-        str, typer.Argument(help="Where to write; created if the broker allows it.", autocompletion=complete_topics)
+        str, typer.Argument(help="The topic; created if the broker allows it.", autocompletion=complete_topics)
     ],
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     file: Annotated[
@@ -51,10 +51,10 @@ def produce(
         typer.Option("--file", "-f", help="Read this instead of standard input.", exists=True, dir_okay=False),
     ] = None,
     key_separator: Annotated[
-        str | None, typer.Option("--key-separator", "-K", help="What stands between key and value in each line.")
+        str | None, typer.Option("--key-separator", "-K", help="The separator between key and value in each line.")
     ] = None,
     key_optional: Annotated[
-        bool, typer.Option("--key-optional", help="Write lines without the separator, too: without a key of their own.")
+        bool, typer.Option("--key-optional", help="Accept lines without the separator, which have no key.")
     ] = False,
     key: Annotated[str | None, typer.Option("--key", "-k", help="The key of every record.")] = None,
     header: Annotated[list[str] | None, typer.Option("--header", "-H", help="name=value. Repeatable.")] = None,
@@ -62,11 +62,11 @@ def produce(
     acks: Annotated[str, typer.Option("--acks", help="all, 1 or 0.")] = "all",
     compression: Annotated[str, typer.Option("--compression", "-z", help=", ".join(COMPRESSIONS))] = "none",
     null_marker: Annotated[
-        str | None, typer.Option("--null-marker", help="A value that reads like this is written as null (a tombstone).")
+        str | None, typer.Option("--null-marker", help="A value equal to this is written as null (a tombstone).")
     ] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Write one record a line, as the lines come. Ctrl-C ends it when all that was read is written.
+    """Write one record per input line. Ctrl-C stops after the lines already read are written.
 
     Example: echo "user-1:hello" | ottla produce clicks -K :
     """
@@ -124,12 +124,12 @@ def produce(
 
 
 def _typed(text: str | None) -> bytes | None:
-    """The bytes that were typed, whatever the locale makes of them: they are compared with those of lines."""
+    """Return an argument's original bytes, regardless of the locale, for comparison with input lines."""
     return None if text is None else os.fsencode(text)
 
 
 class Copying:
-    """Lines on their way to a topic. What was read is written, whatever ends the reading."""
+    """The copy of input lines to a topic. Lines already read are written, however the reading ends."""
 
     def __init__(self) -> None:
         self.written = 0
@@ -140,7 +140,7 @@ class Copying:
         self._settling = anyio.Lock()
 
     async def run(self, source: BinaryIO, connect: Connect, send: Send, reading: anyio.CancelScope) -> None:
-        """Read to the end, to a line that cannot be written, or until `reading` is cancelled."""
+        """Read until the end of input, a line that cannot be written, or the cancellation of `reading`."""
         is_connected = False
         try:
             with reading:
@@ -164,11 +164,11 @@ class Copying:
             self._pending.append(await send(line))
             self._lines += 1
             if self._lines % LINES_A_TURN == 0:
-                await anyio.lowlevel.checkpoint()  # batches that are full leave meanwhile
+                await anyio.lowlevel.checkpoint()  # let full batches be sent
         await self._settle()
 
     async def finish(self, producer: Producer) -> None:
-        """Wait until all is written or given up."""
+        """Wait until every record is acknowledged or has failed."""
         try:
             await producer.flush()
         except KafkaError as error:
@@ -188,7 +188,7 @@ class Copying:
         self.failure = self.failure or error
 
     async def tend(self, network: Network, reading: anyio.CancelScope) -> None:
-        """While no line comes: end at a record that was refused, and say what keeps records from being written."""
+        """Monitor deliveries in the background: stop reading after a rejected record, and report stalls."""
         before: tuple[Delivery, bool] | None = None
         since = anyio.current_time()
         while True:
@@ -201,13 +201,13 @@ class Copying:
                 before, since = waiting, now
             elif now - since >= PATIENCE_S:
                 reason = network.trouble or "no broker has acknowledged them"
-                next_step = "Ctrl-C gives them up" if reading.cancel_called else "trying again"
+                next_step = "Ctrl-C discards them" if reading.cancel_called else "trying again"
                 print(f"ottla: {len(self._pending)} records wait: {reason}; {next_step}", file=sys.stderr)
                 since = float("inf")
 
 
 async def _some(source: BinaryIO) -> bytes:
-    """What is there, as soon as there is something; nothing at the end. Files need not be waited for."""
+    """Wait for input and return it, or b"" at the end. Regular files need no wait."""
     try:
         await anyio.wait_readable(source.fileno())
     except OSError:
@@ -216,7 +216,7 @@ async def _some(source: BinaryIO) -> bytes:
 
 
 def _left_in_pipe(source: BinaryIO) -> bytes:
-    """What the program before us had written when Ctrl-C ended both: at most what a pipe holds."""
+    """Drain what the upstream program wrote before Ctrl-C stopped both, up to the pipe's capacity."""
     left = b""
     with suppress(io.UnsupportedOperation):
         if stat.S_ISFIFO(os.fstat(source.fileno()).st_mode):

@@ -11,9 +11,9 @@ from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
 from ottla.cli.output import print_done, print_rows, run
 
-app = typer.Typer(add_completion=False, no_args_is_help=True, help="Bound what clients may use.")
+app = typer.Typer(add_completion=False, no_args_is_help=True, help="List, set and remove client quotas.")
 DEFAULT = "*"
-_HELP = "* is all that have no quota of their own."
+_HELP = "* is the default quota."
 OfUser = Annotated[str | None, typer.Option("--user", help=f"The user; {_HELP}")]
 OfClient = Annotated[str | None, typer.Option("--client-id", help=f"The client id; {_HELP}")]
 OfAddress = Annotated[str | None, typer.Option("--ip", help=f"The address; {_HELP}")]
@@ -23,7 +23,7 @@ def _entity(user: str | None, client_id: str | None, ip: str | None) -> dict[str
     given = {USER: user, CLIENT_ID: client_id, IP: ip}
     entity = {kind: None if name == DEFAULT else name for kind, name in given.items() if name is not None}
     if not entity:
-        raise typer.BadParameter("whose quota? --user, --client-id, both, or --ip")
+        raise typer.BadParameter("specify the quota's entity: --user, --client-id, both, or --ip")
     return entity
 
 
@@ -62,7 +62,7 @@ def set_quotas(
     ip: OfAddress = None,
     as_json: AsJson = False,
 ) -> None:
-    """Set quotas; others of the same client stay. Bytes are a second.
+    """Set quotas, and keep the client's other quotas. Byte rates are per second.
 
     Example: ottla quotas set --user alice producer_byte_rate=1000000
     """
@@ -72,7 +72,7 @@ def set_quotas(
         try:
             wanted[key] = float(text)
         except ValueError:
-            raise typer.BadParameter(f"{text!r} is no number") from None
+            raise typer.BadParameter(f"{text!r} is not a number") from None
 
     async def main() -> None:
         async with open_admin(bootstrap_server) as admin:

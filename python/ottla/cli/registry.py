@@ -20,7 +20,7 @@ def registry(
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
     port: Annotated[int, typer.Option(min=0, max=65_535, help="0 picks a free one.")] = 8081,
-    topic: Annotated[str, typer.Option(help="Where schemas are kept; made if it is missing.")] = "_schemas",
+    topic: Annotated[str, typer.Option(help="The topic for schemas; created if missing.")] = "_schemas",
     allow_host: Annotated[
         list[str] | None, typer.Option(help="A DNS name under which clients reach the registry. May be repeated.")
     ] = None,

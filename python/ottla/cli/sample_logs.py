@@ -1,7 +1,7 @@
-"""The click log and the payment log of the demonstration: the same lines for the same seed, everywhere.
+"""The demo's click log and payment log, which are deterministic for a seed.
 
-Every line is a JSON object with the user it belongs to (the record key) and `sequence`, that user's own count from 0
-within the log, so that a reader can tell a lost, doubled or reordered record of one key.
+Each line is a JSON object with a user (the record key) and `sequence`, a per-user counter from 0 within the log. A
+consumer can thus detect a lost, duplicated or reordered record of a key.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ _CURRENCIES = ("EUR", "SEK", "USD", "GBP")
 
 
 def click_lines(*, count: int = CLICK_COUNT, seed: int = SEED) -> Iterator[tuple[str, str]]:
-    """Yield (user, JSON line without newline) of a shop's click log, in the order of time."""
+    """Yield (user, JSON line without newline) for a shop's click log, in chronological order."""
     chance = Random(seed).random
     at_ms = _START_MS
     sequences = [0] * _USER_COUNT
     for _ in range(count):
-        number = int(_USER_COUNT * chance() ** 2)  # few users click much, many click little
+        number = int(_USER_COUNT * chance() ** 2)  # skewed: a few users produce most clicks
         sequence = sequences[number]
         sequences[number] = sequence + 1
         at_ms += int(250 * chance())
@@ -42,7 +42,7 @@ def click_lines(*, count: int = CLICK_COUNT, seed: int = SEED) -> Iterator[tuple
 
 
 def payment_lines(*, count: int = PAYMENT_COUNT, seed: int = SEED + 1) -> Iterator[tuple[str, str]]:
-    """Yield (user, JSON line without newline) of the same shop's payment log, in the order of time."""
+    """Yield (user, JSON line without newline) for the same shop's payment log, in chronological order."""
     chance = Random(seed).random
     at_ms = _START_MS
     sequences = [0] * _USER_COUNT
@@ -67,9 +67,9 @@ def payment_lines(*, count: int = PAYMENT_COUNT, seed: int = SEED + 1) -> Iterat
 def write_sample_logs(
     directory: Path, *, clicks: int = CLICK_COUNT, payments: int = PAYMENT_COUNT
 ) -> tuple[Path, Path]:
-    """Write `clicks.jsonl` and `payments.jsonl` into `directory`, with so many lines or more; return their paths.
+    """Write `clicks.jsonl` and `payments.jsonl` with at least the given line counts, and return their paths.
 
-    Files that are there stay, unless they are shorter and hold the beginning of the same lines.
+    An existing file is replaced only if it is a shorter prefix of the same log.
     """
     directory.mkdir(parents=True, exist_ok=True)
     paths = (directory / "clicks.jsonl", directory / "payments.jsonl")
@@ -89,6 +89,6 @@ def line_count(path: Path) -> int:
 
 
 def _begins(path: Path, lines: Iterator[tuple[str, str]]) -> bool:
-    """Whether all that a file holds is the beginning of these lines."""
+    """Return whether a file's content is a prefix of these lines."""
     with path.open("rb") as file:
         return all(found == f"{line}\n".encode() for found, (_, line) in zip(file, lines, strict=False))

@@ -23,15 +23,15 @@ from ottla.errors import ErrorCode, KafkaError
 if TYPE_CHECKING:
     from ottla.streams import Topology
 
-app = typer.Typer(add_completion=False, no_args_is_help=True, help="Show, compare and reset applications of streams.")
+app = typer.Typer(add_completion=False, no_args_is_help=True, help="Show, compare and reset Streams applications.")
 
 Source = Annotated[str, typer.Argument(help="Where the topology is: file.py:name or package.module:name.")]
 INTERNAL = re.compile(r".+-(changelog|repartition|(?i:subscription-(registration|response))(-\d+)?-topic)")
-"""What the names of an application's own topics look like behind its id."""
+"""The names of an application's internal topics, after the application ID prefix."""
 
 
 def load(source: str) -> Topology:
-    """A topology, or what a function or a builder of that name gives. Raises typer.BadParameter."""
+    """Load a topology, or a function or builder that provides one. A failure raises `typer.BadParameter`."""
     from ottla.streams import StreamsBuilder, Topology
 
     place, _, name = source.rpartition(":")
@@ -60,17 +60,17 @@ def load(source: str) -> Topology:
     if isinstance(found, StreamsBuilder):
         found = found.build()
     if not isinstance(found, Topology):
-        raise typer.BadParameter(f"{source} is no topology but {type(found).__name__}")
+        raise typer.BadParameter(f"{source} is a {type(found).__name__}, not a topology")
     return found
 
 
 @app.command()
 def describe(
     source: Source,
-    svg: Annotated[Path | None, typer.Option("--svg", help="Write a picture to this file.")] = None,
+    svg: Annotated[Path | None, typer.Option("--svg", help="Write a diagram to this file.")] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Show a topology: its sub-topologies, nodes, stores and topics, in Kafka's words, or as a picture.
+    """Show a topology: its sub-topologies, nodes, stores and topics, in Kafka's text format or as a diagram.
 
     Example: ottla streams describe examples/word_count.py:topology --svg words.svg
     """
@@ -94,7 +94,7 @@ def diff(
     application_id: Annotated[str, typer.Option("--application-id", help="For the names of topics.")] = "app",
     as_json: AsJson = False,
 ) -> None:
-    """Say what a new version of a topology changes for state and topics. Exit status 1 if there is anything.
+    """Show how a new version of a topology affects state and topics. The exit status is 1 if it does.
 
     Example: ottla streams diff before.py:topology after.py:topology --application-id orders
     """
@@ -114,15 +114,15 @@ def reset(
     input_topic: Annotated[
         list[str] | None, typer.Option("--input-topic", help="Read this topic again. Repeatable; default: all.")
     ] = None,
-    to_latest: Annotated[bool, typer.Option("--to-latest", help="Go on at the end instead of the beginning.")] = False,
+    to_latest: Annotated[bool, typer.Option("--to-latest", help="Reset to the latest offsets, not the earliest.")] = False,
     state_dir: Annotated[
         Path | None, typer.Option("--state-dir", help="Delete the state in this directory of this machine too.")
     ] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only say what would be done.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be done.")] = False,
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     as_json: AsJson = False,
 ) -> None:
-    """Have an application begin anew: delete its own topics and its state, and read its input again.
+    """Reset an application: delete its internal topics and its state, and rewind its input topics.
 
     Example: ottla streams reset word-count --state-dir /var/lib/streams
     """
@@ -151,7 +151,7 @@ def _is_internal(topic: str, application_id: str) -> bool:
 async def _reset(
     admin: Admin, application_id: str, topics: list[str] | None, *, to_latest: bool, dry_run: bool
 ) -> list[str]:
-    """Raises KafkaError, also while members are there."""
+    """Reset an application and return the actions. Raise `KafkaError` if it has running members."""
     done = []
     groups = await admin.groups.list_groups()
     if any(g.group_id == application_id and g.state.lower() not in ("empty", "dead") for g in groups):

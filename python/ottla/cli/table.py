@@ -1,4 +1,4 @@
-"""Rows of text that fit a terminal: nothing is cut off, whatever its width."""
+"""Table layout that fits any terminal width without truncating text."""
 
 from __future__ import annotations
 
@@ -8,18 +8,20 @@ from unicodedata import combining, east_asian_width
 
 GAP = "  "
 FOLDED_WIDTH_MIN = 12
-"""A column of text is not folded to less: beyond that, a row becomes a block of lines."""
+"""The minimum width of a wrapped text column. Below it, each row is printed as a block of lines."""
 
 
 def lay_out(header: Sequence[str], rows: Sequence[Sequence[str]], *, right: set[int], width: int | None) -> list[str]:
     """Return the lines of a table.
 
-    Where it is wider than `width`, its header is folded at spaces, then its widest columns of text are folded. If that
-    does not do, each row becomes a block with a line for each column.
+    If the table is wider than `width`, the header is wrapped at spaces, then the widest text columns are wrapped. If it
+    is still too wide, each row becomes a block with one line per column.
 
     Args:
-        right: Indexes of the columns of numbers, which are never folded.
-        width: In cells. None is a pipe, in which a row is one line.
+        header: The column titles.
+        rows: The cells of each row.
+        right: The indexes of numeric columns, which are never wrapped.
+        width: The terminal width in cells, or None for a pipe, where each row is one line.
     """
     header, rows = [printable(text) for text in header], [[printable(text) for text in row] for row in rows]
     columns = range(len(header))
@@ -37,14 +39,14 @@ def lay_out(header: Sequence[str], rows: Sequence[Sequence[str]], *, right: set[
 
 
 def printable(text: str) -> str:
-    """Names may hold anything, also what moves a terminal's cursor: that is shown as an escape."""
+    """Escape unprintable characters, because names may contain terminal control sequences."""
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
 def fold(text: str, width: int) -> list[str]:
-    """Cut a text into lines of at most `width` cells: at a space, behind a sign in the last half, or anywhere."""
+    """Wrap text to `width` cells: at a space, else after punctuation in the second half, else anywhere."""
     lines = []
     while (end := _fitting(text, width)) < len(text):
         if (space := text.rfind(" ", 1, end + 1)) > 0:
@@ -57,7 +59,7 @@ def fold(text: str, width: int) -> list[str]:
 
 
 def _fitting(text: str, width: int) -> int:
-    """How many characters have room, but at least one."""
+    """Return how many characters fit into `width` cells, but at least one."""
     used = 0
     for count, character in enumerate(text):
         used += _width(character)

@@ -1,4 +1,4 @@
-"""What a consumer group has read of the demonstration, checked as it comes: once each, in order per partition."""
+"""The demo's check that a consumer group reads each record once, in order per partition."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from ottla._common.topic_partition import TopicPartition
 
 @dataclass(slots=True)
 class GroupTally:
-    """Offsets of a partition must rise by one from record to record, and so must a user's own sequence in a topic.
+    """A check that offsets per partition, and sequences per user and topic, increase by exactly one.
 
-    A record that was read twice, or read late, is out of order; a gap is out of order at the record behind it.
+    A duplicate, a late record and the record after a gap all count as out of order.
     """
 
     group_id: str
@@ -41,5 +41,5 @@ class GroupTally:
         return sum(offset for partition, offset in self.next_offsets.items() if partition.topic == topic)
 
     def is_proven(self, written: dict[TopicPartition, int]) -> bool:
-        """Whether exactly what was written (records by partition) was read, each once and in order."""
+        """Return whether exactly the written records (counts by partition) were read, each once and in order."""
         return self.out_of_order == 0 and self.next_offsets == {p: n for p, n in written.items() if n}

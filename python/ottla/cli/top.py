@@ -22,10 +22,10 @@ app = typer.Typer(add_completion=False)
 def top(
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     interval: Annotated[float, typer.Option(min=0.2, help="Seconds between two readings.")] = 2.0,
-    once: Annotated[bool, typer.Option("--once", help="Print one reading and end, as it does in a pipe.")] = False,
+    once: Annotated[bool, typer.Option("--once", help="Print one reading and exit, as in a pipe.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Show brokers, the busiest topics and the groups with most lag, live. q ends it.
+    """Show brokers, the busiest topics and the groups with most lag, live. Press q to quit.
 
     Example: ottla top -b localhost:9092
     """

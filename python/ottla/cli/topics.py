@@ -13,7 +13,7 @@ from ottla.cli.output import print_done, print_json, print_rows, run
 from ottla.client import NewTopic
 
 PATIENCE_MS = 2_000
-"""How long a partition that cannot tell its offsets is asked again."""
+"""The time to retry a partition whose offsets cannot be listed."""
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="List, create, describe, grow and delete topics.")
 Name = Annotated[str, typer.Argument(help="The topic's name.", autocompletion=complete_topics)]
 NewName = Annotated[str, typer.Argument(help="The topic's name.")]
@@ -57,8 +57,8 @@ def create(
     config: Annotated[
         list[str] | None, typer.Option("--config", "-c", help="key=value, e.g. cleanup.policy=compact. Repeatable.")
     ] = None,
-    if_not_exists: Annotated[bool, typer.Option("--if-not-exists", help="Succeed if it is there already.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Let the broker check it and create nothing.")] = False,
+    if_not_exists: Annotated[bool, typer.Option("--if-not-exists", help="Succeed if the topic exists.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only validate the request on the broker.")] = False,
     as_json: AsJson = False,
 ) -> None:
     """Create a topic.
@@ -91,7 +91,7 @@ def create(
     elif result["created"]:
         print(f"Created {name} with {result['partitions']} partitions.")
     else:
-        print(f"{name} could be created." if dry_run and "partitions" in result else f"{name} is there already.")
+        print(f"{name} could be created." if dry_run and "partitions" in result else f"{name} already exists.")
 
 
 @app.command()
@@ -135,11 +135,11 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
 @app.command()
 def grow(
     name: Name,
-    partitions: Annotated[int, typer.Option("--partitions", "-p", help="How many there are to be.")],
+    partitions: Annotated[int, typer.Option("--partitions", "-p", help="The new partition count.")],
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     as_json: AsJson = False,
 ) -> None:
-    """Add partitions. Records with a key may go elsewhere from then on; there is no way back.
+    """Add partitions. Keys may map to other partitions afterwards. This cannot be undone.
 
     Example: ottla topics grow clicks -p 12
     """
@@ -156,7 +156,7 @@ def grow(
 def delete(
     names: Annotated[list[str], typer.Argument(help="Topics to delete.", autocompletion=complete_topics)],
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation.")] = False,
     as_json: AsJson = False,
 ) -> None:
     """Delete topics with all their records.
@@ -178,7 +178,7 @@ def delete(
 def delete_records(
     name: Name,
     before: Annotated[
-        list[str], typer.Option("--before", help="partition=offset: records below go; -1 is the high watermark.")
+        list[str], typer.Option("--before", help="partition=offset: delete below it; -1 is the high watermark.")
     ],
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     as_json: AsJson = False,

@@ -18,7 +18,7 @@ from ottla.client import Admin, ProducerState
 from ottla.errors import ErrorCode, KafkaError
 
 HANGING_AFTER_MINUTES = 15
-"""The longest timeout that brokers allow a transaction, unless they are configured otherwise."""
+"""The default of the broker's `transaction.max.timeout.ms`."""
 PRODUCER_COLUMNS = [
     "topic",
     "partition",
@@ -30,7 +30,7 @@ PRODUCER_COLUMNS = [
 ]
 
 app = typer.Typer(
-    add_completion=False, no_args_is_help=True, help="Show transactions, find those that hang, and end them."
+    add_completion=False, no_args_is_help=True, help="Show transactions, and find and abort hanging ones."
 )
 
 
@@ -63,7 +63,7 @@ def list_transactions(
     state: Annotated[list[str] | None, typer.Option("--state", help="Only in this state. Repeatable.")] = None,
     pattern: Annotated[str | None, typer.Option("--pattern", help="Only ids that this expression matches.")] = None,
     older_than: Annotated[
-        float | None, typer.Option("--older-than", help="Only those begun more than so many seconds ago.", min=0)
+        float | None, typer.Option("--older-than", help="Only transactions older than N seconds.", min=0)
     ] = None,
     as_json: AsJson = False,
 ) -> None:
@@ -108,7 +108,7 @@ def describe(transactional_id: Id, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAU
 
 @app.command()
 def producers(partition: At, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
-    """Show the producers that a partition remembers, and which have a transaction open there.
+    """Show a partition's active producers and their open transactions.
 
     Example: ottla transactions producers payments:0
     """
@@ -129,11 +129,11 @@ def find_hanging(
         typer.Option("--topic", "-t", help="Only this topic. Repeatable.", autocompletion=complete_topics),
     ] = None,
     older_than_minutes: Annotated[
-        float, typer.Option("--older-than-minutes", help="Silent for so long. Younger ones may be about to end.", min=0)
+        float, typer.Option("--older-than-minutes", help="Minimum idle time. Newer ones may still complete.", min=0)
     ] = HANGING_AFTER_MINUTES,
     as_json: AsJson = False,
 ) -> None:
-    """Find transactions that are open in a partition although no coordinator knows them: nobody will end them.
+    """Find hanging transactions: open in a partition but unknown to every coordinator, so they never complete.
 
     Example: ottla transactions find-hanging --topic payments
     """
@@ -177,7 +177,7 @@ def abort(
 
 
 async def _open_at(admin: Admin, at: TopicPartition, start_offset: int) -> ProducerState:
-    """Raises: KafkaError."""
+    """Return the producer whose open transaction starts at this offset, or raise `KafkaError`."""
     for producer in await admin.transactions.producers(at):
         if producer.transaction_start_offset == start_offset:
             return producer
@@ -186,14 +186,14 @@ async def _open_at(admin: Admin, at: TopicPartition, start_offset: int) -> Produ
 
 @app.command()
 def fence(transactional_id: Id, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
-    """Abort what a transactional id has open, and shut out the producer that uses it.
+    """Abort the open transaction of a transactional id, and fence its producer.
 
     Example: ottla transactions fence payments-1
     """
 
     async def main() -> tuple[int, int]:
         async with open_admin(bootstrap_server) as admin:
-            await admin.transactions.describe(transactional_id)  # one that nobody has is not made
+            await admin.transactions.describe(transactional_id)  # fail on an unknown ID instead of creating it
             return await admin.transactions.fence(transactional_id)
 
     producer_id, epoch = run(main)

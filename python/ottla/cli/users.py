@@ -13,13 +13,13 @@ from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, print_rows, run
 from ottla.errors import ErrorCode, KafkaError
 
-app = typer.Typer(add_completion=False, no_args_is_help=True, help="Users who log in with a password, by SCRAM.")
+app = typer.Typer(add_completion=False, no_args_is_help=True, help="Manage SCRAM users and their passwords.")
 Name = Annotated[str, typer.Argument(help="The user's name.")]
 
 
 def _mechanism(word: str) -> str:
     if word.upper() not in MECHANISMS:
-        raise typer.BadParameter(f"{word!r} is none of {', '.join(MECHANISMS)}")
+        raise typer.BadParameter(f"{word!r} is not one of {', '.join(MECHANISMS)}")
     return word.upper()
 
 
@@ -52,7 +52,7 @@ def set_password(
     mechanism: Mechanism = SCRAM_SHA_512,
     as_json: AsJson = False,
 ) -> None:
-    """Make a user, or give it another password. The password is asked for, or read from standard input.
+    """Create a user or change the password. The password is prompted for, or read from standard input.
 
     Example: ottla users set alice < password-file
     """

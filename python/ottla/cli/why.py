@@ -1,4 +1,4 @@
-"""`ottla why`: the answers of the console's "Why?", in the terminal."""
+"""`ottla why`: the console's "Why?" diagnoses in the terminal."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ Watch = Annotated[
     float | None, typer.Option("--watch", min=0, help="Seconds to watch. Default: 1, or 7 if members are behind.")
 ]
 
-app = typer.Typer(add_completion=False, no_args_is_help=True, help="Say why something stands still, and what to do.")
+app = typer.Typer(add_completion=False, no_args_is_help=True, help="Diagnose a problem, and suggest a fix.")
 
 
 def _watch(servers: str, seconds: float | None, *, topic: str | None = None, group: str | None = None) -> Picture:
-    """Look at least twice: at one topic, at one group with its topics, or at everything."""
+    """Poll one topic, one group with its topics, or the whole cluster, at least twice."""
     from ottla.console.watch import Watcher
 
     async def main() -> Picture:
@@ -81,7 +81,7 @@ def group(
     watch: Watch = None,
     as_json: AsJson = False,
 ) -> None:
-    """Say why a group lags or keeps rebalancing: which members left or were removed, and after what silence.
+    """Explain why a group lags or keeps rebalancing: which members left or were removed, and after which timeout.
 
     Example: ottla why group orders
     """
@@ -95,7 +95,7 @@ def topic(
     watch: Watch = None,
     as_json: AsJson = False,
 ) -> None:
-    """Say why partitions are offline or under-replicated, and why a last stable offset stands still.
+    """Explain why partitions are offline or under-replicated, and why a last stable offset does not advance.
 
     Example: ottla why topic payments:0
     """
@@ -111,7 +111,7 @@ def topic(
 
 @app.command()
 def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, watch: Watch = None, as_json: AsJson = False) -> None:
-    """Say what is unhealthy in the whole cluster, and why.
+    """Explain what is unhealthy in the whole cluster, and why.
 
     Example: ottla why cluster
     """
