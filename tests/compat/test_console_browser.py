@@ -99,7 +99,7 @@ def test_pages_with_data(page: Page, servers: str) -> None:
     with serving("console", "-b", servers) as url, Admin(servers) as admin:
         admin.access.set_quotas({"user": "ann"}, {"producer_byte_rate": 1000})
         visit(page, url, "Group billing is 100 records and [0-9]+ min behind", "Broker 1 Controller")
-        page.locator("summary", has_text="payments-0 stands at 0").click()
+        page.locator("summary", has_text="payments-0 is stuck at 0").click()
         expect(page.locator(".plot canvas")).to_have_count(2)
         visit(page, f"{url}/transactions", f"Producer {producer_id} opened", "ottla transactions abort", "checkout")
         visit(page, f"{url}/brokers", "Metadata quorum epoch", "1 Leader", "No partition is moving", "iB free")
@@ -186,22 +186,22 @@ def test_an_empty_cluster_whose_broker_dies_hangs_and_comes_back(page: Page, mor
         visit(page, url, "No topics yet", "No groups yet")
         press(page, "Switch between light and dark")
         for path in ("groups", "connectors", "streams", "schemas", "transactions", "topics"):
-            visit(page, f"{url}/{path}", "No [A-Za-z\\s]+(yet|is named)")
+            visit(page, f"{url}/{path}", "No [A-Za-z\\s]+(yet|is configured)")
         expect(page.locator("html")).to_have_css("color-scheme", "dark")
         mortal.kill()
-        shows(page, "The cluster does not answer")
+        shows(page, "The cluster does not respond")
         mortal.start()
         fill(mortal.bootstrap_servers)
         shows(page, "orders 2 120")
-        expect(page.locator("#trouble")).not_to_contain_text("does not answer")
+        expect(page.locator("#trouble")).not_to_contain_text("does not respond")
         mortal.send_signal(signal.SIGSTOP)
         try:
-            shows(page, "The cluster does not answer", "orders 2 120")
-            visit(page, f"{url}/topics/orders/messages", "The cluster does not answer")
+            shows(page, "The cluster does not respond", "orders 2 120")
+            visit(page, f"{url}/topics/orders/messages", "The cluster does not respond")
         finally:
             mortal.send_signal(signal.SIGCONT)
         shows(page, "order-119")
-    shows(page, "The console does not answer")
+    shows(page, "The console does not respond")
 
 
 def test_connectors_schemas_and_streams(page: Page, mortal: BrokerProcess, tmp_path: Path) -> None:

@@ -64,8 +64,8 @@ def watched(committed: Callable[[int], int], member_id: Callable[[int], str] = l
     [
         (lambda s: 1000 + s // 7 * 70, "good", "40 records and 4 s behind"),
         (lambda s: 100, "bad", "app sent heartbeats but committed nothing in orders-0 for at least 60 s"),
-        (lambda s: 100 + s * 4, "warning", "Producers write 10 records a second, and it reads 4."),
-        (lambda s: 100 + s * 15, "note", "catches up by 5 records a second, and needs about 2 min"),
+        (lambda s: 100 + s * 4, "warning", "Producers write 10 records per second, and it reads 4."),
+        (lambda s: 100 + s * 15, "note", "catches up by 5 records per second, and needs about 2 min"),
         (lambda s: 0, "bad", "deleted before the group read them"),
     ],
 )

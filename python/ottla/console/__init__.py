@@ -1,1 +1,1 @@
-"""`ottla console`: a cluster in the browser, Ottla's or Apache Kafka's, through the APIs that clients use."""
+"""`ottla console`: a web UI for an Ottla or Apache Kafka cluster, built on the client APIs."""

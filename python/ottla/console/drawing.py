@@ -1,4 +1,4 @@
-"""PURE. Geometry for the templates' SVG, and points for uPlot."""
+"""SVG geometry for the templates, and data points for uPlot."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LANES_MAX: Final = 24
 
 
 def plot_data(lines: Mapping[str, Series]) -> str:
-    """JSON: `[[label, seconds, values], ...]`."""
+    """Return the series as JSON: `[[label, seconds, values], ...]`."""
     return json.dumps(
         [
             [label, [round(at_ms / 1000, 2) for at_ms, _ in series.points], [round(v, 2) for _, v in series.points]]
@@ -28,7 +28,7 @@ def plot_data(lines: Mapping[str, Series]) -> str:
 
 
 def spark_points(series: Series) -> str:
-    """The last two minutes in a box of 80 by 20; empty if all values are 0."""
+    """Return the points of an 80 by 20 sparkline of the last two minutes, or "" if all values are 0."""
     points = series.since(series.points[-1][0] - SPARK_MS) if series.points else []
     if len(points) < 2 or not (top := max(value for _, value in points)):
         return ""
@@ -38,7 +38,7 @@ def spark_points(series: Series) -> str:
 
 @dataclass(slots=True)
 class Lane:
-    """One member on a time line. Places are percentages of the width."""
+    """One member's row in a timeline. Positions are percentages of the width."""
 
     label: str
     spans: list[tuple[float, float]] = field(default_factory=list)
@@ -46,7 +46,7 @@ class Lane:
 
 
 def timeline(group: GroupState, now_ms: int) -> tuple[int, list[Lane]]:
-    """The time that is covered in ms, and a lane for each member, the latest changes first."""
+    """Return the time span in ms, and one lane per member with the most recently changed first."""
     events = [event for event in group.events if event.time_ms > now_ms - KEPT_MS]
     span_ms = max(60_000, (now_ms - events[0].time_ms) * 11 // 10 if events else 0)
     members = {m.member_id: m.client_id for m in group.description.members} if group.description else {}

@@ -1,4 +1,4 @@
-"""PURE. What people type to find records: filters and times."""
+"""Parsers for the filters and times of the record search."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ Filter = Callable[[ConsumerRecord], bool]
 
 
 class BadInput(ValueError):
-    """Something that a person typed cannot be used. The message says what would do."""
+    """Invalid user input. The message describes the accepted form."""
 
 
 def parse_time(text: str, now_ms: int) -> int:
-    """Unix ms of `-15m` (s, m, h, d) or of an ISO 8601 time, which is UTC unless it has a zone. Raises: BadInput."""
+    """Parse `-15m` (s, m, h, d) or an ISO 8601 time (UTC by default) into Unix ms, or raise `BadInput`."""
     if found := re.fullmatch(r"-([0-9]{1,9})([smhd])", text):
         return max(0, now_ms - int(found[1]) * _UNITS_MS[found[2]])
     try:
@@ -39,9 +39,10 @@ def parse_time(text: str, now_ms: int) -> int:
 
 
 def parse_filter(text: str) -> Filter:
-    """Conditions joined by `and`. Each is a text that key, value or a header contains, or a comparison.
+    """Parse conditions joined by `and`, or raise `BadInput`.
 
-    `total > 10`, `items[0].name = "tea"`, `key ~ ^user-`, `header.source != web`, `value = null`. Raises: BadInput.
+    A condition is a substring of the key, the value or a header, or a comparison such as `total > 10`, `items[0].name =
+    "tea"`, `key ~ ^user-`, `header.source != web` or `value = null`.
     """
     if len(text) > FILTER_LENGTH_MAX:
         raise BadInput(f"A filter has at most {FILTER_LENGTH_MAX} characters.")
@@ -57,7 +58,7 @@ def _condition(text: str) -> Filter:
     path, sign, literal = found.groups()
     wanted = _json(literal)
     if sign == "~":
-        try:  # this engine takes linear time, whatever the expression
+        try:  # this engine runs in linear time for any expression
             pattern = compiled([f"(?s:.*)(?:{wanted if isinstance(wanted, str) else literal})(?s:.*)"])
         except InvalidExpression as error:
             raise BadInput(f"{literal!r} is not a regular expression: {error}") from None

@@ -1,4 +1,4 @@
-"""Refuses requests that another web site makes through the user's browser."""
+"""Middleware that rejects cross-site requests and DNS rebinding."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _HEADERS: Final = (
 
 class Guard:
     def __init__(self, app: ASGIApp, hosts: Collection[str]) -> None:
-        """Args: hosts: Names for the Host header beside localhost. IP addresses pass: DNS cannot rebind them."""
+        """Wrap `app`. The Host header may be one of `hosts`, localhost, or an IP address, which DNS cannot rebind."""
         self._app, self._hosts = app, hosts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -40,10 +40,10 @@ class Guard:
     def _refusal(self, method: str, headers: Headers) -> PlainTextResponse | None:
         host, is_read = headers.get("host", "").lower(), method in ("GET", "HEAD")
         if not is_known_host(host, self._hosts):
-            return PlainTextResponse("The console does not answer to this host name. See --allow-host.\n", 403)
+            return PlainTextResponse("The console does not serve this host name. See --allow-host.\n", 403)
         is_link = is_read and headers.get("sec-fetch-dest") == "document"
         if is_cross_origin(headers, allow_links=is_link):
-            return PlainTextResponse("The console refuses requests from other origins.\n", 403)
+            return PlainTextResponse("The console rejects requests from other origins.\n", 403)
         if is_read:
             return None
         if headers.get("hx-request") != "true":  # a form on another site cannot set a header

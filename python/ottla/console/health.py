@@ -1,4 +1,4 @@
-"""PURE. What is unhealthy, why, and what helps: the answers of the console's "Why?" and of `ottla why`."""
+"""Sans-I/O health checks with causes and remedies, for the console's "Why?" and `ottla why`."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from ottla.console.words import counted, duration, number, printable, size, some
 from ottla.errors import ErrorCode
 
 LATE_MS: Final = 30_000
-"""A transaction or a controller that is silent for longer is worth a warning."""
+"""The time after which an open transaction or an unresponsive controller causes a warning."""
 LAG_EXPLAINED_MS: Final = 10_000
 LAG_ALARMING_MS: Final = 70_000
-"""Lag between these two is explained, but not red: by default consumers commit every 5 s, Connect every 60 s."""
+"""Lag between these two limits is only a note: by default consumers commit every 5 s, and Connect every 60 s."""
 STUCK_MS: Final = 6_000
-"""An offset has to stand still for longer than a commit interval before it counts as stuck."""
+"""An offset counts as stuck only if it is unchanged for longer than a commit interval."""
 RECENT_MS: Final = 10 * 60 * 1000
 STORM: Final = 3
-"""So many separate disturbances within `RECENT_MS` mean that a group keeps rebalancing."""
+"""The number of separate membership changes within `RECENT_MS` at which a group "keeps rebalancing"."""
 DISK_FULL_SHARE: Final = 0.9
 REBALANCING: Final = ("PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling")
 REMOVALS: Final = (MemberChange.SESSION_TIMEOUT, MemberChange.REBALANCE_TIMEOUT)
@@ -37,7 +37,7 @@ _REMEDIES: Final[Mapping[str, str]] = {
     MemberChange.LEFT: "Members leave when they close or exceed max.poll.interval.ms. With group.instance.id a restart "
     "causes no rebalance.",
     MemberChange.REJOINED: "Members rejoin when subscriptions or topics change, and after a cooperative handover.",
-    MemberChange.GONE: "This broker does not tell clients why a member went. The coordinator's log has the reason.",
+    MemberChange.GONE: "This broker does not report why a member left. The coordinator's log has the reason.",
 }
 
 
@@ -46,7 +46,7 @@ def worst_first(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def of_cluster(picture: Picture, now_ms: int) -> list[Finding]:
-    """Everything that needs attention. Groups have been judged before."""
+    """Return all findings that need attention. The groups' findings must already be computed."""
     found = [
         *of_brokers(picture, now_ms),
         *of_partitions(picture, picture.degraded, now_ms),
@@ -57,7 +57,7 @@ def of_cluster(picture: Picture, now_ms: int) -> list[Finding]:
 
 
 def of_topic(picture: Picture, name: str, now_ms: int, *, index: int | None = None) -> list[Finding]:
-    """Replicas and open transactions of a topic, or of one of its partitions."""
+    """Return the findings for the replicas and open transactions of a topic, or of one of its partitions."""
     found = list(
         of_partitions(picture, {name: [i for i in picture.degraded.get(name, ()) if index in (None, i)]}, now_ms)
     )
@@ -68,10 +68,10 @@ def of_topic(picture: Picture, name: str, now_ms: int, *, index: int | None = No
 
 
 def of_brokers(picture: Picture, now_ms: int) -> Iterator[Finding]:
-    """Silent brokers, disks and controllers."""
+    """Yield findings for unresponsive brokers, offline or full disks, and lagging controllers."""
     for broker_id, error in picture.silent.items():
         remedy = "Check the process, and whether its advertised.listeners can be reached from here."
-        yield Finding("bad", f"Broker {broker_id} does not answer", f"The cluster lists it, but {error}.", remedy)
+        yield Finding("bad", f"Broker {broker_id} does not respond", f"The cluster lists it, but {error}.", remedy)
     for broker_id, directories in picture.log_dirs.items():
         for disk in directories:
             name = f"Log directory {disk.log_dir} of broker {broker_id}"
@@ -93,7 +93,7 @@ def of_brokers(picture: Picture, now_ms: int) -> Iterator[Finding]:
 
 
 def of_partitions(picture: Picture, degraded: Mapping[str, Iterable[int]], now_ms: int) -> Iterator[Finding]:
-    """One finding for each cause and broker, however many partitions it concerns."""
+    """Yield one finding per cause and broker, covering all affected partitions."""
     causes: dict[tuple[bool, str, int], list[TopicPartition]] = {}
     for name, indexes in degraded.items():
         for index in indexes:
@@ -132,10 +132,10 @@ def of_partitions(picture: Picture, degraded: Mapping[str, Iterable[int]], now_m
 
 
 def of_transaction(picture: Picture, transaction: OpenTransaction, now_ms: int) -> Finding:
-    """Why a last stable offset stands still: which producer, since when, and the command that ends it."""
+    """Explain a stuck last stable offset: the producer, the transaction's age, and the command that aborts it."""
     producer, known, age_ms = transaction.producer, transaction.known_as, now_ms - transaction.since_ms
     partition, start = producer.partition, producer.transaction_start_offset
-    what = f"The last stable offset of {partition} stands at {start}"
+    what = f"The last stable offset of {partition} is stuck at {start}"
     blocked = f"read_committed consumers cannot see {counted(transaction.blocked_records, 'record')}"
     severity: Severity
     if known is None:
@@ -154,10 +154,10 @@ def of_transaction(picture: Picture, transaction: OpenTransaction, now_ms: int) 
 
 
 def describe_event(event: MemberEvent) -> str:
-    """What a member did, without its name: `was removed after 45 s without a heartbeat`."""
+    """Describe a member event without the member's name: `was removed after 45 s without a heartbeat`."""
     waited = duration(event.waited_ms)
     texts: dict[str, str] = {
-        MemberChange.REJOINED: "asked for a rebalance",
+        MemberChange.REJOINED: "requested a rebalance",
         MemberChange.SESSION_TIMEOUT: f"was removed after {waited} without a heartbeat",
         MemberChange.REBALANCE_TIMEOUT: f"was removed after it held up a rebalance for {waited}",
         MemberChange.GONE: "left or was removed"
@@ -168,7 +168,7 @@ def describe_event(event: MemberEvent) -> str:
 
 
 def of_group(picture: Picture, group: GroupState, now_ms: int) -> list[Finding]:
-    """Why a group lags, stands still or keeps rebalancing."""
+    """Explain why a group lags, is stuck or keeps rebalancing."""
     if group.description is None:
         return []
     lagging = list(_of_lag(picture, group, group.description))
@@ -183,7 +183,7 @@ def of_group(picture: Picture, group: GroupState, now_ms: int) -> list[Finding]:
     found += [finding for finding in of_partitions(picture, degraded, now_ms) if finding.severity == "bad"]
     if not lagging and all(finding.severity == "note" for finding in found):
         behind = f"It is {counted(group.lag, 'record')} and {duration(group.lag_ms)} behind."
-        why = behind if group.lag else "No record waits for it." if group.known_lag == 0 else "It has no offsets."
+        why = behind if group.lag else "It has no lag." if group.known_lag == 0 else "It has no offsets."
         found.append(Finding("good", f"Group {group.group_id} is healthy", why, group=group.group_id))
     return worst_first(found)
 
@@ -248,7 +248,7 @@ def _of_slow_readers(
     stuck = [lag for lag in late if group.seen_ms - group.committed_ms[lag.partition] >= STUCK_MS]
     trend, largest = group.lag_history.trend(), max(lags, key=lambda lag: lag.lag or 0)
     if trend < 0:
-        why = f"It catches up by {number(-trend)} records a second, and needs about {duration(total / -trend * 1000)}."
+        why = f"It catches up by {number(-trend)} records per second, and needs about {duration(total / -trend * 1000)}."
         yield Finding("note", behind, why)
     elif stuck:
         places = some([lag.partition for lag in stuck])
@@ -267,7 +267,7 @@ def _of_slow_readers(
         written = sum(
             picture.topics[t].rate.last for t in {lag.partition.topic for lag in lags} & picture.topics.keys()
         )
-        why = f"Producers write {number(written)} records a second, and it reads {number(max(0, written - trend))}."
+        why = f"Producers write {number(written)} records per second, and it reads {number(max(0, written - trend))}."
         has_room = len(lags) > len(description.members) or group.kind == "share"
-        remedy = "Add consumers." if has_room else "Every partition has a consumer: add partitions, or handle faster."
+        remedy = "Add consumers." if has_room else "Every partition has a consumer: add partitions, or process faster."
         yield Finding("warning", behind, why, remedy)

@@ -1,4 +1,4 @@
-"""PURE. A value over the last half hour."""
+"""A time series that covers the last 30 minutes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ TREND_OVER_MS: Final = 60_000
 
 
 class Series:
-    """Points of (Unix ms, value). Old points are thinned out, and a flat line takes two points."""
+    """A series of (Unix ms, value) points. Old points are downsampled, and a constant run is stored as two points."""
 
     __slots__ = ("points",)
 
@@ -38,15 +38,15 @@ class Series:
         return self.points[-1][1] if self.points else 0.0
 
     def since(self, time_ms: int) -> list[tuple[int, float]]:
-        """The points from a time on. The last earlier point is moved to that time."""
+        """Return the points since a time. The last earlier point is moved to that time."""
         earlier = [(time_ms, value) for at, value in self.points if at <= time_ms]
         return earlier[-1:] + [point for point in self.points if point[0] > time_ms]
 
     def trend(self) -> float:
-        """Change a second over the last minute.
+        """Return the change per second over the last minute.
 
-        Lag is a sawtooth, because consumers commit every few seconds. The trend is therefore 0 unless the whole last
-        third of the time lies above, or below, the whole first third.
+        Lag is a sawtooth, because consumers commit every few seconds. The trend is therefore 0 unless all values in the
+        last third of the period are above, or below, all values in the first third.
         """
         points = self.since(self.points[-1][0] - TREND_OVER_MS) if self.points else []
         if len(points) < 3:

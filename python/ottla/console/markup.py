@@ -1,4 +1,4 @@
-"""PURE. The bytes of records as HTML. Everything from a record is escaped here; what is not text becomes hex."""
+"""HTML rendering of record bytes. All record content is escaped here, and binary data is shown as hex."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"?(?:\s*:)?|\{\}|\[\]|[{}\[\],]|[^\
 
 
 def text_of(data: bytes) -> str | None:
-    """None: the bytes are not UTF-8, or hold control characters."""
+    """Decode bytes, or return None if they are not UTF-8 or contain control characters."""
     try:
         text = data.decode()
     except UnicodeDecodeError:
@@ -25,7 +25,7 @@ def text_of(data: bytes) -> str | None:
 
 
 def line(data: bytes | None) -> Markup:
-    """The beginning, for a row of a table."""
+    """Render the start of the data for a table row."""
     if not data:
         return Markup('<i class="dim">{}</i>').format("null" if data is None else "empty")
     text = text_of(data)
@@ -36,7 +36,7 @@ def line(data: bytes | None) -> Markup:
 
 
 def block(data: bytes | None) -> Markup:
-    """Up to `SHOWN_BYTES`, for a `pre`: indented JSON, text, or a hex dump."""
+    """Render up to `SHOWN_BYTES` for a `pre` element, as indented JSON, text or a hex dump."""
     if not data:
         return line(data)
     text = text_of(data)
@@ -58,7 +58,7 @@ def _is_json(text: str) -> bool:
 
 
 def _coloured(text: str, *, indent: bool) -> Markup:
-    """Works on tokens, so that numbers keep every digit that the producer wrote."""
+    """Highlight JSON token by token, so that numbers keep every digit that the producer wrote."""
     parts, depth = [], 0
     for token in _TOKEN.findall(text):
         depth += (token in ("{", "[")) - (token in ("}", "]"))

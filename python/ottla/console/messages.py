@@ -1,6 +1,7 @@
-"""SHELL. Searches a topic forwards or backwards, within limits of time, records and bytes.
+"""Forward and backward search of a topic, with limits on time, records and bytes.
 
-Partitions are merged by timestamp. A search says where it stopped in each, so the next page skips and repeats nothing.
+Partitions are merged by timestamp. A search returns its position in each partition, so the next page neither skips nor
+repeats records.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class Found:
 
 
 class _Reader:
-    """The records of one partition between two offsets, in either direction."""
+    """A reader of one partition between two offsets, in either direction."""
 
     def __init__(
         self, network: Network, partition: TopicPartition, found: Found, *, backwards: bool, read_committed: bool
@@ -48,7 +49,7 @@ class _Reader:
         self._buffer: deque[ConsumerRecord] = deque()
 
     async def next(self) -> ConsumerRecord | None:
-        """The record stays in `Found.left` until the next call."""
+        """Return the next record, which stays in `Found.left` until the next call."""
         while not self._buffer and self._low < self._high:
             self._found.left[self._partition] = range(self._low, self._high)
             if self._backwards:
@@ -65,7 +66,7 @@ class _Reader:
         return record
 
     async def _read_window(self) -> None:
-        """Logs are read forwards only. The window grows while it holds little, as in a compacted log."""
+        """Read the previous window of offsets, as Fetch only reads forwards. It grows where the log is sparse."""
         offset = first = max(self._low, self._high - self._window)
         bytes_before = self._found.fetched_bytes
         while offset < self._high:
@@ -98,7 +99,7 @@ async def search(
     backwards: bool = False,
     read_committed: bool = False,
 ) -> Found:
-    """Up to `limit` matching records at these offsets: oldest first, or newest first. Raises: KafkaError."""
+    """Return up to `limit` matching records in the ranges, oldest or newest first. May raise `KafkaError`."""
     found = Found(left=dict(ranges))
     heads: list[tuple[int, int, ConsumerRecord, _Reader]] = []
 

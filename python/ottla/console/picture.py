@@ -1,4 +1,4 @@
-"""PURE. The cluster as the watcher saw it last. Times are Unix milliseconds."""
+"""The watcher's latest snapshot of the cluster. Times are Unix milliseconds."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ SEVERITIES: Final = ("bad", "warning", "note", "good")
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What is the case, why, and what helps. `command` is a whole shell command."""
+    """The result of a health check: symptom, cause and remedy. `command` is a complete shell command."""
 
     severity: Severity
     what: str
@@ -51,17 +51,17 @@ class TopicState:
     records: int | None = None
     """Counted by offset, so transaction markers and compacted records count too."""
     size: int | None = None
-    """Bytes of all replicas."""
+    """The total size of all replicas, in bytes."""
     written_ms: int | None = None
-    """0: the topic is empty. None: not known yet."""
+    """The time of the last write: 0 if the topic is empty, None if not yet known."""
     rate: Series = field(default_factory=Series)
-    """Records a second."""
+    """Records per second."""
     readers: dict[str, int] = field(default_factory=dict)
     """The lag of each group in this topic."""
     seen_ms: int = 0
 
     def on_ends(self, ends: Mapping[int, int], now_ms: int) -> None:
-        """Partitions whose leaders did not answer are missing from `ends`."""
+        """Update the high watermarks. `ends` omits partitions whose leaders did not respond."""
         written = sum(max(0, end - self.ends.get(index, end)) for index, end in ends.items())
         if self.seen_ms and now_ms > self.seen_ms:
             self.rate.add(now_ms, written * 1000 / (now_ms - self.seen_ms))
@@ -80,15 +80,15 @@ class GroupState:
     kind: str = ""
     state: str = ""
     assignor: str = ""
-    """The last one that was seen: a classic group names none while it rebalances."""
+    """The last known assignor, because a classic group reports none during a rebalance."""
     instances: Sequence[str] = ()
-    """Of a Streams application: the `application.server` of each instance."""
+    """For a Streams application, the `application.server` of each instance."""
     description: GroupDescription | None = None
     lags: Sequence[PartitionLag] = ()
     waits_ms: dict[TopicPartition, int] = field(default_factory=dict)
-    """The age of the oldest uncommitted record, where it was read."""
+    """The age of the oldest uncommitted record, for the partitions where it was fetched."""
     timestamps_ms: dict[tuple[TopicPartition, int], int] = field(default_factory=dict)
-    """Of the records at the committed offsets."""
+    """The timestamps of the records at the committed offsets."""
     lag_history: Series = field(default_factory=Series)
     wait_history: Series = field(default_factory=Series)
     """Lag in seconds."""
@@ -96,12 +96,12 @@ class GroupState:
     has_causes: bool = False
     """Whether the coordinator reported `events`. Otherwise they come from comparing descriptions."""
     committed_ms: dict[TopicPartition, int] = field(default_factory=dict)
-    """When a partition's committed offset was first seen as it is now."""
+    """The time at which each partition's current committed offset was first seen."""
     findings: Sequence[Finding] = ()
     outside_commits_ms: tuple[int, int] = (0, 0)
-    """The last two times that offsets moved without members. Once is a reset; repeatedly, consumers use `assign`."""
+    """The last two times that offsets changed without members. Once indicates a reset, repeatedly `assign`."""
     asked_s: float = 0.0
-    """When `description` was asked for, by the monotonic clock."""
+    """The monotonic time at which `description` was requested."""
     seen_ms: int = 0
 
     @property
@@ -110,7 +110,7 @@ class GroupState:
 
     @property
     def known_lag(self) -> int | None:
-        """None while the group has no offsets: it may be far behind."""
+        """The total lag, or None if the group has no offsets and could be far behind."""
         return self.lag if any(lag.lag is not None for lag in self.lags) else None
 
     @property
@@ -125,7 +125,7 @@ class GroupState:
     def on_described(
         self, new: GroupDescription, lags: Sequence[PartitionLag], events: Sequence[MemberEvent] | None, now_ms: int
     ) -> None:
-        """`events` are the coordinator's; None if it keeps none. Those of an earlier coordinator stay."""
+        """Update the group. Merge the coordinator's `events`, or infer events if it reports none (None)."""
         self.has_causes = events is not None
         merged = dict.fromkeys([*self.events, *(self._differences(new, now_ms) if events is None else events)])
         self.events = sorted(merged, key=lambda event: event.time_ms)[-EVENTS_MAX:]
@@ -145,7 +145,7 @@ class GroupState:
         self.lag_history.add(now_ms, self.lag)
 
     def _differences(self, new: GroupDescription, now_ms: int) -> list[MemberEvent]:
-        """Of a member that is gone, `waited_ms` is the time since its partitions were last committed."""
+        """Infer member events. For a departed member, `waited_ms` is the time since its partitions' last commit."""
         if self.description is None:
             return []
         old, now = ({member.member_id: member for member in group.members} for group in (self.description, new))
@@ -169,7 +169,7 @@ class OpenTransaction:
 
     producer: ProducerState
     known_as: TransactionDescription | None
-    """None: it hangs, because no coordinator has it open in this partition."""
+    """The coordinator's description. None if no coordinator has it open in this partition, so that it hangs."""
     since_ms: int
     blocked_records: int
 
@@ -180,14 +180,14 @@ class Picture:
     cluster_id: str | None = None
     brokers: dict[int, Broker] = field(default_factory=dict)
     lost_ms: dict[int, int] = field(default_factory=dict)
-    """When a broker left the metadata."""
+    """The time at which each lost broker disappeared from the metadata."""
     leaders: Counter[int] = field(default_factory=Counter)
     replicas: Counter[int] = field(default_factory=Counter)
-    """Partitions by broker."""
+    """The replica count by broker."""
     round_trips: dict[int, Series] = field(default_factory=dict)
-    """Milliseconds for an empty Fetch, by broker."""
+    """The round-trip time of an empty Fetch in ms, by broker."""
     silent: dict[int, str] = field(default_factory=dict)
-    """Brokers that are in the metadata and did not answer, with the error."""
+    """The error for each broker that is in the metadata but did not respond."""
     quorum: QuorumDescription | None = None
     log_dirs: dict[int, Sequence[DescribeLogDirsResult]] = field(default_factory=dict)
     sizes: dict[tuple[TopicPartition, int], int] = field(default_factory=dict)
@@ -197,18 +197,18 @@ class Picture:
     degraded: dict[str, list[int]] = field(default_factory=dict)
     """By topic, the partitions that are offline or under-replicated."""
     rate: Series = field(default_factory=Series)
-    """Records a second, without internal topics."""
+    """Records per second, excluding internal topics."""
     groups: dict[str, GroupState] = field(default_factory=dict)
     transactions: dict[TopicPartition, OpenTransaction] = field(default_factory=dict)
     findings: list[Finding] = field(default_factory=list)
     trouble: str | None = None
-    """Why the cluster as a whole does not answer."""
+    """The error if the whole cluster is unreachable."""
     gaps: dict[str, str] = field(default_factory=dict)
-    """What could not be read in the last round, with the error."""
+    """The error for each part of the state that the last poll could not read."""
     seen_ms: int = 0
 
     def copied(self, partition: TopicPartition, broker_id: int) -> tuple[int, int]:
-        """The bytes that a replica has, and those that its leader has."""
+        """Return the sizes of a replica and of its leader, in bytes."""
         topic = self.topics.get(partition.topic)
         view = None if topic is None else topic.view.partitions.get(partition.partition)
         total = 0 if view is None else self.sizes.get((partition, view.leader_id), 0)

@@ -28,7 +28,7 @@ from ottla.console.watch import REQUEST_TIMEOUT_MS, Watcher
 
 
 class _Assets(StaticFiles):
-    """Pages name assets with the time of their last change, so browsers may keep them."""
+    """Static files that browsers may cache, because their URLs include the modification time."""
 
     def file_response(self, *arguments: Any, **named: Any) -> Response:
         response = super().file_response(*arguments, **named)
@@ -41,7 +41,7 @@ async def _missing(site: Site, request: Request) -> Response:
 
 
 def application(site: Site) -> Starlette:
-    """The console as an ASGI application."""
+    """Create the console's ASGI application."""
     routes: list[BaseRoute] = [Mount("/static", _Assets(directory=STATIC))]
     for module in (cluster, topics, messages, groups, connectors, streams, schemas):
         for address, handler in module.ROUTES.items():
@@ -57,7 +57,7 @@ def application(site: Site) -> Starlette:
 
 
 async def run(servers: str, options: Options, *, listener: socket.socket, on_ready: Callable[[str], None]) -> None:
-    """Serve until SIGTERM or SIGINT, whether the cluster answers or not. Takes the bound `listener` over."""
+    """Serve until SIGTERM or SIGINT, even if the cluster is down. Takes ownership of the bound `listener`."""
     # `Guard` has stricter Host and Origin rules than the launcher, but allows links from other sites.
     # The idle timeout is longer than a browser's, so the server never closes a connection that is being reused.
     launch = partial(serve, allowed_hosts=None, max_body_bytes=BODY_BYTES_MAX, idle_timeout_s=75)

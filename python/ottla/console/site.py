@@ -1,7 +1,7 @@
-"""What all pages share: templates, limits, and errors as sentences.
+"""Shared code of all pages: templates, limits and error messages.
 
-A page is one handler and one template. The browser asks for its own address again every two seconds, and htmx morphs
-the parts that the template marks as `live`.
+A page is one handler and one template. The browser polls the page's URL every two seconds, and htmx morphs the parts
+that the template marks as `live`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ STATIC: Final = Path(__file__).with_name("static")
 PAGE_TIMEOUT_S: Final = 10.0
 CHANGE_TIMEOUT_S: Final = 60.0
 ASKING_MAX: Final = 4
-"""Pages that ask brokers at the same time. Further ones wait."""
+"""The maximum number of pages that query brokers concurrently. Others wait."""
 ROWS_A_PAGE: Final = 100
 _MISSING: Final = (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
@@ -42,7 +42,7 @@ Handler = Callable[["Site", Request], Awaitable[Response]]
 
 
 class PageError(Exception):
-    """A sentence for the user, with an HTTP status."""
+    """An error message for the user, with an HTTP status."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -51,7 +51,7 @@ class PageError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """`connect` and `registry` are the URLs of HTTP servers."""
+    """The console's options. `connect` and `registry` are HTTP URLs."""
 
     read_only: bool = False
     connect: str | None = None
@@ -116,13 +116,13 @@ class Site:
         return HTMLResponse(text.encode(errors="replace"), status, {"cache-control": "no-store"})
 
     def done(self, request: Request, message: str, *, go: str | None = None, status: int = 200) -> Response:
-        """The outcome of a form, as a toast. The browser then goes to `go`, or refreshes its page."""
+        """Return a form's outcome as a toast. The browser then navigates to `go`, or refreshes its page."""
         response = self.page(request, "toast.html", status=status, message=message, go=go, failed=status >= 400)
         response.headers.update({"hx-retarget": "#toast", "hx-reswap": "innerHTML", "hx-reselect": ".toast"})
         return response
 
     async def handle(self, handler: Handler, request: Request) -> Response:
-        """Run a handler within its time. Only POST changes something."""
+        """Run a handler with a timeout, and render its errors. Only POST requests change state."""
         is_change = request.method == "POST"
         limit_s = CHANGE_TIMEOUT_S if is_change else PAGE_TIMEOUT_S
         try:
@@ -133,7 +133,7 @@ class Site:
         except TimeoutError:
             status, message = (
                 504,
-                f"No answer came within {limit_s:.0f} s." + " The change may still happen." * is_change,
+                f"No response arrived within {limit_s:.0f} s." + " The change may still happen." * is_change,
             )
         except KafkaError as error:
             status, message = 404 if error.code in _MISSING else 503 if error.retriable else 400, str(error)
@@ -150,23 +150,23 @@ class Site:
         return self.page(request, "error.html", status=status, failure=message, code=status)
 
     def asking(self) -> anyio.Semaphore:
-        """Hold this to ask a broker. Raises PageError at once while the cluster is known not to answer."""
+        """Return the semaphore for broker requests. Raise `PageError` if the cluster is known to be down."""
         if self.picture.trouble is not None:
-            raise PageError(503, "The cluster does not answer.")
+            raise PageError(503, "The cluster does not respond.")
         return self._asking
 
     @cached_property
     def _http(self) -> httpx.AsyncClient:  # noqa: TID251
-        import httpx  # takes a tenth of a second, which the first page does not need
+        import httpx  # deferred: the import takes 0.1 s, and the first page does not need it
 
         from ottla._http.client import async_client
 
-        # Servers close idle connections after as little as 5 s, and a request that crosses the close fails.
+        # Servers close idle connections after as little as 5 s, and a request that races with the close fails.
         limits = httpx.Limits(max_connections=100, keepalive_expiry=1)
         return async_client(timeout=None, limits=limits)
 
     async def rest(self, base: str | None, path: str, method: str = "GET", body: Any = None) -> Any:
-        """The JSON that a Connect worker, a registry or an application answers. Raises: PageError."""
+        """Return the JSON response of a Connect worker, a registry or an application, or raise `PageError`."""
         import httpx
 
         if base is None:
@@ -176,17 +176,17 @@ class Site:
             response = await self._http.request(method, base.rstrip("/") + path, json=body)
             found = response.json() if response.content else None
         except (httpx.HTTPError, httpx.InvalidURL) as error:
-            raise PageError(503, f"{name} does not answer: {str(error) or type(error).__name__}.") from error
+            raise PageError(503, f"{name} does not respond: {str(error) or type(error).__name__}.") from error
         except ValueError as error:
-            raise PageError(502, f"{name} does not answer {path} with JSON.") from error
+            raise PageError(502, f"{name} does not respond to {path} with JSON.") from error
         if not response.is_success:
             message = found.get("message") if isinstance(found, dict) else None
-            raise PageError(max(response.status_code, 400), str(message or f"{name} answers {response.status_code}."))
+            raise PageError(max(response.status_code, 400), str(message or f"{name} responded with status {response.status_code}."))
         return found
 
 
 def segment(name: str) -> str:
-    """A name as one part of a path."""
+    """Quote a name as one URL path segment."""
     return quote(name, safe="", errors="replace")
 
 
@@ -195,7 +195,7 @@ def name_of(request: Request) -> str:
 
 
 def is_poll(request: Request) -> bool:
-    """Whether only the live parts of the answer will be used."""
+    """Return whether the request is a poll, which uses only the live parts of the response."""
     return request.headers.get("hx-trigger") == "poll"
 
 
@@ -204,7 +204,7 @@ def _link(query: Mapping[str, str], **changes: object) -> str:
 
 
 def integer(values: Mapping[str, Any], name: str, default: int, *, bits: int = 31) -> int:
-    """A field that is empty or a number from 0 on. Raises: BadInput."""
+    """Parse a field as a non-negative integer, with `default` if it is empty, or raise `BadInput`."""
     text = str(values.get(name, "")).strip()
     if text and not (text.isdecimal() and len(text) < 20 and int(text) < 1 << bits):
         raise BadInput(f"The {name} must be a whole number from 0 to {(1 << bits) - 1}, not {text!r}.")
@@ -212,7 +212,7 @@ def integer(values: Mapping[str, Any], name: str, default: int, *, bits: int = 3
 
 
 def pairs(text: object, separator: str) -> list[tuple[str, str]]:
-    """Lines of a name, a separator and a value. Raises: BadInput."""
+    """Parse lines of name, separator and value, or raise `BadInput`."""
     parts = [line.partition(separator) for line in str(text).splitlines() if line.strip()]
     for name, found, _ in parts:
         if not found:
@@ -221,13 +221,13 @@ def pairs(text: object, separator: str) -> list[tuple[str, str]]:
 
 
 def matching(request: Request, names: Iterable[str]) -> list[str]:
-    """The names that contain the text of the search box."""
+    """Return the names that contain the text of the search box."""
     text = request.query_params.get("q", "").strip().lower()
     return [name for name in names if text in name.lower()]
 
 
 def paged(request: Request, rows: Collection[Any], **keys: Callable[[Any], Any]) -> Rows:
-    """The rows that `?page=2&sort=-lag` asks for; `keys` are the possible orders."""
+    """Return the rows selected by `?page=2&sort=-lag`. `keys` are the available sort keys."""
     wanted = request.query_params.get("sort", "")
     if (key := keys.get(wanted.removeprefix("-"))) is not None:
         rows = sorted(rows, key=key, reverse=wanted.startswith("-"))

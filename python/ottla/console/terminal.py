@@ -1,4 +1,4 @@
-"""PURE. The screen of `ottla top`."""
+"""The rendering of `ottla top`."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ def _table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> Table:
 
 
 def screen(picture: Picture, *, height: int) -> Group:
-    """As many topics and groups as fit into `height` lines."""
+    """Render the screen, with as many topics and groups as fit into `height` lines."""
     topics, groups = _topics(picture), _groups(picture)
     totals = f"{number(picture.rate.last)} records/s  {counted(len(topics), 'topic')}  {counted(len(groups), 'group')}"
     lines = [(f"ottla top  {totals}  {picture.servers}", "bold")]
     if picture.trouble is not None:
-        lines.append((f"The cluster does not answer: {picture.trouble}", "bold red"))
+        lines.append((f"The cluster does not respond: {picture.trouble}", "bold red"))
     elif picture.gaps:
         lines.append((f"Not up to date: {', '.join(picture.gaps)}", "yellow"))
     elif picture.seen_ms and not picture.findings:
@@ -68,7 +68,7 @@ def screen(picture: Picture, *, height: int) -> Group:
     for node, broker in list(picture.brokers.items())[:BROKERS_SHOWN]:
         trips = picture.round_trips.get(node, Series())
         role = "controller" if picture.quorum is not None and picture.quorum.leader_id == node else "broker"
-        latency = "no answer" if node in picture.silent else f"{number(trips.last)} ms"
+        latency = "no response" if node in picture.silent else f"{number(trips.last)} ms"
         counts = number(picture.leaders[node]), number(picture.replicas[node])
         brokers.append((f"{node}  {broker.host}:{broker.port}", role, *counts, latency, _spark(trips)))
     room = max(2, height - len(lines) - len(brokers) - 6)
@@ -107,7 +107,7 @@ def screen(picture: Picture, *, height: int) -> Group:
 
 
 def as_dict(picture: Picture) -> dict[str, Any]:
-    """The same for programs, with all rows."""
+    """Return the screen's data for JSON output, with all rows."""
     return {
         "records_per_second": picture.rate.last,
         "controller_id": None if picture.quorum is None else picture.quorum.leader_id,

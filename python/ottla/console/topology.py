@@ -1,4 +1,4 @@
-"""PURE. A Streams application as the console draws it: one graph for each subtopology, and its tasks."""
+"""The console's model of a Streams application: one graph per subtopology, and its tasks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ottla._protocol.messages.streams_group_describe import DescribedGroup
 
 COLUMN: Final = 236
 ROW: Final = 66
-"""Pixels for each box, with its gaps."""
+"""The size of a grid cell in pixels, including gaps."""
 
 
 class Box(NamedTuple):
@@ -23,7 +23,7 @@ class Box(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Graph:
-    """`places` are the centres of the boxes' upper edges."""
+    """A laid-out graph. `places` holds the centre of each box's top edge."""
 
     places: dict[Box, tuple[int, int]]
     arrows: list[tuple[Box, Box]]
@@ -42,7 +42,7 @@ class Task:
 
 
 def lay_out(arrows: Iterable[tuple[Box, Box]]) -> Graph:
-    """Each box lies below all that lead to it. Raises ValueError for a cycle."""
+    """Place each box below all of its predecessors. A cycle raises `ValueError`."""
     unique = list(dict.fromkeys(arrows))
     parents: dict[Box, list[Box]] = {}
     for start, end in unique:
@@ -66,10 +66,14 @@ class Application:
     graphs: dict[str, Graph] = field(default_factory=dict)
     tasks: list[Task] = field(default_factory=list)
     records: Counter[str] = field(default_factory=Counter)
-    """By source and sink, of all instances."""
+    """Record counts by source and sink node, summed over all instances."""
 
     def on_status(self, instance: str, status: Any) -> None:
-        """Take an instance's `GET /status` in (docs/streams.md). Raises: LookupError, TypeError, ValueError."""
+        """Merge an instance's `GET /status` response (docs/streams.md).
+
+        Raises:
+            LookupError, TypeError, ValueError: The response is malformed.
+        """
         for subtopology in status["subtopologies"]:
             boxes = {node["name"]: Box(str(node["kind"]), str(node["name"])) for node in subtopology["nodes"]}
             arrows = []
@@ -88,7 +92,7 @@ class Application:
             self.records.update({name: int(count) for name, count in dict(task["records"]).items()})
 
     def on_described(self, group: DescribedGroup) -> None:
-        """Take in what the coordinator of a streams group knows (KIP-1071): topics and tasks, but no processors."""
+        """Merge a streams group's description (KIP-1071), which has topics and tasks but no processors."""
         for part in (group.topology.subtopologies if group.topology else None) or ():
             box = Box("processor", f"Subtopology {part.subtopology_id}")
             inputs = [*part.source_topics, *(topic.name for topic in part.repartition_source_topics)]

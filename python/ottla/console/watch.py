@@ -1,6 +1,6 @@
-"""SHELL. Reads the cluster in rounds and keeps a `Picture` of it, for the console, `ottla top` and `ottla why`.
+"""Polling of the cluster into a `ClusterSnapshot`, for the console, `ottla top` and `ottla why`.
 
-Lists and plots are drawn from the picture, so ten browsers cost a broker what one does.
+Lists and plots are rendered from the snapshot, so the load on brokers does not grow with the number of browsers.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ REQUEST_TIMEOUT_MS: Final = 5_000
 INTERVAL_S: Final = 2.0
 PAUSE_FACTOR: Final = 5
 PAUSE_MAX_S: Final = 20.0
-"""The pause is `PAUSE_FACTOR` times as long as the round was: a large or slow cluster is asked less often."""
+"""The pause is `PAUSE_FACTOR` times the round's duration, so a large or slow cluster is polled less often."""
 SLOW_EVERY: Final = 5
 """Sizes and log start offsets are read in every fifth round."""
 GROUPS_FOR_S: Final = 1.0
-"""A round describes groups for so long, those first that have waited longest."""
+"""The time budget per round for describing groups, least recently described first."""
 TIMESTAMPS_A_GROUP: Final = 4
 TIMESTAMPS_IN_DETAIL: Final = 50
 LAST_WRITES_A_ROUND: Final = 500
@@ -56,10 +56,14 @@ class Watcher:
         groups: Collection[str] | None = None,
         is_thorough: bool = False,
     ) -> None:
-        """
+        """Create the watcher.
+
         Args:
-            topics, groups: Only these are read; None means all.
-            is_thorough: A round judges every group and open transaction, for commands that end after a few rounds.
+            admin: The admin client.
+            servers: The bootstrap servers.
+            topics: The topics to poll, or None for all.
+            groups: The groups to poll, or None for all.
+            is_thorough: Check every group and open transaction in each round, for short-lived commands.
         """
         self._is_thorough = is_thorough
         self._admin, self._network = admin, admin.network
@@ -67,12 +71,12 @@ class Watcher:
         self.picture = Picture(servers)
         self._rounds = 0
         self._stable: dict[TopicPartition, int] = {}
-        """Last stable offsets of the round before."""
+        """The last stable offsets of the previous round."""
         self._explained_ms: dict[TopicPartition, int] = {}
         self._asked_ms: dict[str, int] = {}
 
     async def run(self, interval_s: float = INTERVAL_S) -> None:
-        """Look until cancelled. A cluster that does not answer is named in `picture.trouble` and asked again."""
+        """Poll until cancelled. If the cluster is unreachable, record the error in `snapshot.trouble` and retry."""
         while True:
             began_s = anyio.current_time()
             try:
@@ -84,7 +88,7 @@ class Watcher:
             await anyio.sleep(interval_s / 2 if has_waited else max(interval_s, pause_s))
 
     async def look(self) -> None:
-        """One round. Parts that fail are named in `picture.gaps`. Raises KafkaError if no broker gives metadata."""
+        """Run one round, and record failed parts in `snapshot.gaps`. Raise `KafkaError` if metadata is unavailable."""
         picture, gaps = self.picture, {}
         await self.look_at_metadata()
         picture.trouble = None
@@ -104,13 +108,13 @@ class Watcher:
             except KafkaError as error:
                 gaps[name] = str(error)
                 if error.retriable:
-                    await self._network.refresh(())  # ends the round if the whole cluster is gone
+                    await self._network.refresh(())  # ends the round if the whole cluster is down
         picture.gaps, picture.findings = gaps, health.of_cluster(picture, now_ms())
         picture.seen_ms = now_ms()
         self._rounds += 1
 
     async def look_at_metadata(self) -> None:
-        """Brokers, topics and replicas. Raises: KafkaError."""
+        """Refresh brokers, topics and replicas, or raise `KafkaError`."""
         await self._network.refresh(self._topics)
         picture, view = self.picture, self._network.view
         lost_ms = dict.fromkeys(picture.brokers, now_ms()) | picture.lost_ms
@@ -132,7 +136,7 @@ class Watcher:
                     picture.degraded.setdefault(name, []).append(index)
 
     async def _measure_round_trip(self, broker_id: int) -> None:
-        """An empty Fetch goes the way of a consumer's requests, and reads nothing."""
+        """Time an empty Fetch, which takes the same path as a consumer's requests but reads nothing."""
         try:
             await self._network.connection(broker_id, ApiKey.FETCH)
             began_s = time.perf_counter()
@@ -171,7 +175,7 @@ class Watcher:
             topics[name].written_ms = max(topics[name].written_ms or 0, found.timestamp)
 
     async def _look_at_transactions(self) -> None:
-        """A last stable offset stands still if it is the same in two rounds, and below the high watermark."""
+        """Find stuck last stable offsets: unchanged between two rounds, and below the high watermark."""
         picture, before = self.picture, self._stable
         ends = {p: picture.topics[p.topic].ends.get(p.partition, 0) for p in self._reachable(picture.topics.values())}
         unsettled = [p for p, end in ends.items() if before.get(p, 0) != end]
@@ -201,7 +205,7 @@ class Watcher:
             if partition in known.partitions:
                 since_ms = known.start_timestamp_ms or producer.last_timestamp_ms
                 return OpenTransaction(producer, known, since_ms, end - offset)
-        if await holder() is None:  # it ended while the coordinator was asked
+        if await holder() is None:  # it ended during the coordinator requests
             return None
         since_ms = await self._timestamp_ms(partition, offset) or -1
         return OpenTransaction(producer, None, since_ms if since_ms > 0 else producer.last_timestamp_ms, end - offset)
@@ -228,7 +232,7 @@ class Watcher:
                 await self.look_at_group(name, timestamps_max=TIMESTAMPS_A_GROUP)
             except KafkaError as error:
                 failure = failure if error.code is ErrorCode.GROUP_ID_NOT_FOUND else error
-            goes_on = self._is_thorough and not (failure and failure.retriable)  # each could wait for a time-out
+            goes_on = self._is_thorough and not (failure and failure.retriable)  # each could wait for a timeout
             if anyio.current_time() > deadline_s and not goes_on:
                 break
         for topic in picture.topics.values():
@@ -241,7 +245,7 @@ class Watcher:
             raise failure
 
     async def look_at_group(self, name: str, *, timestamps_max: int = TIMESTAMPS_IN_DETAIL) -> GroupState:
-        """Describe and judge a group now. Raises: KafkaError (GROUP_ID_NOT_FOUND)."""
+        """Describe a group and check its health now. An unknown group raises `KafkaError` (GROUP_ID_NOT_FOUND)."""
         asked_s = time.monotonic()
         try:
             description = await self._admin.groups.describe(name)
@@ -252,7 +256,7 @@ class Watcher:
             self._network.invalidate_coordinator(name)
             raise
         group = self.picture.groups.setdefault(name, GroupState(name))
-        if asked_s < group.asked_s:  # a page that asked later got its answer first
+        if asked_s < group.asked_s:  # a later request has already completed
             return group
         group.asked_s = asked_s
         group.on_described(description, lags, told.member_events if told.has_member_events else None, now_ms())
@@ -261,7 +265,7 @@ class Watcher:
         return group
 
     async def _look_at_waits(self, group: GroupState, timestamps_max: int) -> None:
-        """Lag in time. Partitions that stand still come first; their timestamps are read once."""
+        """Measure lag in time. Stuck partitions come first, and their timestamps are fetched only once."""
         waits_ms = {lag.partition: 0 for lag in group.lags if lag.lag == 0}
         timestamps_ms = {}
         behind = [lag for lag in group.lags if lag.lag]
@@ -272,7 +276,7 @@ class Watcher:
             written_ms: int | None = group.timestamps_ms.get(position, -1)
             if position not in group.timestamps_ms and timestamps_max:
                 timestamps_max -= 1
-                with suppress(KafkaError):  # the console may be allowed to describe a topic, and not to read it
+                with suppress(KafkaError):  # the console may be authorized to describe a topic but not to read it
                     written_ms = await self._timestamp_ms(*position)
             if written_ms is None:
                 waits_ms[lag.partition] = 0
@@ -283,7 +287,7 @@ class Watcher:
             group.wait_history.add(group.seen_ms, group.lag_ms / 1000)
 
     async def _look_at_quorum(self) -> None:
-        """Only DescribeQuorum names the active controller: Metadata names a random broker."""
+        """Describe the quorum. Only this names the active controller, because Metadata names a random broker."""
         try:
             self.picture.quorum = await self._admin.cluster.describe_quorum()
         except KafkaError:

@@ -1,4 +1,4 @@
-"""PURE. Numbers, sizes and durations as people read them. An unknown value is a dash."""
+"""Human-readable formatting of numbers, sizes and durations. An unknown value is a dash."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ def number(count: float | None) -> str:
 
 
 def counted(count: int, noun: str) -> str:
-    """`1 record`, `1,200 records`."""
+    """Format a count with its noun: `1 record`, `1,200 records`."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def size(count: float | None) -> str:
-    """Bytes."""
+    """Format a size in bytes with a binary unit."""
     if count is None:
         return UNKNOWN
     for unit in ("B", "KiB", "MiB", "GiB"):
@@ -42,18 +42,18 @@ def duration(milliseconds: float | None) -> str:
 
 
 def some(things: Sequence[object], shown: int = 3) -> str:
-    """`a, b, c and 7 more`."""
+    """Format an abbreviated list: `a, b, c and 7 more`."""
     more = f" and {len(things) - shown:,} more" if len(things) > shown else ""
     return ", ".join(map(str, things[:shown])) + more
 
 
 def printable(text: str) -> str:
-    """For terminals. Clients choose their own ids, which must not move the cursor."""
+    """Escape unprintable characters, because client-chosen IDs may contain terminal control sequences."""
     return "".join(c if c.isprintable() else repr(c)[1:-1] for c in text)
 
 
 def short_name(name: str) -> str:
-    """A Streams node or topic in 28 characters: `KSTREAM-FILTER-0000000002` is `filter 2`."""
+    """Shorten a Streams node or topic name to 28 characters: `KSTREAM-FILTER-0000000002` becomes `filter 2`."""
     if generated := re.fullmatch(r"K(?:STREAM|TABLE)-([A-Z-]+)-([0-9]{10})", name):
         name = f"{generated[1].lower()} {int(generated[2])}"
     return name if len(name) <= 28 else f"{name[:10]}…{name[-17:]}"

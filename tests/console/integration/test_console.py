@@ -175,7 +175,7 @@ def test_why_gives_the_command_that_ends_a_transaction(servers: str) -> None:
     ):
         producer.send_and_wait("payments", b"open")
         (hanging,) = why()
-        assert (hanging["severity"], hanging["what"]) == ("bad", "The last stable offset of payments-0 stands at 0")
+        assert (hanging["severity"], hanging["what"]) == ("bad", "The last stable offset of payments-0 is stuck at 0")
         assert f"Producer {producer_id} opened a transaction" in hanging["why"]
         ottla(*shlex.split(hanging["command"])[1:])
         (ongoing,) = why()

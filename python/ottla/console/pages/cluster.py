@@ -1,4 +1,4 @@
-"""The overview, brokers with the quorum and disks, transactions, security, and the search for names."""
+"""Pages for the overview, brokers (with quorum and disks), transactions, security and the name search."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ async def transactions(site: Site, request: Request) -> Response:
 
 
 async def security(site: Site, request: Request) -> Response:
-    """Each of the three lists can be switched off or forbidden by itself."""
+    """Show ACLs, users and quotas. Each list may be disabled or unauthorized independently."""
     access = site.admin.access
     found: dict[str, Any] = {}
     refused = {}

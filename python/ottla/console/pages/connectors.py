@@ -1,4 +1,4 @@
-"""Connectors, through the REST API of a Connect worker: Ottla's or Apache Kafka's."""
+"""Pages for connectors, through the REST API of an Ottla or Apache Kafka Connect worker."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from ottla.console.words import counted
 FAILURES_TIMEOUT_S: Final = 5.0
 LETTERS_SHOWN: Final = 20
 HIDDEN: Final = "••••••••"
-"""Stands for a stored secret, which never goes to the browser."""
+"""The placeholder for a stored secret, which is never sent to the browser."""
 _SECRET: Final = re.compile(
     r"password|passwd|secret|token|credential|jaas|authoriz|user\.info|(api|access|private|store).?key", re.I
 )
@@ -49,7 +49,7 @@ class Connector:
 
     @property
     def state(self) -> str:
-        """The worst of the connector and its tasks."""
+        """The worst state among the connector and its tasks."""
         return min((str(part["state"]) for part in self.parts), key=lambda state: _ORDER.get(state, 1))
 
     @property
@@ -58,7 +58,7 @@ class Connector:
 
     @property
     def cause(self) -> str:
-        """The last line that is no frame: Java's root cause, or Python's exception."""
+        """The trace's last line that is not a stack frame: Java's root cause, or Python's exception."""
         lines = [line for line in self.trace.splitlines() if line and not line[0].isspace()]
         return re.sub(r"^(Caused by: )?([a-z_0-9]+\.)*(?=[A-Z])", "", lines[-1]) if lines else ""
 
@@ -80,8 +80,8 @@ async def connectors(site: Site, request: Request) -> Response:
 
 
 async def failures(site: Site, request: Request) -> Response:
-    """A part of the overview that loads by itself, so that a slow worker delays nothing else."""
-    found, error = {}, f"The worker did not answer within {FAILURES_TIMEOUT_S:.0f} s."
+    """Render the overview's failed connectors. They load separately, so a slow worker delays nothing else."""
+    found, error = {}, f"The worker did not respond within {FAILURES_TIMEOUT_S:.0f} s."
     with anyio.move_on_after(FAILURES_TIMEOUT_S):
         try:
             found, error = await site.rest(site.options.connect, "/connectors?expand=status"), ""
@@ -149,7 +149,7 @@ async def plugins(site: Site, request: Request) -> Response:
 
 
 async def form(site: Site, request: Request) -> Response:
-    """The form of a new connector or of an existing one. The worker's validation gives its fields and errors."""
+    """Render or save the form of a new or existing connector. Its fields and errors come from validation."""
     if is_poll(request):
         return site.page(request, "layout.html")
     is_new, worker = request.scope["path"].startswith("/plugins/"), site.options.connect

@@ -1,4 +1,4 @@
-"""Groups of every kind: lag, members, rebalances, and the reset of offsets."""
+"""Pages for groups of every type: lag, members, rebalances and offset resets."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ottla.console.watch import now_ms
 from ottla.console.words import counted
 
 FRESH_MS: Final = 1000
-"""Browsers that show the same group share one description for so long."""
+"""The time for which a group's description is cached and shared between browsers."""
 
 
 async def groups(site: Site, request: Request) -> Response:
@@ -43,7 +43,7 @@ async def _described(site: Site, request: Request) -> GroupState:
 
 
 async def group(site: Site, request: Request) -> Response:
-    """The first paint comes from the picture; polls describe the group anew."""
+    """Show a group. The first render uses the snapshot, and polls describe the group again."""
     state = site.picture.groups.get(name_of(request))
     if state is None or state.description is None or (is_poll(request) and now_ms() - state.seen_ms > FRESH_MS):
         state = await _described(site, request)
@@ -53,7 +53,7 @@ async def group(site: Site, request: Request) -> Response:
 
 
 async def preview(site: Site, request: Request) -> Response:
-    """The preview carries its offsets, so the reset sets exactly what was shown."""
+    """Preview an offset reset. The form carries the offsets, so the reset sets exactly what was shown."""
     state, query = await _described(site, request), request.query_params
     lags = [lag for lag in state.lags if query.get("topic", "") in ("", lag.partition.topic)]
     wanted = await _targets(site, lags, query.get("to", "").strip())

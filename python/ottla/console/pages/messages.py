@@ -1,4 +1,4 @@
-"""The records of a topic: search, live tail, download, produce, send again."""
+"""Pages for the records of a topic: search, live tail, download, produce and resend."""
 
 from __future__ import annotations
 
@@ -26,13 +26,16 @@ from ottla.console.watch import now_ms
 SHOWN: Final = 50
 DOWNLOADED: Final = 10_000
 PARTITIONS_MAX: Final = 200
-"""A search reads so many partitions at most. Others are chosen by number."""
+"""The maximum number of partitions per search. Others must be selected by number."""
 
 Ranges = dict[TopicPartition, range]
 
 
 async def ranges_of(site: Site, topic: TopicState, index: int = -1, *, read_committed: bool = False) -> Ranges:
-    """The offsets of one partition, or of the first `PARTITIONS_MAX`, whose leaders answer. Raises: PageError."""
+    """Return the offset ranges of one partition, or of the first `PARTITIONS_MAX`.
+
+    Partitions whose leaders do not respond are omitted. If none responds, raise `PageError`.
+    """
     name, network = topic.view.name, site.admin.network
     if index >= 0 and index not in topic.view.partitions:
         raise BadInput(f"{name} has no partition {index}.")
@@ -40,7 +43,7 @@ async def ranges_of(site: Site, topic: TopicState, index: int = -1, *, read_comm
     starts = await list_offsets(network, chosen, EARLIEST)
     ends = await list_offsets(network, starts, LATEST, read_committed=read_committed)
     if not ends:
-        raise PageError(503, f"No leader of {name} answers.")
+        raise PageError(503, f"No leader of {name} responds.")
     return {partition: range(starts[partition].offset, end.offset) for partition, end in ends.items()}
 
 
@@ -53,7 +56,7 @@ def _parse_cursor(topic: str, text: str) -> dict[TopicPartition, int]:
 
 
 async def _narrowed(site: Site, ranges: Ranges, start: str, cursor: Mapping[TopicPartition, int]) -> Ranges:
-    """What `from` leaves of the partitions, or the `cursor` of the page before."""
+    """Restrict the ranges to the `from` parameter, or to the `cursor` of the previous page."""
     if start == "latest":
         return {p: range(r.start, min(r.stop, cursor.get(p, 0))) for p, r in ranges.items()} if cursor else ranges
     if cursor:
@@ -75,7 +78,7 @@ async def messages(site: Site, request: Request) -> Response:
 
 
 async def _messages(site: Site, request: Request, topic: TopicState) -> Response:
-    """The poll of a live page sends `tail`, the offsets up to which it has read, and gets the newer records."""
+    """Render a search. A live page polls with `tail`, its last read offsets, and gets the newer records."""
     query, name = request.query_params, topic.view.name
     if is_poll(request) and "tail" not in query:
         return site.page(request, "layout.html")
@@ -147,7 +150,7 @@ async def message(site: Site, request: Request) -> Response:
 
 
 async def send_again(site: Site, request: Request) -> Response:
-    """The same bytes go to the same partition."""
+    """Produce a record's bytes again to the same partition."""
     _, record = await _record(site, request)
     return await _send(site, request, record.value, key=record.key, headers=record.headers, partition=record.partition)
 

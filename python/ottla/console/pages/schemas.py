@@ -1,4 +1,4 @@
-"""Subjects and their versions, through the REST API of a schema registry."""
+"""Pages for subjects and their versions, through the REST API of a schema registry."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Streams applications. Their groups name the instances, and each instance serves its status over HTTP."""
+"""Pages for Streams applications. The group lists the instances, and each one serves its status over HTTP."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from ottla.console.site import Handler, PageError, Site, matching, name_of, page
 from ottla.console.topology import Application
 
 ASSIGNORS: Final = ("ottla-streams", "stream")
-"""Of classic groups: Ottla's and Java's."""
+"""The assignor names of Streams applications in classic groups: Ottla's and Java's."""
 INSTANCES_MAX: Final = 50
 STATUS_TIMEOUT_S: Final = 3.0
 _ADDRESS: Final = re.compile(r"([a-zA-Z0-9._-]+|\[[0-9a-fA-F:]+\]):[0-9]{1,5}")
-"""Members choose their addresses. They cannot choose the path that the console asks for."""
+"""Only `host:port` is accepted, so that a group member cannot choose the path that the console requests."""
 
 
 async def applications(site: Site, request: Request) -> Response:

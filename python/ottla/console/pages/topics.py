@@ -1,4 +1,4 @@
-"""Topics, their partitions and their settings."""
+"""Pages for topics, their partitions and their settings."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ottla.console.words import counted
 
 
 async def topic_named(site: Site, name: str) -> TopicState:
-    """A topic that is newer than the picture is looked up. Raises: PageError, KafkaError."""
+    """Return a topic, refreshing metadata if the snapshot lacks it. May raise `PageError` or `KafkaError`."""
     if name not in site.picture.topics and re.fullmatch(r"[a-zA-Z0-9._-]{1,249}", name):
         async with site.asking():
             await site.admin.network.refresh([name])

@@ -82,7 +82,7 @@ function showToast() {
     return location.assign(toast.dataset.go);
   }
   if (isGood) one("dialog[open]")?.close();
-  place.hidePopover(); // shown anew, it lies above an open dialog
+  place.hidePopover(); // showing it again raises it above an open dialog
   place.showPopover();
   setTimeout(() => toast.remove(), isGood ? 8000 : 20000);
   if (isGood) refresh();
@@ -110,14 +110,14 @@ on("htmx:configRequest", (event) => {
   if (one("#live:not(:checked), .message[open]")) event.detail.formData.delete("tail"); // the tail pauses while a message is read
 });
 on("htmx:afterRequest", (event) => { one("#offline").hidden = event.detail.xhr.status !== 0; show(); });
-on("htmx:beforeSwap", ({ detail }) => { // refusals that come from no page: a form that is too large, a foreign origin
+on("htmx:beforeSwap", ({ detail }) => { // rejections without an HTML body: a form that is too large, a foreign origin
   if (!detail.xhr.getResponseHeader("content-type")?.startsWith("text/plain")) return;
   detail.shouldSwap = false;
   say("bad", detail.xhr.responseText);
 });
 on("htmx:afterSwap", (event) => event.target.id === "toast" && showToast());
 
-on("input", ({ target }) => { // filters go into the address, so that the link can be shared
+on("input", ({ target }) => { // filters go into the URL, so that the link can be shared
   if (!target.matches("[data-filter]")) return;
   const address = new URL(location), value = target.type === "checkbox" ? target.checked && "1" : target.value;
   address.searchParams.delete("page");
