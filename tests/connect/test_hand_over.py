@@ -11,10 +11,10 @@ import trio
 import trio.testing
 
 from ottla.connect.runtime import worker as module
-from ottla.connect.runtime.journal import LocalJournal
+from ottla.connect.runtime.storage import StandaloneStorage
 from ottla.connect.runtime.task_run import TaskRun
 from ottla.connect.worker.assignment import Members
-from ottla.connect.worker.codec import JournalRecord, TaskId
+from ottla.connect.worker.codec import StorageRecord, TaskId
 from ottla.connect.worker.configs import connector_records, task_records
 from ottla.connect.worker.statuses import State, Status, status_record
 from ottla.connect.worker_config import Worker as Settings
@@ -22,10 +22,10 @@ from ottla.connect.worker_config import Worker as Settings
 CONFIG = {"connector.class": "FileStreamSource"}
 
 
-class LateJournal(LocalJournal):
+class LateStorage(StandaloneStorage):
     """Reads each of the shared logs at its own pace."""
 
-    def __init__(self, logs: dict[str, list[JournalRecord]], chance: random.Random) -> None:
+    def __init__(self, logs: dict[str, list[StorageRecord]], chance: random.Random) -> None:
         super().__init__(None)
         self.logs, self.chance, self.read = logs, chance, dict.fromkeys(logs, 0)
 
@@ -43,7 +43,7 @@ class LateJournal(LocalJournal):
         for name in self.logs:
             self.take(name)
 
-    async def write_statuses(self, records: Sequence[JournalRecord]) -> None:
+    async def write_statuses(self, records: Sequence[StorageRecord]) -> None:
         await trio.sleep(self.chance.random())
         self.logs["statuses"] += records
         self.take("statuses")
@@ -77,20 +77,20 @@ def test_tasks_move_while_connectors_are_made(seed: int, monkeypatch: pytest.Mon
         }
         async with trio.open_nursery() as nursery:
             for name in names:
-                journal = LateJournal(logs, chance)
-                await journal.catch_up()
-                workers.append(worker := module.Worker(Settings({"group.id": "g"}), journal))
+                storage = LateStorage(logs, chance)
+                await storage.catch_up()
+                workers.append(worker := module.Worker(Settings({"group.id": "g"}), storage))
                 worker.worker_id = name
                 worker.on_members(Members(names[0], dict.fromkeys(names, "")), 1)
-                nursery.start_soon(journal.follow)
+                nursery.start_soon(storage.follow)
                 nursery.start_soon(worker.run, stop)
             for number in range(5):
                 await trio.sleep(chance.random())
                 logs["configs"] += [*connector_records(f"c{number}", CONFIG), *task_records(f"c{number}", [CONFIG])]
             await trio.sleep(60)
-            shown = {task: (status.worker_id, status.state) for task, status in journal.statuses.tasks.items()}
+            shown = {task: (status.worker_id, status.state) for task, status in storage.statuses.tasks.items()}
             assert shown == {task: (w.worker_id, State.RUNNING) for w in workers for task in w.tasks}
-            assert len(running) == len(journal.statuses.connectors) == 6
+            assert len(running) == len(storage.statuses.connectors) == 6
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.connect.worker.codec import JournalRecord
+from ottla.connect.worker.codec import StorageRecord
 from ottla.connect.worker.offsets_file import MalformedOffsetsFile, read_offsets, write_offsets
 
 BY_JAVA = bytes.fromhex(
@@ -15,9 +15,9 @@ BY_JAVA = bytes.fromhex(
     "0e7b22706f736974696f6e223a337d78"
 )
 ENTRIES = [
-    JournalRecord(b'["n",{"filename":"/p"}]', b'{"position":12}'),
-    JournalRecord(b'["n",{"filename":"/q"}]', None),
-    JournalRecord(b'["m",{"filename":"/q"}]', b'{"position":3}'),
+    StorageRecord(b'["n",{"filename":"/p"}]', b'{"position":12}'),
+    StorageRecord(b'["n",{"filename":"/q"}]', None),
+    StorageRecord(b'["m",{"filename":"/q"}]', b'{"position":3}'),
 ]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ottla.connect.worker.codec import JournalRecord, TaskId
+from ottla.connect.worker.codec import StorageRecord, TaskId
 from ottla.connect.worker.configs import (
     Configs,
     TargetState,
@@ -18,7 +18,7 @@ from ottla.connect.worker.restarts import HEALTHY_AFTER_MS, Restarts
 from ottla.connect.worker.statuses import State, Status, Statuses, status_record, topic_record
 
 
-def replayed(*records: JournalRecord) -> Configs:
+def replayed(*records: StorageRecord) -> Configs:
     configs = Configs()
     for record in records:
         configs.replay(*record)
@@ -52,7 +52,7 @@ def test_states_and_deletions() -> None:
     made = connector_records("n", {})
     assert replayed(*made).target("n") is TargetState.STARTED
     assert replayed(*made, target_record("n", TargetState.STOPPED)).target("n") is TargetState.STOPPED
-    old_worker = JournalRecord(b"target-state-n", b'{"state":"PAUSED"}')
+    old_worker = StorageRecord(b"target-state-n", b'{"state":"PAUSED"}')
     assert replayed(*made, old_worker).target("n") is TargetState.PAUSED
     gone = replayed(*made, target_record("n", TargetState.PAUSED), *deletion_records("n"))
     assert (gone.connectors, gone.target("n")) == ({}, TargetState.STARTED)
@@ -60,7 +60,7 @@ def test_states_and_deletions() -> None:
 
 def test_what_cannot_be_read_is_passed_over() -> None:
     configs = replayed(
-        JournalRecord(b"\xff", b"{}"), JournalRecord(b"connector-n", b"{"), JournalRecord(b"task-n-x", b"{}")
+        StorageRecord(b"\xff", b"{}"), StorageRecord(b"connector-n", b"{"), StorageRecord(b"task-n-x", b"{}")
     )
     assert configs.connectors == {}
     offsets = SourceOffsets()

@@ -269,7 +269,7 @@ def preview(
 
     async def main() -> int:
         count = counts[0] if counts else 10
-        return await run_preview(parts, settings.consumer_settings(), count=count, patience_s=patience, show=show)
+        return await run_preview(parts, settings.consumer_settings(), count=count, idle_timeout_s=patience, show=show)
 
     try:
         if not trio.run(main):
@@ -295,12 +295,12 @@ def replay(
     import trio
 
     from ottla.connect.api import ConnectError
-    from ottla.connect.runtime.replay import Letter
+    from ottla.connect.runtime.replay import DeadLetter
     from ottla.connect.runtime.replay import replay as send_again
 
     parts, settings = _parts(*_chosen(words, connector, url), bootstrap_server)
 
-    def tell(letter: Letter, error: Exception) -> None:
+    def tell(letter: DeadLetter, error: Exception) -> None:
         print(f"{letter.topic}-{letter.partition}@{letter.offset} failed again: {error}", file=sys.stderr)
 
     async def main() -> tuple[int, int]:

@@ -46,8 +46,7 @@ def _run(operation: Operation[T]) -> T:
 
 
 class SchemaConverter:
-    """The base class of registry converters. A subclass provides the schema text, the serializer and the deserializer.
-    """
+    """The base of registry converters. Subclasses provide the schema text, the serializer and the deserializer."""
 
     config_type: ClassVar[type[RegistryConfig]] = RegistryConfig
     schema_type: ClassVar[str]

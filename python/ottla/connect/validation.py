@@ -138,7 +138,7 @@ class _Validation:
             name = self.problem.split(" ", 1)[0]
             self.fail(name if name in self.found else "connector.class", self.problem)
         elif not any(checked.errors for checked in self.found.values()):
-            self._ask_connector()
+            self._check_with_connector()
         self._hide_secrets()
 
     def _hide_secrets(self) -> None:
@@ -278,7 +278,7 @@ class _Validation:
         elif not self._connector.exactly_once:
             self.fail(name, "the connector does not support it")
 
-    def _ask_connector(self) -> None:
+    def _check_with_connector(self) -> None:
         """Run the checks that need the whole configuration or the external system."""
         try:
             self._connector(read_config(self._connector.config_type, self.config)).validate()
@@ -329,13 +329,13 @@ def validate(
     }
 
 
-def errors_of(answer: Json) -> Sequence[tuple[str, str]]:
+def errors_of(response: Json) -> Sequence[tuple[str, str]]:
     """Return the key and message of each error in a validation response."""
-    values = (config["value"] for config in answer["configs"])
+    values = (config["value"] for config in response["configs"])
     return [(value["name"], message) for value in values for message in value["errors"]]
 
 
-def _is_slip(written: str, known: str) -> bool:
+def _is_typo(written: str, known: str) -> bool:
     """Return whether two names differ only in case, separators, and one letter or one transposition."""
     one, other = (re.sub("[._-]", "", name.lower()) for name in (written, known))
     for _ in range(2):  # drop the common prefix, then the common suffix
@@ -351,7 +351,7 @@ def typos(config: Mapping[str, str], known: Iterable[str]) -> list[tuple[str, st
         (name, f"there is no setting {name}: did you mean {meant}?")
         for name in sorted(config.keys() - keys)
         for meant in sorted(keys - config.keys())
-        if _is_slip(name, meant)
+        if _is_typo(name, meant)
     ]
 
 
@@ -370,19 +370,19 @@ def known_keys(config: Mapping[str, str]) -> Iterator[str]:
                 yield from (prefix + key.name for key in plugin_keys(plugins.find(config[class_key], *kinds)))
 
 
-def refuse_invalid(config: Mapping[str, str], worker: Mapping[str, str], is_exactly_once: bool) -> None:
+def reject_invalid(config: Mapping[str, str], worker: Mapping[str, str], is_exactly_once: bool) -> None:
     """Raise `RestError` with one line per error if the configuration is invalid."""
     if not config.get("connector.class"):
         raise bad_request(f"Connector config {sorted(config)} contains no connector type")
     try:
         plugin = plugins.find(config["connector.class"], "source", "sink")
-        answer = validate(plugin, config, worker, is_exactly_once=is_exactly_once)
+        response = validate(plugin, config, worker, is_exactly_once=is_exactly_once)
     except UnknownPlugin as error:
         raise bad_request(f"Failed to find any class that implements Connector: {error}") from None
     hints = [message for _, message in typos(config, known_keys(config))]
     for hint in hints:  # Kafka Connect accepts unknown keys
         logging.getLogger("ottla.connect").warning("%s: %s", config.get("name"), hint)
-    if errors := errors_of(answer):
+    if errors := errors_of(response):
         lines = [f"Connector configuration is invalid and contains the following {len(errors)} error(s):"]
         lines += [message for _, message in errors] + hints
         lines.append("The same list is at the endpoint `/connector-plugins/{connectorType}/config/validate`")

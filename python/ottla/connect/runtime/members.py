@@ -69,11 +69,11 @@ class WorkerMembership(Membership):
 
 
 class _Member(ClassicMember):
-    heard_at_ms = 0
+    last_heartbeat_ms = 0
 
     async def _heartbeat(self) -> None:
         await super()._heartbeat()
-        self.heard_at_ms = now_ms()
+        self.last_heartbeat_ms = now_ms()
 
 
 async def follow_members(
@@ -86,21 +86,21 @@ async def follow_members(
     Raises:
         KafkaError: The group cannot be joined, for example because it has Java workers.
     """
-    news = trio.Event()
+    changed = trio.Event()
     failures: list[KafkaError] = []
 
-    def on_news(error: KafkaError | None) -> None:
+    def on_event(error: KafkaError | None) -> None:
         if error is not None:
             failures.append(error)
-        news.set()
+        changed.set()
 
-    how: dict[str, Any] = {"idle_ms": lambda: 0, "max_poll_interval_ms": 1, "on_news": on_news}
+    how: dict[str, Any] = {"idle_ms": lambda: 0, "max_poll_interval_ms": 1, "on_news": on_event}
     member = _Member(network, membership, **how)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(member.run)
         try:
             while not failures:
-                news = trio.Event()
+                changed = trio.Event()
                 try:
                     await member.join()
                 except KafkaError as error:
@@ -112,13 +112,13 @@ async def follow_members(
                         raise
                     text = f"the group {membership.group_id} has workers of another kind: stop those first"
                     raise KafkaError(error.code, text) from error
-                member.heard_at_ms = now_ms()
+                member.last_heartbeat_ms = now_ms()
                 on_members(membership.members, membership.generation_id)
                 is_lost = False
-                while not news.is_set():
+                while not changed.is_set():
                     with trio.move_on_after(1):
-                        await news.wait()
-                    is_silent = now_ms() - member.heard_at_ms > membership.session_timeout_ms
+                        await changed.wait()
+                    is_silent = now_ms() - member.last_heartbeat_ms > membership.session_timeout_ms
                     if is_silent != is_lost:
                         is_lost = is_silent
                         on_members(None if is_lost else membership.members, membership.generation_id)

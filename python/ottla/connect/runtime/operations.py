@@ -15,7 +15,7 @@ from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.worker import Worker
 from ottla.connect.secrets import json_without_provided, masked, without_provided
 from ottla.connect.settings import HIDDEN, read_config
-from ottla.connect.validation import refuse_invalid
+from ottla.connect.validation import reject_invalid
 from ottla.connect.worker.codec import TaskId
 from ottla.connect.worker.configs import (
     Config,
@@ -39,15 +39,15 @@ class Operations:
     """The REST operations. Writes are serialized. Any method may raise `RestError` or `KafkaError`."""
 
     def __init__(self, worker: Worker) -> None:
-        self._worker, self._journal = worker, worker.journal
+        self._worker, self._storage = worker, worker.storage
         self._lock = trio.Lock()
 
     @property
     def names(self) -> list[str]:
-        return list(self._journal.configs.connectors)
+        return list(self._storage.configs.connectors)
 
     def config(self, name: str) -> Config:
-        found = self._journal.configs.connectors.get(name)
+        found = self._storage.configs.connectors.get(name)
         if found is None:
             raise not_found(name)
         return found
@@ -55,7 +55,7 @@ class Operations:
     def info(self, name: str, tasks: int | None = None) -> Json:
         """Return `{name, config, tasks, type}`."""
         config = self.config(name)
-        count = len(self._journal.configs.tasks.get(name, ())) if tasks is None else tasks
+        count = len(self._storage.configs.tasks.get(name, ())) if tasks is None else tasks
         return {
             "name": name,
             "config": self._masked(config),
@@ -75,51 +75,51 @@ class Operations:
     # statuses
 
     def status(self, name: str) -> Json:
-        status = self._journal.statuses.connectors.get(name)
+        status = self._storage.statuses.connectors.get(name)
         if status is None:
             raise RestError(404, f"No status found for connector {name}")
         return {
             "name": name,
             "connector": _state(status),
-            "tasks": [{"id": task.task} | _state(found) for task, found in self._journal.statuses.tasks_of(name)],
-            "type": self.type_of(self._journal.configs.connectors.get(name, {})),
+            "tasks": [{"id": task.task} | _state(found) for task, found in self._storage.statuses.tasks_of(name)],
+            "type": self.type_of(self._storage.configs.connectors.get(name, {})),
         }
 
     def task_status(self, name: str, number: int) -> Json:
-        status = self._journal.statuses.tasks.get(TaskId(name, number))
+        status = self._storage.statuses.tasks.get(TaskId(name, number))
         if status is None:
             raise RestError(404, f"No status found for task {name}-{number}")
         return {"id": number} | _state(status)
 
     async def set_target(self, name: str, target: TargetState) -> None:
         async with self._lock:
-            if name not in self._journal.configs.connectors:
+            if name not in self._storage.configs.connectors:
                 raise RestError(404, f"Unknown connector {name}")
             first = task_records(name, []) if target is TargetState.STOPPED else []
-            await self._journal.write_configs([*first, target_record(name, target)])
+            await self._storage.write_configs([*first, target_record(name, target)])
 
     async def restart(self, name: str, *, include_tasks: bool, only_failed: bool) -> Json | None:
         """Request a restart. Return the expected status, or None for a plain restart of the connector instance."""
-        if name not in self._journal.configs.connectors:
+        if name not in self._storage.configs.connectors:
             raise RestError(404, f"Unknown connector: {name}")
-        answer = None
+        response = None
         if include_tasks or only_failed:
-            answer = self.status(name)
+            response = self.status(name)
 
             def restarts(part: Json) -> bool:
                 return part["state"] in ("FAILED", *(() if only_failed else ("RUNNING",)))
 
-            for part in (answer["connector"], *(answer["tasks"] if include_tasks else ())):
+            for part in (response["connector"], *(response["tasks"] if include_tasks else ())):
                 if restarts(part):
                     part["state"] = State.RESTARTING.value
                     part.pop("trace", None)
         record = restart_record(name, include_tasks=include_tasks, only_failed=only_failed)
-        await self._journal.write_configs([record])
-        return answer
+        await self._storage.write_configs([record])
+        return response
 
     async def restart_task(self, name: str, number: int) -> None:
-        tasks = self._journal.configs.tasks.get(name, ())
-        if name not in self._journal.configs.connectors:
+        tasks = self._storage.configs.tasks.get(name, ())
+        if name not in self._storage.configs.connectors:
             raise RestError(404, f"Unknown connector: {name}")
         if number >= len(tasks):
             raise RestError(404, f"Unknown task: {name}-{number}")
@@ -130,19 +130,19 @@ class Operations:
 
     async def create(self, name: str, config: Config, target: TargetState | None) -> Json:
         async with self._lock:
-            if name in self._journal.configs.connectors:
+            if name in self._storage.configs.connectors:
                 raise RestError(409, f"Connector {name} already exists")
             await self._check(config)
-            await self._journal.write_configs(connector_records(name, config, target))
+            await self._storage.write_configs(connector_records(name, config, target))
             return self.info(name, tasks=0)
 
     async def put(self, name: str, config: Config) -> tuple[bool, Json]:
         """Create or update a connector. Return whether it is new, and its info."""
         async with self._lock:
-            old = self._journal.configs.connectors.get(name)
+            old = self._storage.configs.connectors.get(name)
             config = self._with_secrets(config, old)
             await self._check(config)
-            await self._journal.write_configs(connector_records(name, config))
+            await self._storage.write_configs(connector_records(name, config))
             return old is None, self.info(name)
 
     async def patch(self, name: str, changes: Mapping[str, str | None]) -> Json:
@@ -157,7 +157,7 @@ class Operations:
     async def _check(self, config: Config) -> None:
         with trio.move_on_after(VALIDATION_TIMEOUT_S):
             await trio.to_thread.run_sync(
-                refuse_invalid,
+                reject_invalid,
                 config,
                 self._worker.settings.texts,
                 self._worker.settings.config.is_exactly_once,
@@ -169,12 +169,12 @@ class Operations:
     async def delete(self, name: str) -> None:
         async with self._lock:
             self.config(name)
-            await self._journal.write_configs(deletion_records(name))
+            await self._storage.write_configs(deletion_records(name))
 
     def tasks(self, name: str) -> list[Json]:
         # A task's share of a list that a config provider returned is shown as the reference.
         references = {key: text for key, text in self._masked(self.config(name)).items() if "${" in text}
-        shown = [self._masked(config) for config in self._journal.configs.tasks.get(name, ())]
+        shown = [self._masked(config) for config in self._storage.configs.tasks.get(name, ())]
         shown = [{key: references.get(key, text) for key, text in config.items()} for config in shown]
         return [{"id": {"connector": name, "task": i}, "config": config} for i, config in enumerate(shown)]
 
@@ -183,11 +183,11 @@ class Operations:
     async def topics(self, name: str) -> Json:
         if not self._worker.settings.config.topic_tracking_enable:
             raise RestError(403, "Topic tracking is disabled.")
-        topics = list(self._journal.statuses.topics.get(name, {}))
+        topics = list(self._storage.statuses.topics.get(name, {}))
         return {name: {"topics": await self._without_provided(name, topics)}}
 
     async def _without_provided(self, name: str, content: list[Any]) -> Any:
-        if not any("${" in text for text in self._journal.configs.connectors.get(name, {}).values()):
+        if not any("${" in text for text in self._storage.configs.connectors.get(name, {}).values()):
             return content
         return json_without_provided(content, await self._worker.refresh_provided(name))
 
@@ -195,8 +195,8 @@ class Operations:
         settings = self._worker.settings.config
         if not (settings.topic_tracking_enable and settings.topic_tracking_allow_reset):
             raise RestError(403, "Topic tracking reset is disabled.")
-        topics = list(self._journal.statuses.topics.get(name, {}))
-        await self._journal.write_statuses([topic_record(topic, name, 0, None) for topic in topics])
+        topics = list(self._storage.statuses.topics.get(name, {}))
+        await self._storage.write_statuses([topic_record(topic, name, 0, None) for topic in topics])
 
     # offsets
 
@@ -208,7 +208,7 @@ class Operations:
 
     async def offsets(self, name: str) -> Json:
         if not self._is_sink(name):
-            found = [{"partition": p, "offset": o} for p, o in await self._journal.offsets_of(name)]
+            found = [{"partition": p, "offset": o} for p, o in await self._storage.offsets_of(name)]
             return {"offsets": await self._without_provided(name, found)}
         async with open_admin(self._worker.settings.consumer_settings()) as admin:
             committed = await admin.offsets.committed(self._group(name), None)
@@ -223,7 +223,7 @@ class Operations:
 
     def _check_stopped(self, name: str) -> None:
         self.config(name)
-        configs, statuses = self._journal.configs, self._journal.statuses
+        configs, statuses = self._storage.configs, self._storage.statuses
         if configs.target(name) is not TargetState.STOPPED or statuses.tasks_of(name):
             raise bad_request("Connectors must be in the STOPPED state before their offsets can be modified.")
 
@@ -240,7 +240,7 @@ class Operations:
         async with self._lock:
             self._check_stopped(name)
             if not self._is_sink(name):
-                known = await self._journal.offsets_of(name)
+                known = await self._storage.offsets_of(name)
                 await self._alter_source(name, [(partition, None) for partition, _ in known])
             else:
                 async with open_admin(self._worker.settings.consumer_settings()) as admin:
@@ -265,7 +265,7 @@ class Operations:
         except Exception as error:
             reason = without_provided(str(error), worker.provided(name))
             raise RestError(500, f"the connector rejected the offsets: {reason}") from error
-        await self._journal.write_offsets(name, [offset_record(name, p, o) for p, o in offsets])
+        await self._storage.write_offsets(name, [offset_record(name, p, o) for p, o in offsets])
 
     async def _alter_sink(self, name: str, offsets: Offsets) -> None:
         setting: dict[TopicPartition, OffsetAndMetadata] = {}

@@ -19,12 +19,12 @@ Show = Callable[[ConnectRecord | StageError], None]
 """A callback that receives a transformed record, or its error."""
 
 
-async def preview(parts: Parts, consumer: Mapping[str, str], *, count: int, patience_s: float, show: Show) -> int:
+async def preview(parts: Parts, consumer: Mapping[str, str], *, count: int, idle_timeout_s: float, show: Show) -> int:
     """Show up to `count` records, and return how many were shown.
 
     Stops when no record arrives for `idle_timeout_s`. Exceptions from the connector propagate.
     """
-    rows = _Rows(parts, count, patience_s, show)
+    rows = _Rows(parts, count, idle_timeout_s, show)
     if parts.kind == "source":
         await _of_source(parts, rows)
     else:
@@ -33,10 +33,10 @@ async def preview(parts: Parts, consumer: Mapping[str, str], *, count: int, pati
 
 
 class _Rows:
-    def __init__(self, parts: Parts, count: int, patience_s: float, show: Show) -> None:
+    def __init__(self, parts: Parts, count: int, idle_timeout_s: float, show: Show) -> None:
         self.left = count
-        self._parts, self._patience_s, self._show = parts, patience_s, show
-        self._deadline = trio.current_time() + patience_s
+        self._parts, self._idle_timeout_s, self._show = parts, idle_timeout_s, show
+        self._deadline = trio.current_time() + idle_timeout_s
 
     @property
     def wait_s(self) -> float:
@@ -46,7 +46,7 @@ class _Rows:
     def take(self, record: ConnectRecord | StageError) -> None:
         if not self.left:
             return
-        self._deadline = trio.current_time() + self._patience_s
+        self._deadline = trio.current_time() + self._idle_timeout_s
         if isinstance(record, ConnectRecord):
             try:
                 made = self._parts.transforms.apply(record)

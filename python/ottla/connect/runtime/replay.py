@@ -26,7 +26,7 @@ RECORDS_MAX: Final = 500
 
 
 @dataclass(slots=True)
-class Letter:
+class DeadLetter:
     """The original record, restored from a dead letter."""
 
     topic: str
@@ -40,14 +40,14 @@ class Letter:
     """The record as read from the dead letter queue."""
 
 
-def original(letter: Any) -> Letter:
+def original(letter: Any) -> DeadLetter:
     """Restore the original record. Without context headers, its origin is the dead letter queue."""
     context = {name.removeprefix(PREFIX): text for name, text in letter.headers if name.startswith(PREFIX) and text}
 
     def number(name: str, default: int) -> int:
         return int(context.get(name, b"%d" % default))
 
-    return Letter(
+    return DeadLetter(
         topic=context.get("topic", letter.topic.encode()).decode(),
         partition=number("partition", letter.partition),
         offset=number("offset", letter.offset),
@@ -59,7 +59,7 @@ def original(letter: Any) -> Letter:
     )
 
 
-def source_record(letter: Letter) -> SourceRecord:
+def source_record(letter: DeadLetter) -> SourceRecord:
     """Restore the source record of a dead letter, or raise `ConnectError`."""
     converter = JsonConverter(JsonConfig())
 
@@ -91,7 +91,7 @@ async def replay(
     consumer_settings: Mapping[str, str],
     producer_settings: Mapping[str, str],
     *,
-    on_failure: Callable[[Letter, Exception], None],
+    on_failure: Callable[[DeadLetter, Exception], None],
 ) -> tuple[int, int]:
     """Replay the existing dead letters that no earlier replay has processed.
 
@@ -123,8 +123,8 @@ async def replay(
         while any((consumer.position(p) or 0) < end for p, end in left.items()):
             records = await consumer.poll(1_000, max_records=RECORDS_MAX)
             letters = [original(r) for r in records if r.offset < left[TopicPartition(r.topic, r.partition)]]
-            refused = await deliver.send(letters)
-            for letter, error in refused:
+            rejected = await deliver.send(letters)
+            for letter, error in rejected:
                 # Append it to the queue again for the next replay, because this replay commits past it.
                 read = letter.read
                 await producer.send_and_wait(
@@ -135,14 +135,14 @@ async def replay(
                     timestamp_ms=known_timestamp(read.timestamp_ms),
                 )
                 on_failure(letter, error)
-            arrived, failed = arrived + len(letters) - len(refused), failed + len(refused)
+            arrived, failed = arrived + len(letters) - len(rejected), failed + len(rejected)
             reached = {p: OffsetAndMetadata(min(at.offset, left[p])) for p, at in consumer.positions().items()}
             async with open_admin(consumer_settings) as admin:
                 await admin.groups.set_offsets(group, reached)
     return arrived, failed
 
 
-Refused = list[tuple[Letter, Exception]]
+Rejected = list[tuple[DeadLetter, Exception]]
 
 
 class _Sink:
@@ -160,19 +160,19 @@ class _Sink:
         with trio.CancelScope(shield=True), trio.move_on_after(5):
             await self._calls(self._task.stop)
 
-    async def send(self, letters: Sequence[Letter]) -> Refused:
+    async def send(self, letters: Sequence[DeadLetter]) -> Rejected:
         """Wait until each record is durable in the target or rejected, and return the rejected ones."""
         task, calls = self._task, self._calls
         # A target that stores offsets is already past the original offsets, so use the dead letter queue's.
         queue = sorted({TopicPartition(letter.read.topic, letter.read.partition) for letter in letters})
         kept = await calls(task.open, queue)
-        refused: Refused = []
+        rejected: Rejected = []
         records: list[SinkRecord] = []
         for letter in letters:
             try:
                 made = self._parts.transforms.apply(self._parts.converters.from_kafka(letter))
             except StageError as error:
-                refused.append((letter, error))
+                rejected.append((letter, error))
                 continue
             if made is not None and kept is not None:
                 read = letter.read
@@ -188,7 +188,7 @@ class _Sink:
             await calls(task.put, [])
         await calls(task.close, partitions)
         reported, self._context.reported = self._context.reported, []
-        return refused + [(record.consumed, failure) for record, failure in reported]
+        return rejected + [(record.consumed, failure) for record, failure in reported]
 
 
 class _Source:
@@ -203,8 +203,8 @@ class _Source:
     async def __aexit__(self, *details: Any) -> None:
         await self._producer.__aexit__(*details)
 
-    async def send(self, letters: Sequence[Letter]) -> Refused:
-        refused: Refused = []
+    async def send(self, letters: Sequence[DeadLetter]) -> Rejected:
+        rejected: Rejected = []
         produced = []
         for letter in letters:
             try:
@@ -212,6 +212,6 @@ class _Source:
                 if made is not None:
                     produced.append(self._parts.converters.to_kafka(made, time.time_ns() // 1_000_000))
             except (StageError, ConnectError, ValueError) as error:
-                refused.append((letter, error))
+                rejected.append((letter, error))
         await (await self._producer.send_many(produced)).wait()
-        return refused
+        return rejected

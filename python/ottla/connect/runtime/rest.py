@@ -42,7 +42,7 @@ BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 _INITIAL: Final = {"RUNNING": TargetState.STARTED, "PAUSED": TargetState.PAUSED, "STOPPED": TargetState.STOPPED}
 
 
-def answer(content: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+def json_response(content: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
     return Response(
         json.dumps(content, ensure_ascii=False), status, media_type="application/json", headers=dict(headers or {})
     )
@@ -95,15 +95,15 @@ class Pages:
         self._replaying: set[str] = set()
 
     async def root(self, request: Request) -> Response:
-        return answer({"version": version_of("ottla"), "commit": "", "kafka_cluster_id": self._cluster_id})
+        return json_response({"version": version_of("ottla"), "commit": "", "kafka_cluster_id": self._cluster_id})
 
     async def health(self, request: Request) -> Response:
-        return answer({"status": "healthy", "message": "The worker has read its topics and is ready."})
+        return json_response({"status": "healthy", "message": "The worker has read its topics and is ready."})
 
     async def connectors(self, request: Request) -> Response:
         wanted = request.query_params.getlist("expand")
         if not wanted:
-            return answer(self._operations.names)
+            return json_response(self._operations.names)
         make = {"info": self._operations.info, "status": self._operations.status}
         found: dict[str, dict[str, Any]] = {}
         for name in self._operations.names:
@@ -114,7 +114,7 @@ class Pages:
                         found[name][word] = make[word](name)
                     except RestError:  # the connector is being created or deleted
                         log.debug("%s has no %s", name, word)
-        return answer(found)
+        return json_response(found)
 
     async def create(self, request: Request) -> Response:
         body = await read_body(request)
@@ -136,13 +136,13 @@ class Pages:
             )
             raise bad_request(text)
         made = await self._operations.create(name, config, _INITIAL[str(state).upper()] if state else None)
-        return answer(made, 201, {"Location": f"/connectors/{quote(name, safe='')}"})
+        return json_response(made, 201, {"Location": f"/connectors/{quote(name, safe='')}"})
 
     async def connector(self, request: Request) -> Response:
-        return answer(self._operations.info(_name(request)))
+        return json_response(self._operations.info(_name(request)))
 
     async def config(self, request: Request) -> Response:
-        return answer(self._operations.info(_name(request))["config"])
+        return json_response(self._operations.info(_name(request))["config"])
 
     async def put_config(self, request: Request) -> Response:
         name, config = _name(request), config_of(await read_body(request))
@@ -151,23 +151,23 @@ class Pages:
             raise bad_request(text)
         is_new, made = await self._operations.put(name, config)
         location = {"Location": f"/connectors/{quote(name, safe='')}"} if is_new else {}
-        return answer(made, 201 if is_new else 200, location)
+        return json_response(made, 201 if is_new else 200, location)
 
     async def patch_config(self, request: Request) -> Response:
         changes = config_of(await read_body(request), with_nulls=True)
-        return answer(await self._operations.patch(_name(request), changes))
+        return json_response(await self._operations.patch(_name(request), changes))
 
     async def delete(self, request: Request) -> Response:
         await self._operations.delete(_name(request))
         return Response(status_code=204)
 
     async def status(self, request: Request) -> Response:
-        return answer(self._operations.status(_name(request)))
+        return json_response(self._operations.status(_name(request)))
 
     async def progress(self, request: Request) -> Response:
         """Return the snapshot progress of this worker's tasks. An Ottla extension."""
         runs = self._worker.tasks.items()
-        return answer(
+        return json_response(
             [{"connector": t.connector, "task": t.task} | r.progress.to_dict() for t, r in runs if r.progress]
         )
 
@@ -176,12 +176,12 @@ class Pages:
         settings = self._worker.settings
         shown = masked(settings.converter_settings())
         provided = [key for key in shown if settings.written.get(key, settings.texts[key]) != settings.texts[key]]
-        return answer(shown | dict.fromkeys(provided, HIDDEN))
+        return json_response(shown | dict.fromkeys(provided, HIDDEN))
 
     async def access(self, request: Request) -> Response:
         """Return a connector's permissions, which `preview` and `replay` enforce. An Ottla extension."""
         access = self._worker.access_of(self._operations.config(_name(request)))
-        return answer(asdict(access))
+        return json_response(asdict(access))
 
     async def replay(self, request: Request) -> Response:
         """Replay a connector's dead letter queue. An Ottla extension."""
@@ -207,13 +207,13 @@ class Pages:
             raise RestError(status, without_provided(str(error), self._worker.provided(name))) from error
         finally:
             self._replaying.discard(name)
-        return answer({"sent": sent, "failed": failed})
+        return json_response({"sent": sent, "failed": failed})
 
     async def tasks(self, request: Request) -> Response:
-        return answer(self._operations.tasks(_name(request)))
+        return json_response(self._operations.tasks(_name(request)))
 
     async def task_status(self, request: Request) -> Response:
-        return answer(self._operations.task_status(_name(request), _number(request)))
+        return json_response(self._operations.task_status(_name(request), _number(request)))
 
     async def restart_task(self, request: Request) -> Response:
         await self._operations.restart_task(_name(request), _number(request))
@@ -223,7 +223,7 @@ class Pages:
         found = await self._operations.restart(
             _name(request), include_tasks=flag(request, "includeTasks"), only_failed=flag(request, "onlyFailed")
         )
-        return Response(status_code=204) if found is None else answer(found, 202)
+        return Response(status_code=204) if found is None else json_response(found, 202)
 
     async def pause(self, request: Request) -> Response:
         await self._operations.set_target(_name(request), TargetState.PAUSED)
@@ -238,14 +238,14 @@ class Pages:
         return Response(status_code=204)
 
     async def topics(self, request: Request) -> Response:
-        return answer(await self._operations.topics(_name(request)))
+        return json_response(await self._operations.topics(_name(request)))
 
     async def reset_topics(self, request: Request) -> Response:
         await self._operations.reset_topics(_name(request))
         return Response(status_code=202)
 
     async def offsets(self, request: Request) -> Response:
-        return answer(await self._operations.offsets(_name(request)))
+        return json_response(await self._operations.offsets(_name(request)))
 
     async def alter_offsets(self, request: Request) -> Response:
         body = await read_body(request)
@@ -258,24 +258,24 @@ class Pages:
             if not isinstance(partition, dict) or not isinstance(offset, dict | None):
                 raise bad_request('offsets are a list of {"partition": {...}, "offset": {...}}')
             pairs.append((partition, offset))
-        return answer({"message": await self._operations.alter_offsets(_name(request), pairs)})
+        return json_response({"message": await self._operations.alter_offsets(_name(request), pairs)})
 
     async def reset_offsets(self, request: Request) -> Response:
-        return answer({"message": await self._operations.reset_offsets(_name(request))})
+        return json_response({"message": await self._operations.reset_offsets(_name(request))})
 
     # plugins
 
     async def plugins(self, request: Request) -> Response:
         only = request.query_params.get("connectorsOnly", "true").lower() != "false"
         found = [p for p in plugins.plugins() if not only or p.kind in ("source", "sink")]
-        return answer([{"class": p.name, "type": p.kind, "version": p.version} for p in found])
+        return json_response([{"class": p.name, "type": p.kind, "version": p.version} for p in found])
 
     async def plugin_config(self, request: Request) -> Response:
         try:
             keys = plugin_keys(plugins.find(_name(request)))
         except UnknownPlugin as error:
             raise RestError(404, f"Unknown plugin {_name(request)}: {error}") from None
-        return answer([definition(key) for key in keys])
+        return json_response([definition(key) for key in keys])
 
     async def validate(self, request: Request) -> Response:
         wanted, config = _name(request), config_of(await read_body(request))
@@ -293,7 +293,7 @@ class Pages:
         found = await _in_thread(
             validate, plugin, config, settings.texts, is_exactly_once=settings.config.is_exactly_once
         )
-        return answer(found)
+        return json_response(found)
 
     # loggers
 
@@ -304,13 +304,13 @@ class Pages:
 
     async def loggers(self, request: Request) -> Response:
         known = {"root", *self._modified_ms, *(n for n in logging.root.manager.loggerDict if n.startswith("ottla"))}
-        return answer({name: self._logger(name) for name in sorted(known)})
+        return json_response({name: self._logger(name) for name in sorted(known)})
 
     async def logger(self, request: Request) -> Response:
         name = _name(request)
         if name != "root" and name not in self._modified_ms and name not in logging.root.manager.loggerDict:
             raise RestError(404, f"Logger {name} not found.")
-        return answer(self._logger(name))
+        return json_response(self._logger(name))
 
     async def set_logger(self, request: Request) -> Response:
         name, body = _name(request), await read_body(request)
@@ -320,13 +320,13 @@ class Pages:
         if level not in LEVELS:
             raise RestError(404, f"invalid log level '{level}'.")
         if request.query_params.get("scope", "").lower() == "cluster":
-            await self._worker.journal.write_configs([logger_record(name, level)])
+            await self._worker.storage.write_configs([logger_record(name, level)])
             return Response(status_code=204)
         changed = [] if self._logger(name)["level"] == level and name in self._modified_ms else [name]
         if changed:
             self._modified_ms[name] = time.time_ns() // 1_000_000
             await self._worker.set_level(name, level)
-        return answer(changed)
+        return json_response(changed)
 
 
 def _short(class_name: str) -> str:
@@ -348,7 +348,7 @@ class _Forwarding:
     def _url(self, request: Request) -> str | None:
         """Return the URL of the worker to forward to, or None. Raise `RestError` during a rebalance."""
         worker, path = self._worker, request.url.path
-        if worker.is_alone or request.method in ("GET", "HEAD") or not path.startswith("/connectors"):
+        if worker.is_standalone or request.method in ("GET", "HEAD") or not path.startswith("/connectors"):
             return None
         if request.query_params.get("forward", "").lower() == "false":
             return None
@@ -357,7 +357,7 @@ class _Forwarding:
         whose = worker.members.leader
         if "task" in request.path_params:
             task = TaskId(_name(request), _number(request))
-            status = worker.journal.statuses.tasks.get(task)
+            status = worker.storage.statuses.tasks.get(task)
             whose = status.worker_id if status is not None else whose
         return worker.members.urls.get(whose) if whose != worker.worker_id else None
 
@@ -371,7 +371,7 @@ class _Forwarding:
         target = f"{url}{request.scope['path']}?{query}"
         response: Response = await _in_thread(_forward, request.method, target, headers, await request.body())
         with suppress(KafkaError):
-            await self._worker.journal.catch_up()  # read-your-writes for the client's next request
+            await self._worker.storage.catch_up()  # read-your-writes for the client's next request
         return response
 
 
@@ -422,21 +422,21 @@ def _routes(pages: Pages, forwarding: _Forwarding) -> list[Route]:
 
 async def _on_rest_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, RestError)
-    return answer({"error_code": error.status, "message": error.message}, error.status)
+    return json_response({"error_code": error.status, "message": error.message}, error.status)
 
 
 async def _on_kafka_error(request: Request, error: Exception) -> Response:
-    return answer({"error_code": 500, "message": f"the worker cannot reach its topics: {error}"}, 500)
+    return json_response({"error_code": 500, "message": f"the worker cannot reach its topics: {error}"}, 500)
 
 
 async def _on_failure(request: Request, error: Exception) -> Response:
-    return answer({"error_code": 500, "message": f"{type(error).__name__}: {error}"}, 500)
+    return json_response({"error_code": 500, "message": f"{type(error).__name__}: {error}"}, 500)
 
 
 async def _on_http_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
     text = f"HTTP {error.status_code} {error.detail}"
-    return answer({"error_code": error.status_code, "message": text}, error.status_code)
+    return json_response({"error_code": error.status_code, "message": text}, error.status_code)
 
 
 def application(worker: Worker, operations: Operations, cluster_id: str) -> ASGIApp:

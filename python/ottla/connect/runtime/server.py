@@ -20,10 +20,10 @@ from ottla._http.listener import listen
 from ottla._http.server import serve
 from ottla.connect.access import set_default
 from ottla.connect.runtime.clients import open_admin
-from ottla.connect.runtime.journal import Journal, JournalTopic, LocalJournal, TopicJournal
 from ottla.connect.runtime.members import WorkerMembership, follow_members
 from ottla.connect.runtime.operations import Operations
 from ottla.connect.runtime.rest import BODY_BYTES_MAX, application
+from ottla.connect.runtime.storage import InternalTopic, KafkaStorage, StandaloneStorage, Storage
 from ottla.connect.runtime.worker import Worker
 from ottla.connect.settings import ConfigError, InvalidConfig
 from ottla.connect.worker.assignment import Members
@@ -55,25 +55,27 @@ def listening_address(settings: WorkerSettings) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def make_journal(settings: WorkerSettings) -> Journal:
+def make_storage(settings: WorkerSettings) -> Storage:
     """Create the storage: distributed if `group.id` is set, otherwise standalone."""
     config = settings.config
     if config.group_id is None:
-        return LocalJournal(Path(config.offset_storage_file_filename) if config.offset_storage_file_filename else None)
-    return TopicJournal(
+        return StandaloneStorage(
+            Path(config.offset_storage_file_filename) if config.offset_storage_file_filename else None
+        )
+    return KafkaStorage(
         settings.producer_settings(),
         settings.consumer_settings(),
-        configs=JournalTopic(
+        configs=InternalTopic(
             name=config.config_storage_topic,
             partitions=1,
             replication_factor=config.config_storage_replication_factor,
         ),
-        statuses=JournalTopic(
+        statuses=InternalTopic(
             name=config.status_storage_topic,
             partitions=config.status_storage_partitions,
             replication_factor=config.status_storage_replication_factor,
         ),
-        offsets=JournalTopic(
+        offsets=InternalTopic(
             name=config.offset_storage_topic,
             partitions=config.offset_storage_partitions,
             replication_factor=config.offset_storage_replication_factor,
@@ -156,14 +158,14 @@ async def run(
 
         await everything.start(stop_on_signal)
         async with AsyncExitStack() as stack:
-            journal = make_journal(settings)
-            await journal.open(stack)
+            storage = make_storage(settings)
+            await storage.open(stack)
             async with open_admin(settings.consumer_settings()) as admin:
                 cluster_id = (await admin.describe_cluster()).cluster_id
             async with trio.open_nursery() as nursery:
-                if isinstance(journal, TopicJournal):
-                    nursery.start_soon(journal.follow)
-                worker = Worker(settings, journal, access, connectors)
+                if isinstance(storage, KafkaStorage):
+                    nursery.start_soon(storage.follow)
+                worker = Worker(settings, storage, access, connectors)
                 operations = Operations(worker)
                 app, listener = (
                     application(worker, operations, cluster_id),

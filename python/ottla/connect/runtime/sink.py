@@ -14,7 +14,7 @@ from ottla.connect.api import SinkRecord, SinkTask
 from ottla.connect.pipeline import Converters, StageError, Transforms
 from ottla.connect.runtime.calls import Calls, Retries, stop_task
 from ottla.connect.runtime.clients import open_admin
-from ottla.connect.runtime.departures import say_goodbye
+from ottla.connect.runtime.leave_group import leave_group
 from ottla.connect.runtime.tolerance import Tolerance
 from ottla.connect.transform.regex import compile_regex
 from ottla.errors import ErrorCode, KafkaError
@@ -24,7 +24,7 @@ log = logging.getLogger("ottla.connect.sink")
 POLL_MS = 200
 RECORDS_MAX = 2_000
 TOPICS_REFRESH_S = 5.0
-GONE_ON = frozenset(
+REBALANCE_ERRORS = frozenset(
     {
         ErrorCode.ILLEGAL_GENERATION,
         ErrorCode.UNKNOWN_MEMBER_ID,
@@ -126,7 +126,7 @@ class SinkRunner:
 
     async def leave(self) -> None:
         """Leave the group before exiting after the worker has died, so that other members need not wait."""
-        await say_goodbye(self._consumer.network, self._consumer.group_id, self._consumer.identity()[1])
+        await leave_group(self._consumer.network, self._consumer.group_id, self._consumer.identity()[1])
 
     async def run(self) -> None:
         """Run the task until it stops, or raise the error that fails it."""
@@ -148,7 +148,7 @@ class SinkRunner:
         if self._subscribed:
             await self._consumer.subscribe(self._subscribed)
 
-    async def _look_for_topics(self) -> None:
+    async def _refresh_subscription(self) -> None:
         if self._topics.may_change and trio.current_time() - self._subscribed_at > TOPICS_REFRESH_S:
             before = self._subscribed
             try:
@@ -165,7 +165,7 @@ class SinkRunner:
     async def _run(self) -> None:
         commit_at = trio.current_time() + self._flush_interval_ms / 1000
         while not self._stop.is_set():
-            await self._look_for_topics()
+            await self._refresh_subscription()
             records = await self._poll()
             positions = self._consumer.positions()
             if sought := await self._open(records):
@@ -237,11 +237,11 @@ class SinkRunner:
 
     async def _call(self, method: Callable[..., Any], *args: Any) -> Any:
         """Call a task method with retries, then handle the errant records that it reported."""
-        result = await self._retries(partial(self._calls, method, *args), self._pause_and_stay)
+        result = await self._retries(partial(self._calls, method, *args), self._pause_and_poll)
         reported, self._context.reported = self._context.reported, []
         name = f"{type(self._task).__module__}.{type(self._task).__qualname__}"
-        for refused, cause in {id(pair[0]): pair for pair in reported}.values():  # a retry may report a record again
-            await self._tolerance.on_error(StageError("TASK_PUT", name, cause), refused.consumed)
+        for rejected, cause in {id(pair[0]): pair for pair in reported}.values():  # a retry may report a record again
+            await self._tolerance.on_error(StageError("TASK_PUT", name, cause), rejected.consumed)
         if sought := self._context.sought:
             self._context.sought = {}
             self._seek(sought)
@@ -249,13 +249,13 @@ class SinkRunner:
 
     async def _put(self, read: Sequence[Any]) -> None:
         records = []
-        make = self._made if self._transforms else self._converters.from_kafka
+        make = self._process if self._transforms else self._converters.from_kafka
         for record in read:
             try:
                 made = make(record)
             except StageError:
                 try:
-                    made = await self._retries.convert(partial(self._made, record), self._pause_and_stay)
+                    made = await self._retries.convert(partial(self._process, record), self._pause_and_poll)
                 except StageError as error:
                     await self._tolerance.on_error(error, record)
                     continue
@@ -265,11 +265,11 @@ class SinkRunner:
         if read:
             await self._worker.on_topics({record.topic for record in read})
 
-    def _made(self, record: Any) -> SinkRecord | None:
+    def _process(self, record: Any) -> SinkRecord | None:
         """Convert and transform a record, or raise `StageError`."""
         return self._transforms.apply(self._converters.from_kafka(record))
 
-    async def _pause_and_stay(self, seconds: float) -> None:
+    async def _pause_and_poll(self, seconds: float) -> None:
         """Sleep while polling, so that the consumer stays in its group."""
         deadline = trio.current_time() + seconds
         self._consumer.pause()
@@ -297,7 +297,7 @@ class SinkRunner:
             await self._consumer.commit(offsets)
             self._committed = offsets
         except KafkaError as error:
-            if error.code not in GONE_ON and not error.retriable:
+            if error.code not in REBALANCE_ERRORS and not error.retriable:
                 raise
             log.warning("the offset commit failed, so records may be redelivered: %s", error)
         return held

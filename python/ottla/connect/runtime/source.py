@@ -127,7 +127,7 @@ class SourceRunner:
         self._calls = Calls()
         self._stop = trio.Event()
         self._sent: deque[_Sent] = deque()
-        self._news, self._drained = trio.Event(), trio.Event()
+        self._enqueued, self._drained = trio.Event(), trio.Event()
         self._written: dict[str, tuple[Json, Json]] = {}
         """The offsets of acknowledged records that are not yet committed."""
         self._committing = trio.Lock()
@@ -158,7 +158,7 @@ class SourceRunner:
         offsets, self._context.advanced = self._context.advanced, []
         if offsets and not self._offsets_topics:
             self._sent.append(_Sent((), (), set(), [], offsets))
-            self._news.set()
+            self._enqueued.set()
         elif offsets:
             await self._keep(offsets)
             await self._calls(self._task.on_committed, offsets)
@@ -195,7 +195,7 @@ class SourceRunner:
     async def _convert(self, records: Sequence[SourceRecord]) -> tuple[list[Produced], list[SourceRecord]]:
         """Return the serialized records and their originals. Dropped records do not advance offsets, as in Kafka."""
         produced, kept, now_ms = [], [], time.time_ns() // 1_000_000
-        make = self._made if self._transforms else self._converters.to_kafka
+        make = self._process if self._transforms else self._converters.to_kafka
         for record in records:
             try:
                 made = make(record, now_ms)
@@ -256,7 +256,7 @@ class SourceRunner:
         await self._calls(self._task.on_written, sent.records)
         await self._worker.on_topics(sent.topics)
 
-    def _made(self, record: SourceRecord, now_ms: int) -> Produced | None:
+    def _process(self, record: SourceRecord, now_ms: int) -> Produced | None:
         """Transform and convert a record, or raise `StageError`."""
         transformed = self._transforms.apply(record)
         return None if transformed is None else self._converters.to_kafka(transformed, now_ms)
@@ -273,7 +273,7 @@ class SourceRunner:
                     await self._advance()
                     continue
                 self._sent.append(await self._send(records))
-                self._news.set()
+                self._enqueued.set()
                 while len(self._sent) > POLLS_IN_FLIGHT_MAX:
                     await self._drained.wait()
             while self._sent:
@@ -289,8 +289,8 @@ class SourceRunner:
                 self._sent.popleft()
                 self._drained.set()
                 self._drained = trio.Event()
-            self._news = trio.Event()
-            await self._news.wait()
+            self._enqueued = trio.Event()
+            await self._enqueued.wait()
 
     async def _commit_regularly(self) -> None:
         while True:

@@ -30,7 +30,7 @@ from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance
 
 PROGRESS_INTERVAL_S: Final = 1.0
-GOODBYE_TIMEOUT_S: Final = 4.0
+LEAVE_GROUP_TIMEOUT_S: Final = 4.0
 """The time that a sink has to leave its consumer group after its worker has died."""
 
 
@@ -39,30 +39,30 @@ class WorkerLink:
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
-        self._answers: dict[str, trio.Event] = {}
-        self._answer: Message = {}
+        self._pending: dict[str, trio.Event] = {}
+        self._response: Message = {}
         self._topics: set[str] = set()
         self._topics_due = 0.0
 
-    async def _ask(self, question: str, **details: Any) -> Message:
+    async def _request(self, kind: str, **details: Any) -> Message:
         """Send a request and wait for the response. Only one request of each kind may be in flight."""
-        answered = self._answers[question] = trio.Event()
-        await self._channel.send({question: details})
-        await answered.wait()
-        if error := self._answer.get("error"):
+        responded = self._pending[kind] = trio.Event()
+        await self._channel.send({kind: details})
+        await responded.wait()
+        if error := self._response.get("error"):
             raise RuntimeError(error)
-        return self._answer
+        return self._response
 
-    def on_answer(self, message: Message) -> None:
-        self._answer = message
-        self._answers.pop(message["answer"]).set()
+    def on_response(self, message: Message) -> None:
+        self._response = message
+        self._pending.pop(message["response"]).set()
 
     async def read_offsets(self) -> source.Offsets:
-        answer = await self._ask("read_offsets")
-        return [(partition, offset) for partition, offset in answer["offsets"]]
+        response = await self._request("read_offsets")
+        return [(partition, offset) for partition, offset in response["offsets"]]
 
     async def write_offsets(self, offsets: source.Offsets) -> None:
-        await self._ask("write_offsets", offsets=offsets)
+        await self._request("write_offsets", offsets=offsets)
 
     async def on_topics(self, topics: set[str]) -> None:
         if trio.current_time() > self._topics_due:  # a user may have reset the worker's list
@@ -153,8 +153,8 @@ async def main(end: socket.socket) -> None:
 
         async def receive(runner: source.SourceRunner | sink.SinkRunner) -> None:
             while (message := await channel.receive()) is not None:
-                if "answer" in message:
-                    worker.on_answer(message)
+                if "response" in message:
+                    worker.on_response(message)
                 elif "loggers" in message:
                     set_levels(message["loggers"])
                 elif "stop" in message:
@@ -164,7 +164,7 @@ async def main(end: socket.socket) -> None:
                 await runner.leave()
             os._exit(1)
 
-        async def tell_progress(context: source.Context | sink.Context) -> None:
+        async def send_progress(context: source.Context | sink.Context) -> None:
             told = None
             while True:
                 await trio.sleep(PROGRESS_INTERVAL_S)
@@ -174,7 +174,7 @@ async def main(end: socket.socket) -> None:
 
         def listen(runner: source.SourceRunner | sink.SinkRunner, context: source.Context | sink.Context) -> None:
             nursery.start_soon(receive, runner)
-            nursery.start_soon(tell_progress, context)
+            nursery.start_soon(send_progress, context)
 
         try:
             await run_task(start, worker, listen)
@@ -196,7 +196,7 @@ def end_with_worker(descriptor: int) -> None:
     poller = select.poll()
     poller.register(descriptor, select.POLLHUP)
     poller.poll()
-    time.sleep(GOODBYE_TIMEOUT_S)
+    time.sleep(LEAVE_GROUP_TIMEOUT_S)
     os._exit(1)
 
 

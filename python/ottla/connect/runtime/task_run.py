@@ -23,7 +23,7 @@ log = logging.getLogger("ottla.connect.tasks")
 PROGRESS_LOG_INTERVAL_MS: Final = 3_000
 MODULE: Final = "ottla.connect.runtime.task_process"
 
-Answer = Callable[[TaskId, Message], Awaitable[Message | None]]
+Handle = Callable[[TaskId, Message], Awaitable[Message | None]]
 Report = Callable[[TaskId, State, str | None], Awaitable[None]]
 
 
@@ -39,7 +39,7 @@ class TaskRun:
         task: TaskId,
         make_start: Callable[[], Awaitable[Message]],
         *,
-        answer: Answer,
+        handle: Handle,
         report: Report,
         scrub: Callable[[str], str],
         restarts: Restarts,
@@ -60,7 +60,7 @@ class TaskRun:
         self.task = task
         self.progress: Progress | None = None
         self._progress_due_ms = 0
-        self._make_start, self._answer, self._report = make_start, answer, report
+        self._make_start, self._handle, self._report = make_start, handle, report
         self._restarts, self._graceful_timeout_ms = restarts, graceful_timeout_ms
         self._channel: Channel | None = None
         self._is_stopping = False
@@ -72,7 +72,7 @@ class TaskRun:
     async def stop(self) -> None:
         """Stop the process and wait for it to exit. It commits its offsets if it stops within the timeout."""
         self._is_stopping = True
-        await self._tell_stop()
+        await self._request_stop()
         await self.ended.wait()
 
     async def restart(self) -> None:
@@ -80,7 +80,7 @@ class TaskRun:
         self._restarts.forget()
         self.is_failed = False
         self._wake.set()
-        await self._tell_stop()
+        await self._request_stop()
 
     async def send(self, message: Message) -> None:
         """Send a message to the process, if there is one."""
@@ -90,7 +90,7 @@ class TaskRun:
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 log.debug("%s has ended meanwhile", self.task)
 
-    async def _tell_stop(self) -> None:
+    async def _request_stop(self) -> None:
         self._wake.set()
         self._process_scope.deadline = trio.current_time() + self._graceful_timeout_ms / 1000
         await self.send({"stop": True})
@@ -145,7 +145,7 @@ class TaskRun:
             with self._process_scope:
                 await self.send(start)
                 if self._is_stopping:
-                    await self._tell_stop()
+                    await self._request_stop()
                 while (message := await channel.receive()) is not None:
                     if "ended" in message:
                         trace, has_ended = message["ended"], True
@@ -153,8 +153,8 @@ class TaskRun:
                         await self._on_healthy()
                     elif "progress" in message:
                         self._on_progress(*message["progress"])
-                    elif (answer := await self._answer(self.task, message)) is not None:
-                        await self.send(answer)
+                    elif (response := await self._handle(self.task, message)) is not None:
+                        await self.send(response)
                 await process.wait()
         finally:
             self._channel = None

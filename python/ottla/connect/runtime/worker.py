@@ -18,13 +18,13 @@ from ottla.connect.access import Access
 from ottla.connect.plugins import Plugin, UnknownPlugin, find
 from ottla.connect.runtime.calls import described
 from ottla.connect.runtime.channel import Message
-from ottla.connect.runtime.departures import say_goodbye_for
-from ottla.connect.runtime.journal import Journal
+from ottla.connect.runtime.leave_group import remove_dead_member
 from ottla.connect.runtime.loggers import set_level
+from ottla.connect.runtime.storage import Storage
 from ottla.connect.runtime.task_run import TaskRun
 from ottla.connect.secrets import scrubbed, secrets_of, without_provided
 from ottla.connect.worker.assignment import Assignment, Members, assignment_of
-from ottla.connect.worker.codec import JournalRecord, TaskId
+from ottla.connect.worker.codec import StorageRecord, TaskId
 from ottla.connect.worker.configs import Config, TargetState, fencing_record, task_records
 from ottla.connect.worker.offsets import offset_record
 from ottla.connect.worker.restarts import Restarts
@@ -35,7 +35,7 @@ from ottla.errors import KafkaError
 log = logging.getLogger("ottla.connect.worker")
 
 RETRY_S: Final = 1.0
-HAND_OVER_TIMEOUT_S: Final = 5.0
+RELEASE_TIMEOUT_S: Final = 5.0
 START_TIMEOUT_S: Final = 60.0
 """The maximum time for a connector to generate its task configurations."""
 
@@ -49,12 +49,12 @@ class Worker:
     def __init__(
         self,
         settings: WorkerSettings,
-        journal: Journal,
+        storage: Storage,
         access: Access | None = None,
         operator_configs: Sequence[Mapping[str, str]] = (),
     ) -> None:
         """`access` restricts all connectors except those whose configuration is one of `operator_configs`."""
-        self.settings, self.journal = settings, journal
+        self.settings, self.storage = settings, storage
         self._access = access or settings.access()
         self._operator_configs = list(operator_configs)
         self._operator_tasks: dict[str, list[dict[str, str]]] = {}
@@ -63,7 +63,7 @@ class Worker:
         """By connector: the values that config providers have returned for it, including those since rotated."""
         self._provided_to_worker: set[str] = set()
         making.resolved(settings.written, settings.written, self._provided_to_worker)
-        self.is_alone = settings.config.group_id is None
+        self.is_standalone = settings.config.group_id is None
         self.members: Members | None = None
         """The group's members. None in distributed mode means that other workers may own all of its tasks."""
         self.generation = 0
@@ -110,7 +110,7 @@ class Worker:
     async def refresh_provided(self, name: str) -> set[str]:
         """Refresh and return `provided`, also for a connector that runs on another worker."""
         with suppress(ValueError):  # the connector has failed with the same error
-            await self.resolve(name, self.journal.configs.connectors.get(name, {}))
+            await self.resolve(name, self.storage.configs.connectors.get(name, {}))
         return self.provided(name)
 
     def nudge(self) -> None:
@@ -121,26 +121,26 @@ class Worker:
         """Run until `stop` is set. A failure to write to the storage raises `KafkaError` or `OSError`."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self.journal.configs.restarts.clear()  # these requests predate this worker
+            self.storage.configs.restarts.clear()  # these requests predate this worker
             try:
                 async with trio.open_nursery() as following:
                     following.start_soon(self._follow)
                     await _first(stop.wait, following.cancel_scope)
             finally:
                 with trio.CancelScope(shield=True):
-                    await self._hand_over()
+                    await self._release_assignment()
                 nursery.cancel_scope.cancel()
 
     def on_members(self, members: Members | None, generation: int) -> None:
         """Handle a change of the group's members."""
         self.members, self.generation = members, generation
         if members is not None:
-            self.journal.statuses.keep_claims_of(members.urls)
+            self.storage.statuses.keep_claims_of(members.urls)
         self._nudge.set()
 
     async def _follow(self) -> None:
         while True:
-            changed, self._nudge = self.journal.changed, trio.Event()
+            changed, self._nudge = self.storage.changed, trio.Event()
             try:
                 await self._reconcile()
             except KafkaError as error:  # the brokers are unavailable; the tasks wait for them too
@@ -151,14 +151,14 @@ class Worker:
                 for wait in (changed.wait, self._nudge.wait):
                     waiting.start_soon(_first, wait, waiting.cancel_scope)
 
-    async def _hand_over(self) -> None:
+    async def _release_assignment(self) -> None:
         """Stop all tasks and report them UNASSIGNED, so that other workers can start them at once."""
         had: list[str | TaskId] = [*self.tasks, *self._started]
         await self._stop_tasks(list(self.tasks))
-        if not self.is_alone:
-            with trio.move_on_after(HAND_OVER_TIMEOUT_S):
-                for whose in had:
-                    await self._report(whose, State.UNASSIGNED, None)
+        if not self.is_standalone:
+            with trio.move_on_after(RELEASE_TIMEOUT_S):
+                for subject in had:
+                    await self._report(subject, State.UNASSIGNED, None)
 
     # reconciliation
 
@@ -167,7 +167,7 @@ class Worker:
 
     def _assign(self) -> dict[TaskId, Config]:
         """Compute this worker's assignment, and return the runnable tasks of the whole cluster."""
-        configs = self.journal.configs
+        configs = self.storage.configs
         tasks = {
             TaskId(name, number): config
             for name, made in configs.tasks.items()
@@ -178,10 +178,10 @@ class Worker:
         return tasks
 
     def _workers(self) -> Collection[str]:
-        return {self.worker_id} if self.is_alone else self.members.urls if self.members else ()
+        return {self.worker_id} if self.is_standalone else self.members.urls if self.members else ()
 
     def _holder(self, task: TaskId) -> str | None:
-        return self.journal.statuses.holder(task, self._workers())
+        return self.storage.statuses.holder(task, self._workers())
 
     async def _claim(self, task: TaskId) -> bool:
         """Claim a task, and return whether this worker may run it. The status topic's order breaks ties."""
@@ -190,7 +190,7 @@ class Worker:
         return self._holder(task) == self.worker_id
 
     async def _reconcile(self) -> None:
-        configs = self.journal.configs
+        configs = self.storage.configs
         for name, level in list(configs.loggers.items()):
             if self._cluster_loggers.get(name) != level:
                 self._cluster_loggers[name] = level
@@ -205,7 +205,7 @@ class Worker:
             self._has_stale_claims = True
             return  # disconnected from the group: other workers report the statuses now
         await self._remove_statuses()
-        for task, claims in list(self.journal.statuses.claims.items()):
+        for task, claims in list(self.storage.statuses.claims.items()):
             if self.worker_id in claims and (task not in wanted or self._has_stale_claims):
                 await self._report(task, State.UNASSIGNED, None)
         self._has_stale_claims = False
@@ -226,7 +226,7 @@ class Worker:
 
     def _obsolete(self) -> list[str | TaskId]:
         """Return the connectors and tasks that have a status but no longer exist or run."""
-        configs, statuses = self.journal.configs, self.journal.statuses
+        configs, statuses = self.storage.configs, self.storage.statuses
         tasks = [
             task
             for task in statuses.tasks
@@ -239,8 +239,10 @@ class Worker:
 
     async def _remove_statuses(self) -> None:
         if suspects := self._obsolete():
-            await self.journal.catch_up()  # a new connector's status may arrive before its configuration
-            await self._write_statuses([status_record(whose, None) for whose in self._obsolete() if whose in suspects])
+            await self.storage.catch_up()  # a new connector's status may arrive before its configuration
+            await self._write_statuses(
+                [status_record(subject, None) for subject in self._obsolete() if subject in suspects]
+            )
 
     async def _repair_statuses(self) -> None:
         """Rewrite statuses that a late record from a former owner has overwritten."""
@@ -249,15 +251,15 @@ class Worker:
             if lost := [status_record(w, s) for w, s in self._reported.items() if self._state_of(w) is not s.state]:
                 await self._write_statuses(lost)
 
-    def _state_of(self, whose: str | TaskId) -> State | None:
-        statuses = self.journal.statuses
-        status = statuses.tasks.get(whose) if isinstance(whose, TaskId) else statuses.connectors.get(whose)
+    def _state_of(self, subject: str | TaskId) -> State | None:
+        statuses = self.storage.statuses
+        status = statuses.tasks.get(subject) if isinstance(subject, TaskId) else statuses.connectors.get(subject)
         return status.state if status is not None and status.worker_id == self.worker_id else None
 
     # connectors
 
     async def _reconcile_connectors(self) -> None:
-        configs = self.journal.configs
+        configs = self.storage.configs
         for name in [n for n in self._started if n not in configs.connectors or not self._owns(n)]:
             del self._started[name]
             if scope := self._starting.pop(name, None):
@@ -265,7 +267,7 @@ class Worker:
         for name in filter(configs.connectors.__contains__, list(configs.connectors)):  # may change at each await
             now = configs.revisions[name], configs.target(name)
             if self._owns(name) and self._started.get(name) != now:
-                if now[1] is TargetState.STOPPED and self.journal.statuses.tasks_of(name):
+                if now[1] is TargetState.STOPPED and self.storage.statuses.tasks_of(name):
                     continue  # its tasks commit first
                 self._started[name] = now
                 await self._start_connector(name, now[1])
@@ -282,7 +284,7 @@ class Worker:
     async def _make_tasks(self, name: str, scope: trio.CancelScope) -> None:
         """Start a connector: generate its task configurations, and write them if they have changed."""
         with scope:
-            if (config := self.journal.configs.connectors.get(name)) is None:
+            if (config := self.storage.configs.connectors.get(name)) is None:
                 return
             access, values = self.access_of(config), set[str]()
             try:
@@ -298,10 +300,10 @@ class Worker:
             if access.is_operator:
                 self._operator_tasks[name] = made
             await self._report(name, State.RUNNING, None)
-            configs = self.journal.configs
+            configs = self.storage.configs
             while name in configs.connectors and made != configs.tasks.get(name):
                 try:
-                    await self.journal.write_configs(task_records(name, made))
+                    await self.storage.write_configs(task_records(name, made))
                 except KafkaError as error:
                     log.warning("the tasks of %s are not written yet: %s", name, error)
                     await trio.sleep(RETRY_S)
@@ -313,7 +315,7 @@ class Worker:
     async def restart(self, name: str, *, include_tasks: bool, only_failed: bool) -> None:
         """Restart the connector instance and the tasks of a connector that run on this worker."""
         if name in self._started and (not only_failed or self._state_of(name) is State.FAILED):
-            await self._start_connector(name, self.journal.configs.target(name))
+            await self._start_connector(name, self.storage.configs.target(name))
         for task, run in list(self.tasks.items()):
             if include_tasks and task.connector == name and (not only_failed or run.is_failed):
                 await run.restart()
@@ -322,17 +324,17 @@ class Worker:
 
     def _is_transactional(self, name: str) -> bool:
         try:
-            plugin = self.plugin_of(self.journal.configs.connectors[name])
+            plugin = self.plugin_of(self.storage.configs.connectors[name])
         except (KeyError, UnknownPlugin):
             return False
         return self.settings.config.is_exactly_once and plugin.kind == "source"
 
     def _needs_fencing(self, name: str) -> bool:
-        return name in self.journal.configs.unfenced and self._is_transactional(name)
+        return name in self.storage.configs.unfenced and self._is_transactional(name)
 
     async def _fence(self, name: str) -> None:
         """Fence the producers of a source's earlier tasks, whose work may have moved to a task with another ID."""
-        configs = self.journal.configs
+        configs = self.storage.configs
         before, tasks = configs.fenced_tasks.get(name, 0), configs.tasks.get(name, ())
         try:
             texts = await self.resolve(name, configs.connectors[name])
@@ -343,14 +345,14 @@ class Worker:
             async with Producer(self.settings.producer_settings(texts), transactional_id=transactional_id) as producer:
                 await producer.init_transactions()
         if configs.tasks.get(name, ()) is tasks:
-            await self.journal.write_configs([fencing_record(name, len(tasks))])
+            await self.storage.write_configs([fencing_record(name, len(tasks))])
 
     def _start_task(self, task: TaskId, config: Config) -> None:
         settings = self.settings.config
         run = self.tasks[task] = TaskRun(
             task,
             lambda: self._start_message(task, config),
-            answer=self._answer,
+            handle=self._handle,
             report=self._report,
             scrub=lambda trace: self._scrubbed(task.connector, config, trace),
             restarts=Restarts(restarts_max=settings.task_restarts_max, delay_ms=settings.task_restart_delay_ms),
@@ -370,7 +372,7 @@ class Worker:
         """Build a task's start message. It contains secrets, so it must only be sent over the task's socket."""
         settings = self.settings
         if (member := self._members_of_groups.pop(task, None)) is not None:
-            await say_goodbye_for(settings.consumer_settings(), *member)  # harmless if the member has already left
+            await remove_dead_member(settings.consumer_settings(), *member)  # harmless if the member has already left
         texts = await self.resolve(task.connector, config)
         message: dict[str, Any] = {
             "connector": task.connector,
@@ -392,13 +394,13 @@ class Worker:
             message |= {
                 "transactional_id": f"{settings.config.group_id}-{task}",
                 "offsets_topics": [
-                    *self.journal.own_offsets_topics(task.connector),
+                    *self.storage.own_offsets_topics(task.connector),
                     settings.config.offset_storage_topic,
                 ],
             }
         return message
 
-    async def _answer(self, task: TaskId, message: Message) -> Message | None:
+    async def _handle(self, task: TaskId, message: Message) -> Message | None:
         """Handle a request or notification from a task."""
         if (topics := message.get("topics")) is not None:
             await self._on_topics(task, topics)
@@ -406,42 +408,42 @@ class Worker:
         if (member := message.get("member")) is not None:
             self._members_of_groups[task] = member[0], member[1]
             return None
-        question = "read_offsets" if "read_offsets" in message else "write_offsets"
+        kind = "read_offsets" if "read_offsets" in message else "write_offsets"
         try:
-            if question == "read_offsets":
-                found = await self.journal.offsets_of(task.connector, past_transactions=True)
-                return {"answer": question, "offsets": found}
-            offsets = message[question]["offsets"]
-            await self.journal.write_offsets(task.connector, [offset_record(task.connector, p, o) for p, o in offsets])
-            return {"answer": question}
+            if kind == "read_offsets":
+                found = await self.storage.offsets_of(task.connector, past_transactions=True)
+                return {"response": kind, "offsets": found}
+            offsets = message[kind]["offsets"]
+            await self.storage.write_offsets(task.connector, [offset_record(task.connector, p, o) for p, o in offsets])
+            return {"response": kind}
         except (KafkaError, OSError) as error:
-            return {"answer": question, "error": f"offsets cannot be {question[:-8]}: {error}"}
+            return {"response": kind, "error": f"offsets cannot be {kind[:-8]}: {error}"}
 
     async def _on_topics(self, task: TaskId, topics: list[str]) -> None:
-        known = self.journal.statuses.topics.get(task.connector, {})
+        known = self.storage.statuses.topics.get(task.connector, {})
         if self.settings.config.topic_tracking_enable and (new := [t for t in topics if t not in known]):
             seen_ms = time.time_ns() // 1_000_000
             await self._write_statuses([topic_record(t, task.connector, task.task, seen_ms) for t in new])
 
     # statuses
 
-    async def _report(self, whose: str | TaskId, state: State, trace: str | None) -> None:
+    async def _report(self, subject: str | TaskId, state: State, trace: str | None) -> None:
         status = Status(
             state=state,
             worker_id=self.worker_id,
             generation=self.generation,
             trace=trace,
-            version=self._version(whose.connector if isinstance(whose, TaskId) else whose),
+            version=self._version(subject.connector if isinstance(subject, TaskId) else subject),
         )
         async with self._reporting:
-            self._reported[whose] = status
-            await self._write_statuses([status_record(whose, status)])
+            self._reported[subject] = status
+            await self._write_statuses([status_record(subject, status)])
 
-    async def _write_statuses(self, records: list[JournalRecord]) -> None:
+    async def _write_statuses(self, records: list[StorageRecord]) -> None:
         """Write status records, retrying for as long as the brokers are unavailable."""
         while True:
             try:
-                await self.journal.write_statuses(records)
+                await self.storage.write_statuses(records)
                 return
             except KafkaError as error:
                 log.warning("retrying the write of statuses: %s", error)
@@ -449,7 +451,7 @@ class Worker:
 
     def _version(self, name: str) -> str:
         try:
-            config = self.journal.configs.connectors[name]
+            config = self.storage.configs.connectors[name]
             with self.access_of(config).applied():
                 return self.plugin_of(config).version
         except (KeyError, UnknownPlugin):

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 
-class JournalRecord(NamedTuple):
+class StorageRecord(NamedTuple):
     """A record of one of Connect's internal topics. A null value is a tombstone."""
 
     key: bytes
@@ -22,8 +22,8 @@ class TaskId(NamedTuple):
         return f"{self.connector}-{self.task}"
 
 
-def record(key: str, value: Mapping[str, Any] | None) -> JournalRecord:
-    return JournalRecord(key.encode(), None if value is None else compact(value).encode())
+def record(key: str, value: Mapping[str, Any] | None) -> StorageRecord:
+    return StorageRecord(key.encode(), None if value is None else compact(value).encode())
 
 
 def compact(value: Any) -> str:

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
-from ottla.connect.worker.codec import JournalRecord, read_value, record, task_id
+from ottla.connect.worker.codec import StorageRecord, read_value, record, task_id
 
 Config = Mapping[str, str]
 
@@ -122,34 +122,34 @@ def _properties(content: Mapping[str, Any]) -> dict[str, str]:
     return {str(k): v for k, v in properties.items() if v is not None} if isinstance(properties, dict) else {}
 
 
-def connector_records(name: str, config: Config, target: TargetState | None = None) -> list[JournalRecord]:
+def connector_records(name: str, config: Config, target: TargetState | None = None) -> list[StorageRecord]:
     """Return the records that create or update a connector. `target` sets its initial state."""
     first = [target_record(name, target)] if target is not None else []
     return [*first, record(CONNECTOR + name, {"properties": dict(config)})]
 
 
-def deletion_records(name: str) -> list[JournalRecord]:
+def deletion_records(name: str) -> list[StorageRecord]:
     return [record(CONNECTOR + name, None), record(TARGET + name, None)]
 
 
-def task_records(name: str, tasks: Sequence[Config]) -> list[JournalRecord]:
+def task_records(name: str, tasks: Sequence[Config]) -> list[StorageRecord]:
     written = [record(f"{TASK}{name}-{i}", {"properties": dict(config)}) for i, config in enumerate(tasks)]
     return [*written, record(COMMIT + name, {"tasks": len(tasks)})]
 
 
-def target_record(name: str, target: TargetState) -> JournalRecord:
+def target_record(name: str, target: TargetState) -> StorageRecord:
     """Return a target state record. Workers before Kafka 3.5 do not support STOPPED and read only `state`."""
     old = TargetState.PAUSED if target is TargetState.STOPPED else target
     return record(TARGET + name, {"state": old.value, "state.v2": target.value})
 
 
-def restart_record(name: str, *, include_tasks: bool, only_failed: bool) -> JournalRecord:
+def restart_record(name: str, *, include_tasks: bool, only_failed: bool) -> StorageRecord:
     return record(RESTART + name, {"include-tasks": include_tasks, "only-failed": only_failed})
 
 
-def logger_record(logger: str, level: str) -> JournalRecord:
+def logger_record(logger: str, level: str) -> StorageRecord:
     return record(LOGGER + logger, {"level": level})
 
 
-def fencing_record(name: str, task_count: int) -> JournalRecord:
+def fencing_record(name: str, task_count: int) -> StorageRecord:
     return record(FENCING + name, {"task-count": task_count})

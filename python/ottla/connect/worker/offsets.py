@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from ottla.connect.worker.codec import JournalRecord, compact
+from ottla.connect.worker.codec import StorageRecord, compact
 
 Json = Mapping[str, Any]
 
@@ -38,13 +38,13 @@ class SourceOffsets:
     def of(self, connector: str) -> list[tuple[Json, Json]]:
         return list(self._found.get(connector, {}).values())
 
-    def records(self) -> list[JournalRecord]:
+    def records(self) -> list[StorageRecord]:
         """Return records for all offsets, so that they can be rewritten."""
         return [offset_record(name, p, o) for name, kept in self._found.items() for p, o in kept.values()]
 
 
-def offset_record(connector: str, partition: Json, offset: Json | None) -> JournalRecord:
+def offset_record(connector: str, partition: Json, offset: Json | None) -> StorageRecord:
     """Return an offset record, or a tombstone for None. Keys match Kafka's bytes, which compaction compares."""
-    return JournalRecord(
+    return StorageRecord(
         compact([connector, dict(partition)]).encode(), None if offset is None else compact(offset).encode()
     )

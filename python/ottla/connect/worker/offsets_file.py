@@ -9,7 +9,7 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
-from ottla.connect.worker.codec import JournalRecord
+from ottla.connect.worker.codec import StorageRecord
 
 _MAP: Final = (
     b"\xac\xed\x00\x05sr\x00\x11java.util.HashMap\x05\x07\xda\xc1\xc3\x16\x60\xd1\x03\x00\x02"
@@ -27,7 +27,7 @@ class MalformedOffsetsFile(ValueError):
     """The file is not a serialized map of offsets."""
 
 
-def write_offsets(records: Iterable[JournalRecord]) -> bytes:
+def write_offsets(records: Iterable[StorageRecord]) -> bytes:
     """Serialize records as the content of an offsets file."""
     entries = list(records)
     capacity = 16
@@ -45,7 +45,7 @@ def write_offsets(records: Iterable[JournalRecord]) -> bytes:
     return bytes(out + _END)
 
 
-def read_offsets(data: bytes) -> list[JournalRecord]:
+def read_offsets(data: bytes) -> list[StorageRecord]:
     """Parse an offsets file.
 
     Raises:
@@ -64,7 +64,7 @@ def read_offsets(data: bytes) -> list[JournalRecord]:
             key, position = _read_array(data, position)
             value, position = _read_array(data, position)
             if key is not None:
-                found.append(JournalRecord(key, value))
+                found.append(StorageRecord(key, value))
     except struct.error:
         raise MalformedOffsetsFile("it is truncated") from None
     return found

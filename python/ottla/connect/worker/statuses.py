@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
 
-from ottla.connect.worker.codec import JournalRecord, TaskId, read_value, record, task_id
+from ottla.connect.worker.codec import StorageRecord, TaskId, read_value, record, task_id
 
 CONNECTOR: Final = "status-connector-"
 TASK: Final = "status-task-"
@@ -105,13 +105,13 @@ def _keep(table: dict[Any, Status], key: Any, content: dict[str, Any] | None) ->
         )
 
 
-def status_record(whose: str | TaskId, status: Status | None) -> JournalRecord:
+def status_record(whose: str | TaskId, status: Status | None) -> StorageRecord:
     """Return the status record for a connector name or a task id. None gives a tombstone."""
     key = TASK + str(whose) if isinstance(whose, TaskId) else CONNECTOR + whose
     return record(key, None if status is None else status.to_dict())
 
 
-def topic_record(topic: str, connector: str, task: int, discovered_ms: int | None) -> JournalRecord:
+def topic_record(topic: str, connector: str, task: int, discovered_ms: int | None) -> StorageRecord:
     """Return the record for a topic that a connector uses. Without `discovered_ms`, it is a tombstone."""
     seen = {"name": topic, "connector": connector, "task": task, "discoverTimestamp": discovered_ms}
     return record(f"{TOPIC}{topic}:connector-{connector}", None if discovered_ms is None else {"topic": seen})

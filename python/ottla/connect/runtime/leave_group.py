@@ -22,7 +22,7 @@ TIMEOUT_S: Final = 3.0
 LEAVE_EPOCH: Final = -1
 
 
-async def say_goodbye(network: Network, group_id: str, member_id: str) -> None:
+async def leave_group(network: Network, group_id: str, member_id: str) -> None:
     """Leave with both group protocols, as the group's is unknown. On failure, the session timeout applies."""
     heartbeat = ConsumerGroupHeartbeatRequest(
         group_id=group_id, member_id=member_id, member_epoch=LEAVE_EPOCH, topic_partitions=None
@@ -35,8 +35,8 @@ async def say_goodbye(network: Network, group_id: str, member_id: str) -> None:
                 await network.send_to_coordinator(group_id, api, request)
 
 
-async def say_goodbye_for(settings: Mapping[str, str], group_id: str, member_id: str) -> None:
+async def remove_dead_member(settings: Mapping[str, str], group_id: str, member_id: str) -> None:
     """Remove a dead member from its group over a new connection."""
     log.info("%s leaves the group %s, as its process died", member_id, group_id)
     async with open_admin(settings) as admin:
-        await say_goodbye(admin.network, group_id, member_id)
+        await leave_group(admin.network, group_id, member_id)

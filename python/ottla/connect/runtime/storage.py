@@ -18,19 +18,19 @@ import anyio
 
 from ottla.client import LATEST, Admin, Consumer, NewTopic, Producer, ResourceType, TopicPartition
 from ottla.connect.runtime.clients import open_admin
-from ottla.connect.worker.codec import JournalRecord
+from ottla.connect.worker.codec import StorageRecord
 from ottla.connect.worker.configs import Configs
 from ottla.connect.worker.offsets import Json, SourceOffsets, offset_record
 from ottla.connect.worker.offsets_file import MalformedOffsetsFile, read_offsets, write_offsets
 from ottla.connect.worker.statuses import Statuses
 from ottla.errors import ErrorCode, KafkaError
 
-log = logging.getLogger("ottla.connect.journal")
+log = logging.getLogger("ottla.connect.storage")
 
 WRITE_TIMEOUT_S: Final = 30.0
 
 
-class Journal(ABC):
+class Storage(ABC):
     """The storage of `configs`, `statuses` and `offsets`. Each change sets and replaces the event `changed`."""
 
     def __init__(self) -> None:
@@ -66,17 +66,17 @@ class Journal(ABC):
         """
 
     @abstractmethod
-    async def write_configs(self, records: Sequence[JournalRecord]) -> None:
+    async def write_configs(self, records: Sequence[StorageRecord]) -> None:
         """Write records and wait until they are replayed. All write methods may raise `KafkaError` or `OSError`."""
 
     @abstractmethod
-    async def write_statuses(self, records: Sequence[JournalRecord]) -> None: ...
+    async def write_statuses(self, records: Sequence[StorageRecord]) -> None: ...
 
     @abstractmethod
-    async def write_offsets(self, connector: str, records: Sequence[JournalRecord]) -> None: ...
+    async def write_offsets(self, connector: str, records: Sequence[StorageRecord]) -> None: ...
 
 
-class LocalJournal(Journal):
+class StandaloneStorage(Storage):
     """The storage of a standalone worker: configurations and statuses in memory, offsets in an optional file."""
 
     def __init__(self, offsets_file: Path | None) -> None:
@@ -96,25 +96,25 @@ class LocalJournal(Journal):
     async def catch_up(self, *, past_transactions: bool = False) -> None:
         """Do nothing, because there is no other writer."""
 
-    async def write_configs(self, records: Sequence[JournalRecord]) -> None:
+    async def write_configs(self, records: Sequence[StorageRecord]) -> None:
         self._replay(self.configs.replay, records)
 
-    async def write_statuses(self, records: Sequence[JournalRecord]) -> None:
+    async def write_statuses(self, records: Sequence[StorageRecord]) -> None:
         self._replay(self.statuses.replay, records)
 
-    async def write_offsets(self, connector: str, records: Sequence[JournalRecord]) -> None:
+    async def write_offsets(self, connector: str, records: Sequence[StorageRecord]) -> None:
         self._replay(self.offsets.replay, records)
         if self._file is not None:
             async with self._saving:
                 await anyio.to_thread.run_sync(self._save, self._file, self.offsets.records())
 
-    def _replay(self, replay: Callable[[bytes, bytes | None], None], records: Sequence[JournalRecord]) -> None:
+    def _replay(self, replay: Callable[[bytes, bytes | None], None], records: Sequence[StorageRecord]) -> None:
         for record in records:
             replay(record.key, record.value)
         self.notify()
 
     @staticmethod
-    def _save(file: Path, records: Sequence[JournalRecord]) -> None:
+    def _save(file: Path, records: Sequence[StorageRecord]) -> None:
         """Replace the file atomically, so that a full disk loses no offsets."""
         beside = file.with_name(file.name + ".new")
         with beside.open("wb") as out:
@@ -125,7 +125,7 @@ class LocalJournal(Journal):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class JournalTopic:
+class InternalTopic:
     """The settings with which a missing internal topic is created."""
 
     name: str
@@ -133,7 +133,7 @@ class JournalTopic:
     replication_factor: int
 
 
-class TopicJournal(Journal):
+class KafkaStorage(Storage):
     """The storage of a distributed worker, in Kafka Connect's internal topics and formats."""
 
     def __init__(
@@ -141,9 +141,9 @@ class TopicJournal(Journal):
         producer_settings: Mapping[str, str],
         consumer_settings: Mapping[str, str],
         *,
-        configs: JournalTopic,
-        statuses: JournalTopic,
-        offsets: JournalTopic,
+        configs: InternalTopic,
+        statuses: InternalTopic,
+        offsets: InternalTopic,
     ) -> None:
         super().__init__()
         self._producer_settings, self._consumer_settings = producer_settings, consumer_settings
@@ -195,7 +195,7 @@ class TopicJournal(Journal):
         if records:
             self.notify()
 
-    async def _make(self, admin: Admin, topic: JournalTopic) -> list[TopicPartition]:
+    async def _make(self, admin: Admin, topic: InternalTopic) -> list[TopicPartition]:
         """Create a topic if it is missing. An existing one must be compacted, or retention would delete state."""
         brokers = len((await admin.describe_cluster()).brokers)
         wanted = NewTopic(
@@ -235,13 +235,13 @@ class TopicJournal(Journal):
             text = f"the topic {topic} would lose the worker's records: set its cleanup.policy to compact"
             raise KafkaError(ErrorCode.INVALID_CONFIG, text)
 
-    async def write_configs(self, records: Sequence[JournalRecord]) -> None:
+    async def write_configs(self, records: Sequence[StorageRecord]) -> None:
         await self._write(self._topics[0].name, records, partition=0)
 
-    async def write_statuses(self, records: Sequence[JournalRecord]) -> None:
+    async def write_statuses(self, records: Sequence[StorageRecord]) -> None:
         await self._write(self._topics[1].name, records)
 
-    async def write_offsets(self, connector: str, records: Sequence[JournalRecord]) -> None:
+    async def write_offsets(self, connector: str, records: Sequence[StorageRecord]) -> None:
         for topic in self.own_offsets_topics(connector):
             await self._make(self._admin, replace(self._topics[2], name=topic))
             for key, value in records:
@@ -266,7 +266,7 @@ class TopicJournal(Journal):
         """Create a `read_committed` consumer, because exactly-once sources write their offsets in transactions."""
         return Consumer(self._consumer_settings, auto_offset_reset="earliest", isolation_level="read_committed")
 
-    async def _write(self, topic: str, records: Sequence[JournalRecord], partition: int | None = None) -> None:
+    async def _write(self, topic: str, records: Sequence[StorageRecord], partition: int | None = None) -> None:
         try:
             with anyio.fail_after(WRITE_TIMEOUT_S):
                 sent = [
