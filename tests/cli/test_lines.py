@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.cli import lines
-from ottla.cli.lines import LineCutter, LineParser, UnusableLine
+from ottla.cli.lines import LineParser, LineSplitter, UnusableLine
 
 TEXT = b"one\r\ntwo\n\nwith \r inside\n\xff\x00binary\r\r\nlast"
 LINES = [b"one", b"two", b"", b"with \r inside", b"\xff\x00binary\r", b"last"]
@@ -13,19 +13,19 @@ LINES = [b"one", b"two", b"", b"with \r inside", b"\xff\x00binary\r", b"last"]
 
 @pytest.mark.parametrize("size", [1, 2, 5, len(TEXT)])
 def test_lines_are_the_same_in_whatever_pieces_they_come(size: int) -> None:
-    cutter = LineCutter()
+    cutter = LineSplitter()
     found = [line for start in range(0, len(TEXT), size) for line in cutter.feed(TEXT[start : start + size])]
     assert found + cutter.finish() == LINES
     assert cutter.finish() == []
 
 
 def test_a_whole_line_does_not_wait_for_the_next() -> None:
-    assert LineCutter().feed(b"whole\nhalf") == [b"whole"]
+    assert LineSplitter().feed(b"whole\nhalf") == [b"whole"]
 
 
 def test_what_never_ends_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lines, "LINE_BYTES_MAX", 10)
-    cutter = LineCutter()
+    cutter = LineSplitter()
     cutter.feed(b"123456")
     with pytest.raises(UnusableLine, match="longer than 10 bytes"):
         cutter.feed(b"78901")

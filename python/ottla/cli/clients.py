@@ -16,9 +16,9 @@ from ottla.errors import ErrorCode, KafkaError
 
 REACH_TIMEOUT_MS = 3_000
 """The time after which a command reports that no broker is reachable."""
-SILENCE = "no response within"
+TIMEOUT_TEXT = "no response within"
 """The text of a timeout error. The server may only be busy, so the request is retried once."""
-PATIENCE_MS = 1_000
+GRACE_MS = 1_000
 """The delay before an unresponsive broker is reported, and the time to wait for a topic to appear."""
 CREATION_TIMEOUT_MS = 10_000
 AUTO_CREATE_KEY = "auto.create.topics.enable"
@@ -56,16 +56,16 @@ async def reach(network: Network, servers: str, *, timeout_ms: int) -> None:
     lost: ConnectionLost | None = None
     async with anyio.create_task_group() as tasks:
 
-        async def look_closer() -> None:
-            await anyio.sleep(PATIENCE_MS / 2000)
-            with anyio.move_on_after(PATIENCE_MS / 2000):
-                if (diagnosis := await _stranger_among(servers)) is not None:
+        async def diagnose() -> None:
+            await anyio.sleep(GRACE_MS / 2000)
+            with anyio.move_on_after(GRACE_MS / 2000):
+                if (diagnosis := await _detect_other_protocol(servers)) is not None:
                     found.append(diagnosis)
                     tasks.cancel_scope.cancel()
                 await anyio.sleep_forever()
             print(f"ottla: waiting for a broker at {servers}", file=sys.stderr)
 
-        tasks.start_soon(look_closer)
+        tasks.start_soon(diagnose)
         for _ in range(2):
             try:
                 await network.reach(timeout_ms=timeout_ms)
@@ -73,19 +73,19 @@ async def reach(network: Network, servers: str, *, timeout_ms: int) -> None:
                 break
             except ConnectionLost as error:
                 lost = error
-                if SILENCE not in str(error):
+                if TIMEOUT_TEXT not in str(error):
                     break
         tasks.cancel_scope.cancel()
-    if not found and lost is not None and SILENCE in str(lost):
+    if not found and lost is not None and TIMEOUT_TEXT in str(lost):
         # A server that accepts one connection at a time can respond now that ours is closed.
-        found += filter(None, [await _stranger_among(servers)])
+        found += filter(None, [await _detect_other_protocol(servers)])
     if found:
         raise KafkaError(ErrorCode.NETWORK_EXCEPTION, found[0])
     if lost is not None:
         raise KafkaError(lost.code, f"{lost}{_how_to_start(servers, str(lost))}") from lost
 
 
-async def _stranger_among(servers: str) -> str | None:
+async def _detect_other_protocol(servers: str) -> str | None:
     for host, port in parse_servers(servers):
         if (diagnosis := await detect_protocol(host, port)) is not None:
             return f"{host}:{port} {diagnosis}"
@@ -102,7 +102,7 @@ def _how_to_start(servers: str, reason: str) -> str:
 async def find_topic(network: Network, topic: str, *, auto_create: bool) -> None:
     """Wait until a topic exists and has leaders. Raise `KafkaError` early if it will not be auto-created."""
     try:
-        timeout_ms = PATIENCE_MS
+        timeout_ms = GRACE_MS
         if auto_create:
             await network.refresh([topic], auto_create=True)
             if topic not in network.view.topics and await _creates_topics(network):
@@ -132,7 +132,7 @@ async def explain_missing_topic(
         return error
     import shlex
 
-    with anyio.move_on_after(PATIENCE_MS / 1000):
+    with anyio.move_on_after(GRACE_MS / 1000):
         await network.refresh(None)
         known = network.view.topics
         for topic in topics:

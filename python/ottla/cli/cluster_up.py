@@ -19,16 +19,16 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from ottla.cli.cluster_view import ClusterState, look
+from ottla.cli.cluster_view import ClusterState, fetch_state
 from ottla.client import Admin
 from ottla.errors import KafkaError
 from ottla.testing.broker import BrokerFailed
 from ottla.testing.cluster import LocalCluster
 
 HELP: Final = "kill N, start N, stop N, pause N, resume N, quit"
-LOOK_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 """The interval between polls of the cluster."""
-ANSWER_S: Final = 2.0
+POLL_TIMEOUT_S: Final = 2.0
 """The timeout of a poll, after which the next broker is tried."""
 
 
@@ -37,11 +37,11 @@ class Prompt:
 
     def __init__(self, cluster: LocalCluster, quit_: Callable[[], None]) -> None:
         self.typed = ""
-        self.said = HELP
+        self.message = HELP
         self._cluster = cluster
         self._quit = quit_
 
-    async def obey(self, line: str) -> None:
+    async def execute(self, line: str) -> None:
         """Execute one command."""
         verb, _, name = line.strip().lower().partition(" ")
         if verb in ("quit", "exit", "q"):
@@ -64,20 +64,20 @@ class Prompt:
             }
         )
         if verb not in acts:
-            self.said = HELP if not verb else f"{line.strip()}? {HELP}"
+            self.message = HELP if not verb else f"{line.strip()}? {HELP}"
             return
         act, needs_running, done = acts[verb]
         assert node is not None
         if node.is_running is not needs_running:
-            self.said = f"node {name} {'is already running' if node.is_running else 'is not running'}"
+            self.message = f"node {name} {'is already running' if node.is_running else 'is not running'}"
             return
-        self.said = f"{verb} {name} ..."
+        self.message = f"{verb} {name} ..."
         try:
             await trio.to_thread.run_sync(act)
         except BrokerFailed as error:
-            self.said = str(error)
+            self.message = str(error)
         else:
-            self.said = f"{done} {name}"
+            self.message = f"{done} {name}"
 
 
 def _nothing() -> tuple[Callable[[], object], bool, str]:
@@ -117,38 +117,38 @@ async def _serve(cluster: LocalCluster, console: Console) -> None:
         async def watch() -> None:
             nonlocal state
             while True:
-                state = await _look_at(cluster) or state
-                await trio.sleep(LOOK_S)
+                state = await _poll(cluster) or state
+                await trio.sleep(POLL_INTERVAL_S)
 
         nursery.start_soon(watch)
         if not sys.stdin.isatty() or not console.is_terminal:
-            await _obey_lines(cluster, prompt, console)
+            await _execute_lines(cluster, prompt, console)
             return
         with _keys(), Live(console=console, auto_refresh=False) as live:
             nursery.start_soon(_read_keys, prompt)
             while True:
                 rows = _table(cluster, state)
-                live.update(Group(rows, Text(prompt.said, style="dim"), Text(f"> {prompt.typed}")), refresh=True)
+                live.update(Group(rows, Text(prompt.message, style="dim"), Text(f"> {prompt.typed}")), refresh=True)
                 await trio.sleep(0.1)
 
 
-async def _obey_lines(cluster: LocalCluster, prompt: Prompt, console: Console) -> None:
+async def _execute_lines(cluster: LocalCluster, prompt: Prompt, console: Console) -> None:
     """Execute commands from a pipe, one per line. The cluster keeps running after the end of input."""
-    console.print(_table(cluster, await _look_at(cluster) or ClusterState()))
+    console.print(_table(cluster, await _poll(cluster) or ClusterState()))
     while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
-        await prompt.obey(line)
-        console.print(prompt.said)
-        console.print(_table(cluster, await _look_at(cluster) or ClusterState()))
+        await prompt.execute(line)
+        console.print(prompt.message)
+        console.print(_table(cluster, await _poll(cluster) or ClusterState()))
     await trio.sleep_forever()
 
 
-async def _look_at(cluster: LocalCluster) -> ClusterState | None:
+async def _poll(cluster: LocalCluster) -> ClusterState | None:
     """Fetch the cluster state from the first broker that responds, or return None."""
     for node in cluster.nodes.values():
         if node.is_running:
-            with contextlib.suppress(KafkaError, OSError, BaseExceptionGroup), trio.move_on_after(ANSWER_S):
+            with contextlib.suppress(KafkaError, OSError, BaseExceptionGroup), trio.move_on_after(POLL_TIMEOUT_S):
                 async with Admin(node.bootstrap_servers, security_protocol="PLAINTEXT") as admin:
-                    return await look(admin)
+                    return await fetch_state(admin)
     return None
 
 
@@ -187,7 +187,7 @@ async def _read_keys(prompt: Prompt) -> None:
         for key in os.read(sys.stdin.fileno(), 100).decode(errors="ignore"):
             if key in "\r\n":
                 line, prompt.typed = prompt.typed, ""
-                await prompt.obey(line)
+                await prompt.execute(line)
             elif key in "\x7f\b":
                 prompt.typed = prompt.typed[:-1]
             elif key.isprintable():

@@ -41,7 +41,7 @@ class ClusterState:
     """The number of partitions without a leader."""
 
 
-async def look(admin: Admin) -> ClusterState:
+async def fetch_state(admin: Admin) -> ClusterState:
     """Fetch the state of a cluster, or raise `KafkaError`."""
     network = admin.network
     await network.refresh(None)

@@ -41,7 +41,7 @@ def _serve(texts: dict[str, str], found: Any, files: list[Path]) -> None:
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", level=logging.INFO)
     logging.getLogger("httpx").setLevel(logging.WARNING)  # at INFO it logs every request
 
-    def say(address: str) -> None:
+    def announce(address: str) -> None:
         print(f"connect worker listening on {address}", flush=True)
 
     async def main() -> None:
@@ -51,20 +51,20 @@ def _serve(texts: dict[str, str], found: Any, files: list[Path]) -> None:
         async with open_admin(settings.consumer_settings()) as admin:
             await reach(admin.network, settings.config.bootstrap_servers, timeout_ms=REACH_TIMEOUT_MS)
         connectors = [] if settings.config.group_id else list(found.connectors.values())
-        await run(settings, connectors, files=files, on_ready=say)
+        await run(settings, connectors, files=files, on_ready=announce)
 
     try:
         trio.run(main)
     except BaseExceptionGroup as group:
-        refused = group.subgroup((InvalidConfig, RestError))
-        if refused is None:
+        rejected = group.subgroup((InvalidConfig, RestError))
+        if rejected is None:
             raise
-        _refuse(refused)
+        _reject(rejected)
     except (InvalidConfig, RestError) as error:
-        _refuse(error)
+        _reject(error)
 
 
-def _refuse(error: BaseException) -> None:
+def _reject(error: BaseException) -> None:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     raise typer.BadParameter(str(error)) from error
@@ -300,11 +300,11 @@ def replay(
 
     parts, settings = _parts(*_chosen(words, connector, url), bootstrap_server)
 
-    def tell(letter: DeadLetter, error: Exception) -> None:
+    def report(letter: DeadLetter, error: Exception) -> None:
         print(f"{letter.topic}-{letter.partition}@{letter.offset} failed again: {error}", file=sys.stderr)
 
     async def main() -> tuple[int, int]:
-        return await send_again(parts, settings.consumer_settings(), settings.producer_settings(), on_failure=tell)
+        return await send_again(parts, settings.consumer_settings(), settings.producer_settings(), on_failure=report)
 
     try:
         arrived, failed = trio.run(main)

@@ -51,10 +51,10 @@ def console(
     if not ip_address(listener.getsockname()[0]).is_loopback:
         print("ottla: the console has no login, and other machines can reach it", file=sys.stderr)
 
-    def say(address: str) -> None:
+    def announce(address: str) -> None:
         print(f"console listening on {address}", flush=True)
 
     options = Options(
         read_only=read_only, connect=connect, registry=registry, allowed_hosts=[host, *(allow_host or ())]
     )
-    trio.run(lambda: run(bootstrap_server, options, listener=listener, on_ready=say))
+    trio.run(lambda: run(bootstrap_server, options, listener=listener, on_ready=announce))

@@ -22,8 +22,8 @@ from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(add_completion=False)
 POLL_MS = 200
-RECORDS_A_POLL = 500
-PATIENCE_MS = 2_000
+RECORDS_PER_POLL = 500
+REPORT_AFTER_MS = 2_000
 """The time for which a broker or topic may be unavailable before that is reported."""
 
 
@@ -45,7 +45,9 @@ def consume(
     ] = False,
     partition: Annotated[int | None, typer.Option("--partition", "-p", help="Read only this partition.", min=0)] = None,
     offset: Annotated[int | None, typer.Option("--offset", "-o", help="Start here; needs --partition.", min=0)] = None,
-    max_messages: Annotated[int | None, typer.Option("--max-messages", "-n", help="Stop after N records.", min=0)] = None,
+    max_messages: Annotated[
+        int | None, typer.Option("--max-messages", "-n", help="Stop after N records.", min=0)
+    ] = None,
     timeout_ms: Annotated[
         int | None, typer.Option("--timeout-ms", help="Stop after this idle time. Default: never.", min=0)
     ] = None,
@@ -110,11 +112,11 @@ async def _read(
     """Read until the count or the idle timeout is reached. Report persistent errors on standard error."""
     left = count_max
     idle_since = trouble_since = anyio.current_time()
-    said: str | None = None
+    reported: str | None = None
     while left is None or left > 0:
         wait_ms = POLL_MS if idle_ms_max is None else min(POLL_MS, idle_ms_max)
         records = await consumer.poll(
-            wait_ms, max_records=RECORDS_A_POLL if left is None else min(left, RECORDS_A_POLL)
+            wait_ms, max_records=RECORDS_PER_POLL if left is None else min(left, RECORDS_PER_POLL)
         )
         try:
             for record in records:
@@ -124,7 +126,7 @@ async def _read(
             for record in reversed(records):  # do not commit them, so that they are redelivered
                 consumer.seek(TopicPartition(record.topic, record.partition), record.offset)
             raise
-        if not records and _has_left(sys.stdout.fileno()):
+        if not records and _is_pipe_closed(sys.stdout.fileno()):
             raise BrokenPipeError
         if left is not None:
             left -= len(records)
@@ -136,13 +138,13 @@ async def _read(
                 raise trouble
             return
         if trouble is None:
-            trouble_since, said = now, None
-        elif now - trouble_since >= PATIENCE_MS / 1000:
+            trouble_since, reported = now, None
+        elif now - trouble_since >= REPORT_AFTER_MS / 1000:
             if trouble.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
                 raise trouble
-            if said is None:
-                said = str(trouble)
-                print(f"ottla: {said}; trying again", file=sys.stderr)
+            if reported is None:
+                reported = str(trouble)
+                print(f"ottla: {reported}; trying again", file=sys.stderr)
 
 
 def _is_reading(consumer: Consumer) -> bool:
@@ -152,7 +154,7 @@ def _is_reading(consumer: Consumer) -> bool:
     return has_joined and all(consumer.position(partition) is not None for partition in assigned)
 
 
-def _has_left(pipe: int) -> bool:
+def _is_pipe_closed(pipe: int) -> bool:
     """Return whether the reader has closed the output pipe, as `| head -1` does after its line."""
     poll = select.poll()
     poll.register(pipe, 0)

@@ -35,8 +35,8 @@ GROUPS = {"recommendations": 3, "billing": 2}
 SETTINGS = {"group.initial.rebalance.delay.ms": "0"}
 """By default, a new group waits three seconds for more members."""
 VIEW_INTERVAL_SECONDS = 0.25
-RECORDS_A_POLL = 2_000
-RECORDS_A_TURN = 500
+RECORDS_PER_POLL = 2_000
+RECORDS_PER_CHECKPOINT = 500
 WRITING_S = 3.0
 """How long the producers write if no record count is given."""
 HEARTBEAT_INTERVAL_MS = 300
@@ -101,9 +101,7 @@ def demo(
         for topic, path in logs.items():
             _check_log(path)
             if (found := line_count(path)) < counts[topic]:
-                raise typer.BadParameter(
-                    f"{path} has {found} lines, not {counts[topic]}; delete it to regenerate it"
-                )
+                raise typer.BadParameter(f"{path} has {found} lines, not {counts[topic]}; delete it to regenerate it")
         began = time.perf_counter()
         try:
             broker = stack.enter_context(EmbeddedBroker(data_dir=directory / "broker", settings=SETTINGS))
@@ -113,8 +111,8 @@ def demo(
         start_ms = (time.perf_counter() - began) * 1000
         if not as_json:
             console.print(f"A broker serves {broker.bootstrap_servers} after {start_ms:.0f} ms.")
-        is_told = clicks is not None or payments is not None
-        progress = Progress(expected=counts, writing_s_max=float("inf") if is_told else WRITING_S)
+        has_counts = clicks is not None or payments is not None
+        progress = Progress(expected=counts, writing_s_max=float("inf") if has_counts else WRITING_S)
 
         async def main() -> None:
             await _run(progress, broker.bootstrap_servers, logs, console if console.is_terminal else None)
@@ -185,7 +183,7 @@ async def _produce(progress: Progress, servers: str, topic: str, path: Path) -> 
             user = line.split(b'"', 4)[3]  # ten times faster than parsing the JSON
             pending.append(await producer.send(topic, line, key=user))
             progress.sent[topic] = count
-            if count % RECORDS_A_TURN == 0:
+            if count % RECORDS_PER_CHECKPOINT == 0:
                 await anyio.lowlevel.checkpoint()
                 await settle()
                 if progress.elapsed_s > progress.writing_s_max:
@@ -216,7 +214,7 @@ async def _consume(progress: Progress, servers: str, group_id: str, number: int)
     ) as consumer:
         await consumer.subscribe(list(TOPICS))
         while not progress.read_all():
-            records = await consumer.poll(100, max_records=RECORDS_A_POLL)
+            records = await consumer.poll(100, max_records=RECORDS_PER_POLL)
             # faster than one by one
             lines = json.loads(b"[%b]" % b",".join([record.value or b"{}" for record in records]))
             for record, line in zip(records, lines, strict=True):
@@ -228,16 +226,16 @@ async def _consume(progress: Progress, servers: str, group_id: str, number: int)
 
 
 async def _view(progress: Progress, console: Console) -> None:
-    with Live(_picture(progress), console=console, auto_refresh=False) as live:
+    with Live(_render(progress), console=console, auto_refresh=False) as live:
         try:
             while True:
                 await anyio.sleep(VIEW_INTERVAL_SECONDS)
-                live.update(_picture(progress), refresh=True)
+                live.update(_render(progress), refresh=True)
         finally:
-            live.update(_picture(progress), refresh=True)
+            live.update(_render(progress), refresh=True)
 
 
-def _picture(progress: Progress) -> Group:
+def _render(progress: Progress) -> Group:
     elapsed = progress.elapsed_s
     topics = Table(title="producers", title_justify="left", box=None)
     for column in ("topic", "partitions", "written", "records/s"):

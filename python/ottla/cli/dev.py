@@ -24,7 +24,7 @@ app = typer.Typer(add_completion=False)
 
 TOPIC: Final = "clicks"
 GROUP: Final = "sample-reader"
-RECORDS_A_SECOND: Final = 20
+RECORDS_PER_SECOND: Final = 20
 STOP_WITHIN_S: Final = 15
 START_WITHIN_S: Final = 120
 _CHILD: Final = "import ctypes; ctypes.CDLL(None).prctl(1, 15); from ottla.cli.entry import main; main()"
@@ -53,7 +53,7 @@ def _reserve(wanted: Sequence[int]) -> list[socket.socket]:
     return reserved
 
 
-class _Parts:
+class _Services:
     """The child processes, in this process group. They block Ctrl-C, and `stop` terminates them, the broker last."""
 
     def __init__(self, directory: Path) -> None:
@@ -125,7 +125,7 @@ def _run_samples(servers: str, stop: threading.Event) -> None:
             consumer.subscribe([TOPIC])
             clicks = cycle(click_lines())
             while not stop.wait(0.25):
-                for _ in range(round(RECORDS_A_SECOND / 4 * (1 + math.sin(time.monotonic() / 8) / 2))):
+                for _ in range(round(RECORDS_PER_SECOND / 4 * (1 + math.sin(time.monotonic() / 8) / 2))):
                     user, line = next(clicks)
                     producer.send(TOPIC, line.encode(), key=user.encode())
                 consumer.poll(10)
@@ -181,7 +181,7 @@ def dev(
         signal.signal(number, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="ottla-dev-") as temporary:
         directory, stop = Path(temporary), threading.Event()
-        parts, settings = _Parts(directory), directory / "worker.properties"
+        parts, settings = _Services(directory), directory / "worker.properties"
         sampler = threading.Thread(target=_run_samples, args=(servers, stop), daemon=True)
         try:
             # The console's first page needs only these two, so start them first.

@@ -13,7 +13,7 @@ class UnusableLine(ValueError):
 
 
 @dataclass(slots=True)
-class LineCutter:
+class LineSplitter:
     """A splitter of byte chunks into complete lines, without their LF or CRLF terminators."""
 
     _rest: bytearray = field(default_factory=bytearray)

@@ -21,7 +21,7 @@ import typer
 from ottla.cli.clients import REACH_TIMEOUT_MS, find_topic, reach
 from ottla.cli.completion import complete_topics
 from ottla.cli.interruption import Interruption
-from ottla.cli.lines import LineCutter, LineParser, UnusableLine
+from ottla.cli.lines import LineParser, LineSplitter, UnusableLine
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
 from ottla.cli.output import print_json, run
 from ottla.client import Compression, Delivery, Producer
@@ -30,9 +30,9 @@ from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(add_completion=False)
 READ_BYTES_MAX = 64 * 1024
-LINES_A_TURN = 100
+LINES_PER_CHECKPOINT = 100
 CHECK_INTERVAL_S = 0.25
-PATIENCE_S = 2.0
+REPORT_AFTER_S = 2.0
 """The time for which a record may be unacknowledged before that is reported."""
 PIPE_BYTES_MAX = 1024 * 1024
 COMPRESSIONS = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -84,7 +84,7 @@ def produce(
         null_marker=_typed(null_marker),
     )
     interruption = Interruption()
-    copying = Copying()
+    copier = LineCopier()
 
     async def main(source: BinaryIO) -> None:
         async with Producer(
@@ -106,20 +106,20 @@ def produce(
             reading = anyio.CancelScope()
             async with anyio.create_task_group() as tasks:
                 await tasks.start(interruption.watch, reading)
-                tasks.start_soon(copying.tend, producer.network, reading)
-                await copying.run(source, connect, send, reading)
-                await copying.finish(producer)
+                tasks.start_soon(copier.monitor, producer.network, reading)
+                await copier.run(source, connect, send, reading)
+                await copier.finish(producer)
                 tasks.cancel_scope.cancel()
 
     with ExitStack() as stack:
         source = stack.enter_context(file.open("rb")) if file else sys.stdin.buffer
         run(partial(main, source))
     if as_json:
-        print_json({"topic": topic, "records": copying.written})
-    elif copying.written if copying.failure else sys.stderr.isatty():
-        print(f"Wrote {copying.written} record{'' if copying.written == 1 else 's'} to {topic}.", file=sys.stderr)
-    if copying.failure is not None:
-        raise copying.failure
+        print_json({"topic": topic, "records": copier.written})
+    elif copier.written if copier.failure else sys.stderr.isatty():
+        print(f"Wrote {copier.written} record{'' if copier.written == 1 else 's'} to {topic}.", file=sys.stderr)
+    if copier.failure is not None:
+        raise copier.failure
     interruption.exit_if_any()
 
 
@@ -128,14 +128,14 @@ def _typed(text: str | None) -> bytes | None:
     return None if text is None else os.fsencode(text)
 
 
-class Copying:
+class LineCopier:
     """The copy of input lines to a topic. Lines already read are written, however the reading ends."""
 
     def __init__(self) -> None:
         self.written = 0
         self.failure: KafkaError | None = None
         self._lines = 0
-        self._cutter = LineCutter()
+        self._splitter = LineSplitter()
         self._pending: deque[Delivery] = deque()
         self._settling = anyio.Lock()
 
@@ -146,14 +146,14 @@ class Copying:
             with reading:
                 await connect()
                 is_connected = True
-                while data := await _some(source):
+                while data := await _read_some(source):
                     with anyio.CancelScope(shield=True):
-                        await self._send(self._cutter.feed(data), send)
+                        await self._send(self._splitter.feed(data), send)
             if reading.cancelled_caught and self.failure is None and (left := _left_in_pipe(source)):
                 if not is_connected:
                     await connect()
-                await self._send(self._cutter.feed(left), send)
-            await self._send(self._cutter.finish(), send)
+                await self._send(self._splitter.feed(left), send)
+            await self._send(self._splitter.finish(), send)
         except UnusableLine as error:
             self._fail(KafkaError(ErrorCode.INVALID_RECORD, f"line {self._lines + 1} {error}"))
         except KafkaError as error:
@@ -163,7 +163,7 @@ class Copying:
         for line in lines:
             self._pending.append(await send(line))
             self._lines += 1
-            if self._lines % LINES_A_TURN == 0:
+            if self._lines % LINES_PER_CHECKPOINT == 0:
                 await anyio.lowlevel.checkpoint()  # let full batches be sent
         await self._settle()
 
@@ -187,7 +187,7 @@ class Copying:
     def _fail(self, error: KafkaError) -> None:
         self.failure = self.failure or error
 
-    async def tend(self, network: Network, reading: anyio.CancelScope) -> None:
+    async def monitor(self, network: Network, reading: anyio.CancelScope) -> None:
         """Monitor deliveries in the background: stop reading after a rejected record, and report stalls."""
         before: tuple[Delivery, bool] | None = None
         since = anyio.current_time()
@@ -199,14 +199,14 @@ class Copying:
             now, waiting = anyio.current_time(), (self._pending[0], reading.cancel_called) if self._pending else None
             if waiting is None or waiting != before:
                 before, since = waiting, now
-            elif now - since >= PATIENCE_S:
+            elif now - since >= REPORT_AFTER_S:
                 reason = network.trouble or "no broker has acknowledged them"
                 next_step = "Ctrl-C discards them" if reading.cancel_called else "trying again"
                 print(f"ottla: {len(self._pending)} records wait: {reason}; {next_step}", file=sys.stderr)
                 since = float("inf")
 
 
-async def _some(source: BinaryIO) -> bytes:
+async def _read_some(source: BinaryIO) -> bytes:
     """Wait for input and return it, or b"" at the end. Regular files need no wait."""
     try:
         await anyio.wait_readable(source.fileno())

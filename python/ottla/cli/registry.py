@@ -36,12 +36,14 @@ def registry(
     from ottla.cli.clients import reach
     from ottla.client import Admin
 
-    def say(address: str) -> None:
+    def announce(address: str) -> None:
         print(f"schema registry listening on {address}", flush=True)
 
     async def main() -> None:
         async with Admin(bootstrap_server) as admin:
             await reach(admin.network, bootstrap_server, timeout_ms=REACH_TIMEOUT_MS)
-        await run(bootstrap_server, host=host, port=port, topic=topic, allowed_hosts=allow_host or (), on_ready=say)
+        await run(
+            bootstrap_server, host=host, port=port, topic=topic, allowed_hosts=allow_host or (), on_ready=announce
+        )
 
     trio.run(main)

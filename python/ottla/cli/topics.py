@@ -12,7 +12,7 @@ from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
 from ottla.cli.output import print_done, print_json, print_rows, run
 from ottla.client import NewTopic
 
-PATIENCE_MS = 2_000
+LIST_OFFSETS_RETRY_MS = 2_000
 """The time to retry a partition whose offsets cannot be listed."""
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="List, create, describe, grow and delete topics.")
 Name = Annotated[str, typer.Argument(help="The topic's name.", autocompletion=complete_topics)]
@@ -107,7 +107,7 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
             (topic,) = await admin.topics.describe([name])
             led = [TopicPartition(name, i) for i, p in topic.partitions.items() if p.leader_id >= 0]
             starts, no_starts = await admin.offsets.list_offsets_with_retries(
-                dict.fromkeys(led, EARLIEST), patience_ms=PATIENCE_MS
+                dict.fromkeys(led, EARLIEST), patience_ms=LIST_OFFSETS_RETRY_MS
             )
             ends, no_ends = await admin.offsets.list_offsets_with_retries(dict.fromkeys(starts, LATEST), patience_ms=0)
             errors = {at.partition: error.code.name for at, error in (no_starts | no_ends).items()}
