@@ -17,9 +17,9 @@ from ottla.client._admin.replicas import Reassignment
 from ottla.client._network.core.cluster import Broker, PartitionView, TopicView
 from ottla.console.health import of_group, of_topic
 from ottla.console.history import KEPT_MS, POINTS_MAX, Series
-from ottla.console.picture import Finding, GroupState, Picture, TopicState
 from ottla.console.server import application
 from ottla.console.site import Options, Site
+from ottla.console.snapshot import ClusterSnapshot, Finding, GroupState, TopicState
 
 ORDERS = TopicPartition("orders", 0)
 START_MS = 1_000_000
@@ -27,8 +27,8 @@ START_MS = 1_000_000
 
 def watched(committed: Callable[[int], int], member_id: Callable[[int], str] = lambda _: "m") -> Finding:
     """Return the worst finding after a minute. The partition has 1000 records, and gets 10 more per second."""
-    picture, group = Picture("host:1"), GroupState("g")
-    topic = picture.topics["orders"] = TopicState(TopicView("orders", None, False, {}))
+    snapshot, group = ClusterSnapshot("host:1"), GroupState("g")
+    topic = snapshot.topics["orders"] = TopicState(TopicView("orders", None, False, {}))
     for second in range(0, 61, 2):
         now_ms, end, at = START_MS + second * 1000, 1000 + second * 10, committed(second)
         members = (
@@ -56,7 +56,7 @@ def watched(committed: Callable[[int], int], member_id: Callable[[int], str] = l
         topic.on_ends({0: end}, now_ms)
         group.on_described(description, [lag], None, now_ms)
         group.waits_ms = {ORDERS: (end - at) * 100}
-    return of_group(picture, group, now_ms)[0]
+    return of_group(snapshot, group, now_ms)[0]
 
 
 @pytest.mark.parametrize(
@@ -90,16 +90,20 @@ def test_a_reset_that_is_seen_twice_in_a_millisecond_is_not_taken_for_a_consumer
             partition=ORDERS, committed=at, log_start_offset=0, log_end_offset=60, lag=60 - at, members=()
         )
         group.on_described(empty, [lag], None, now_ms)
-    assert of_group(Picture("host:1"), group, now_ms)[0].why == "It has no members."
+    assert of_group(ClusterSnapshot("host:1"), group, now_ms)[0].why == "It has no members."
 
 
 def test_each_missing_replica_has_its_own_cause() -> None:
-    picture = Picture("host:1", brokers={node: Broker(node, "host", node) for node in (1, 3, 4, 5)})
+    snapshot = ClusterSnapshot("host:1", brokers={node: Broker(node, "host", node) for node in (1, 3, 4, 5)})
     view = PartitionView(1, 0, replicas=(1, 2, 3, 4, 5), isr=(1,), offline_replicas=(2, 3))
-    picture.topics["orders"] = TopicState(TopicView("orders", None, False, {0: view}))
-    picture.degraded, picture.lost_ms, picture.sizes = {"orders": [0]}, {2: 1000}, {(ORDERS, 1): 900, (ORDERS, 4): 300}
-    picture.reassignments = {ORDERS: Reassignment(replicas=view.replicas, adding=(5,), removing=())}
-    assert [finding.why for finding in of_topic(picture, "orders", 8000)] == [
+    snapshot.topics["orders"] = TopicState(TopicView("orders", None, False, {0: view}))
+    snapshot.degraded, snapshot.lost_ms, snapshot.sizes = (
+        {"orders": [0]},
+        {2: 1000},
+        {(ORDERS, 1): 900, (ORDERS, 4): 300},
+    )
+    snapshot.reassignments = {ORDERS: Reassignment(replicas=view.replicas, adding=(5,), removing=())}
+    assert [finding.why for finding in of_topic(snapshot, "orders", 8000)] == [
         "Broker 2 is down or fenced. It left the cluster 7 s ago.",
         "The log directory on broker 3 is offline.",
         "Broker 4 runs but is out of sync: it has 300 B of the leader's 900 B.",
@@ -117,8 +121,8 @@ def test_a_series_keeps_half_an_hour_in_bounded_memory() -> None:
 
 def test_a_million_partitions_make_a_page_of_a_hundred_links() -> None:
     partitions = dict.fromkeys(range(1_000_000), PartitionView(1, 0, (1,), (1,), ()))
-    picture = Picture("host:1", topics={"huge": TopicState(TopicView("huge", None, False, partitions))})
-    offline: Any = SimpleNamespace(picture=picture)  # these pages must not query a broker
+    snapshot = ClusterSnapshot("host:1", topics={"huge": TopicState(TopicView("huge", None, False, partitions))})
+    offline: Any = SimpleNamespace(snapshot=snapshot)  # these pages must not query a broker
 
     async def get(path: str) -> str:
         transport = httpx.ASGITransport(application(Site(offline, offline, Options())))

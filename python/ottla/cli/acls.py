@@ -67,9 +67,7 @@ def resource_of(text: str) -> tuple[ResourceType, PatternType, str]:
 def list_acls(
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     user: Annotated[str | None, typer.Option("--user", help="Only the ACLs of this user.")] = None,
-    resource: Annotated[
-        str | None, typer.Option("--resource", help="Only ACLs that apply to topic:NAME, ...")
-    ] = None,
+    resource: Annotated[str | None, typer.Option("--resource", help="Only ACLs that apply to topic:NAME, ...")] = None,
     as_json: AsJson = False,
 ) -> None:
     """List ACLs.

@@ -45,9 +45,7 @@ def up(
     port: Annotated[
         int, typer.Option("--port", "-p", help="The first of consecutive broker ports. 0 picks free ones.")
     ] = 9092,
-    data_dir: Annotated[Path, typer.Option("--data-dir", "-d", help="The data directory.")] = Path(
-        "./ottla-cluster"
-    ),
+    data_dir: Annotated[Path, typer.Option("--data-dir", "-d", help="The data directory.")] = Path("./ottla-cluster"),
 ) -> None:
     """Start a cluster on this machine, show it live, and kill or start its brokers at a prompt.
 

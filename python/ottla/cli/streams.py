@@ -114,7 +114,9 @@ def reset(
     input_topic: Annotated[
         list[str] | None, typer.Option("--input-topic", help="Read this topic again. Repeatable; default: all.")
     ] = None,
-    to_latest: Annotated[bool, typer.Option("--to-latest", help="Reset to the latest offsets, not the earliest.")] = False,
+    to_latest: Annotated[
+        bool, typer.Option("--to-latest", help="Reset to the latest offsets, not the earliest.")
+    ] = False,
     state_dir: Annotated[
         Path | None, typer.Option("--state-dir", help="Delete the state in this directory of this machine too.")
     ] = None,

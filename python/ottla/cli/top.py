@@ -41,13 +41,13 @@ def top(
             is_single = once or as_json or not sys.stdout.isatty()
             watcher = Watcher(admin, bootstrap_server, is_thorough=is_single)
             if is_single:
-                await watcher.look()
+                await watcher.poll()
                 await anyio.sleep(interval)
-                await watcher.look()
+                await watcher.poll()
                 if as_json:
-                    print_json(as_dict(watcher.picture))
+                    print_json(as_dict(watcher.snapshot))
                 else:
-                    Console().print(screen(watcher.picture, height=50))
+                    Console().print(screen(watcher.snapshot, height=50))
                 return
             with Live(screen=True, auto_refresh=False) as live:
                 async with anyio.create_task_group() as tasks:
@@ -55,8 +55,8 @@ def top(
                     if sys.stdin.isatty():
                         tasks.start_soon(_cancel_on_q, tasks.cancel_scope)
                     while True:
-                        live.update(screen(watcher.picture, height=live.console.height), refresh=True)
-                        await anyio.sleep(min(interval, 1) if watcher.picture.seen_ms else 0.2)
+                        live.update(screen(watcher.snapshot, height=live.console.height), refresh=True)
+                        await anyio.sleep(min(interval, 1) if watcher.snapshot.seen_ms else 0.2)
 
     run(main)
 

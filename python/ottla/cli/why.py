@@ -13,10 +13,10 @@ from ottla.cli.clients import open_admin
 from ottla.cli.completion import complete_groups, complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_json, run
-from ottla.console.words import printable
+from ottla.console.formatting import printable
 
 if TYPE_CHECKING:
-    from ottla.console.picture import Finding, Picture
+    from ottla.console.snapshot import ClusterSnapshot, Finding
 
 SHORT_S: Final = 1.0
 LONG_S: Final = 7.0
@@ -30,11 +30,13 @@ Watch = Annotated[
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="Diagnose a problem, and suggest a fix.")
 
 
-def _watch(servers: str, seconds: float | None, *, topic: str | None = None, group: str | None = None) -> Picture:
+def _watch(
+    servers: str, seconds: float | None, *, topic: str | None = None, group: str | None = None
+) -> ClusterSnapshot:
     """Poll one topic, one group with its topics, or the whole cluster, at least twice."""
     from ottla.console.watch import Watcher
 
-    async def main() -> Picture:
+    async def main() -> ClusterSnapshot:
         async with open_admin(servers, topics=[topic] if topic else [], group=group) as admin:
             watcher = Watcher(admin, servers, is_thorough=True)
             if topic is not None:
@@ -44,20 +46,20 @@ def _watch(servers: str, seconds: float | None, *, topic: str | None = None, gro
                 lags = await admin.groups.lag(await admin.groups.describe(group))
                 read = {lag.partition.topic for lag in lags}
                 watcher = Watcher(admin, servers, topics=read, groups=[group], is_thorough=True)
-            await watcher.look()
-            is_late = any(g.lag_ms and g.state != "Empty" for g in watcher.picture.groups.values())
+            await watcher.poll()
+            is_late = any(g.lag_ms and g.state != "Empty" for g in watcher.snapshot.groups.values())
             watched_s = seconds if seconds is not None else LONG_S if is_late else SHORT_S
             for _ in range(max(1, round(watched_s))):
                 await anyio.sleep(min(1, watched_s))
-                await watcher.look()
-            return watcher.picture
+                await watcher.poll()
+            return watcher.snapshot
 
-    picture = run(main)
-    for part, error in picture.gaps.items():
+    snapshot = run(main)
+    for part, error in snapshot.gaps.items():
         print(f"ottla: could not read {part}: {error}", file=sys.stderr)
-    if group is not None and group not in picture.groups:
+    if group is not None and group not in snapshot.groups:
         raise typer.Exit(1)
-    return picture
+    return snapshot
 
 
 def _print(findings: list[Finding], *, as_json: bool, otherwise: str = "") -> None:
@@ -102,10 +104,10 @@ def topic(
     from ottla.console.health import of_topic
 
     topic_name, colon, index = name.partition(":")
-    picture = _watch(bootstrap_server, watch, topic=topic_name)
-    if colon and index not in map(str, picture.topics[topic_name].view.partitions):
+    snapshot = _watch(bootstrap_server, watch, topic=topic_name)
+    if colon and index not in map(str, snapshot.topics[topic_name].view.partitions):
         raise typer.BadParameter(f"{topic_name} has no partition {index!r}")
-    found = of_topic(picture, topic_name, picture.seen_ms, index=int(index) if colon else None)
+    found = of_topic(snapshot, topic_name, snapshot.seen_ms, index=int(index) if colon else None)
     _print(found, as_json=as_json, otherwise=f"Found nothing wrong with the replicas and transactions of {name}.")
 
 
@@ -115,6 +117,6 @@ def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, watch: Watch = None
 
     Example: ottla why cluster
     """
-    picture = _watch(bootstrap_server, watch)
-    checked = "the parts that could be read" if picture.gaps else "brokers, replicas, transactions and groups"
-    _print(picture.findings, as_json=as_json, otherwise=f"Found nothing wrong with {checked}.")
+    snapshot = _watch(bootstrap_server, watch)
+    checked = "the parts that could be read" if snapshot.gaps else "brokers, replicas, transactions and groups"
+    _print(snapshot.findings, as_json=as_json, otherwise=f"Found nothing wrong with {checked}.")

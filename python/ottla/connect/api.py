@@ -94,6 +94,7 @@ class Header:
         value: The value, which the header converter serializes.
         schema: The schema of the value, or `None` if it is schemaless.
     """
+
     key: str
     value: Any
     schema: Schema | None = None
@@ -237,6 +238,7 @@ class TaskContext(Protocol):
 
 class SourceContext(TaskContext, Protocol):
     """The context of a source task, like Kafka's `SourceTaskContext`."""
+
     @property
     def client_settings(self) -> Mapping[str, str] | None:
         """The task's producer settings, by their Kafka names. `None` in a preview, which must not write."""
@@ -288,6 +290,7 @@ class SourceContext(TaskContext, Protocol):
 
 class SinkContext(TaskContext, Protocol):
     """The context of a sink task, like Kafka's `SinkTaskContext`."""
+
     @property
     def assignment(self) -> frozenset[TopicPartition]:
         """The partitions assigned to this task."""

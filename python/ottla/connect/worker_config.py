@@ -55,7 +55,9 @@ class WorkerConfig:
     connector_client_config_override_policy: Annotated[
         str, Setting("Which client settings a connector may change: All, Allowlist, Principal or None.")
     ] = "All"
-    connector_client_config_override_allowlist: Annotated[tuple[str, ...], Setting("The settings that Allowlist permits.")] = ()
+    connector_client_config_override_allowlist: Annotated[
+        tuple[str, ...], Setting("The settings that Allowlist permits.")
+    ] = ()
     plugin_path: Annotated[tuple[str, ...], Setting("Folders with the modules that connectors may name.")] = ()
     allowed_paths: Annotated[
         tuple[str, ...],
@@ -67,9 +69,7 @@ class WorkerConfig:
     rest_extension_classes: Annotated[str, Setting("Java's extensions cannot be loaded.")] = ""
     task_restarts_max: Annotated[
         int,
-        Setting(
-            "Maximum consecutive automatic restarts of a failed task; 0: none.", name="ottla.task.restarts.max"
-        ),
+        Setting("Maximum consecutive automatic restarts of a failed task; 0: none.", name="ottla.task.restarts.max"),
     ] = 10
     task_restart_delay_ms: Annotated[
         int, Setting("The initial restart delay; it doubles.", name="ottla.task.restart.delay.ms", minimum=1)

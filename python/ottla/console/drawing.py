@@ -10,7 +10,7 @@ from typing import Final
 from ottla._common.member_events import MemberChange
 from ottla._protocol.messages.describe_groups import MemberEvent
 from ottla.console.history import KEPT_MS, Series
-from ottla.console.picture import GroupState
+from ottla.console.snapshot import GroupState
 
 SPARK_MS: Final = 120_000
 LANES_MAX: Final = 24

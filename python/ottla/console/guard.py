@@ -34,10 +34,10 @@ class Guard:
                 message["headers"] = [*message["headers"], *_HEADERS]
             await send(message)
 
-        refusal = self._refusal(scope["method"], Headers(scope=scope)) if scope["type"] == "http" else None
-        await (refusal or self._app)(scope, receive, send_with_headers)
+        rejection = self._rejection(scope["method"], Headers(scope=scope)) if scope["type"] == "http" else None
+        await (rejection or self._app)(scope, receive, send_with_headers)
 
-    def _refusal(self, method: str, headers: Headers) -> PlainTextResponse | None:
+    def _rejection(self, method: str, headers: Headers) -> PlainTextResponse | None:
         host, is_read = headers.get("host", "").lower(), method in ("GET", "HEAD")
         if not is_known_host(host, self._hosts):
             return PlainTextResponse("The console does not serve this host name. See --allow-host.\n", 403)

@@ -11,8 +11,8 @@ from ottla._common.member_events import MemberChange
 from ottla._common.topic_partition import TopicPartition
 from ottla._protocol.messages.describe_groups import MemberEvent
 from ottla.client import GroupDescription
-from ottla.console.picture import SEVERITIES, Finding, GroupState, OpenTransaction, Picture, Severity
-from ottla.console.words import counted, duration, number, printable, size, some
+from ottla.console.formatting import counted, duration, number, printable, size, some
+from ottla.console.snapshot import SEVERITIES, ClusterSnapshot, Finding, GroupState, OpenTransaction, Severity
 from ottla.errors import ErrorCode
 
 LATE_MS: Final = 30_000
@@ -45,34 +45,34 @@ def worst_first(findings: Iterable[Finding]) -> list[Finding]:
     return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
 
 
-def of_cluster(picture: Picture, now_ms: int) -> list[Finding]:
+def of_cluster(snapshot: ClusterSnapshot, now_ms: int) -> list[Finding]:
     """Return all findings that need attention. The groups' findings must already be computed."""
     found = [
-        *of_brokers(picture, now_ms),
-        *of_partitions(picture, picture.degraded, now_ms),
-        *(of_transaction(picture, transaction, now_ms) for transaction in picture.transactions.values()),
-        *(finding for group in picture.groups.values() for finding in group.findings if finding.group is not None),
+        *of_brokers(snapshot, now_ms),
+        *of_partitions(snapshot, snapshot.degraded, now_ms),
+        *(of_transaction(snapshot, transaction, now_ms) for transaction in snapshot.transactions.values()),
+        *(finding for group in snapshot.groups.values() for finding in group.findings if finding.group is not None),
     ]
     return worst_first(finding for finding in found if finding.severity in ("bad", "warning"))
 
 
-def of_topic(picture: Picture, name: str, now_ms: int, *, index: int | None = None) -> list[Finding]:
+def of_topic(snapshot: ClusterSnapshot, name: str, now_ms: int, *, index: int | None = None) -> list[Finding]:
     """Return the findings for the replicas and open transactions of a topic, or of one of its partitions."""
     found = list(
-        of_partitions(picture, {name: [i for i in picture.degraded.get(name, ()) if index in (None, i)]}, now_ms)
+        of_partitions(snapshot, {name: [i for i in snapshot.degraded.get(name, ()) if index in (None, i)]}, now_ms)
     )
-    for partition, transaction in picture.transactions.items():
+    for partition, transaction in snapshot.transactions.items():
         if partition.topic == name and index in (None, partition.partition):
-            found.append(of_transaction(picture, transaction, now_ms))
+            found.append(of_transaction(snapshot, transaction, now_ms))
     return worst_first(found)
 
 
-def of_brokers(picture: Picture, now_ms: int) -> Iterator[Finding]:
+def of_brokers(snapshot: ClusterSnapshot, now_ms: int) -> Iterator[Finding]:
     """Yield findings for unresponsive brokers, offline or full disks, and lagging controllers."""
-    for broker_id, error in picture.silent.items():
+    for broker_id, error in snapshot.unresponsive.items():
         remedy = "Check the process, and whether its advertised.listeners can be reached from here."
         yield Finding("bad", f"Broker {broker_id} does not respond", f"The cluster lists it, but {error}.", remedy)
-    for broker_id, directories in picture.log_dirs.items():
+    for broker_id, directories in snapshot.log_dirs.items():
         for disk in directories:
             name = f"Log directory {disk.log_dir} of broker {broker_id}"
             if disk.error_code is not ErrorCode.NONE:
@@ -81,7 +81,7 @@ def of_brokers(picture: Picture, now_ms: int) -> Iterator[Finding]:
             elif 0 <= disk.usable_bytes < disk.total_bytes * (1 - DISK_FULL_SHARE):
                 why = f"{size(disk.usable_bytes)} of {size(disk.total_bytes)} are free."
                 yield Finding("warning", f"{name} is nearly full", why, "Lower the retention of the largest topics.")
-    if (quorum := picture.quorum) is not None:
+    if (quorum := snapshot.quorum) is not None:
         newest_ms = max((voter.last_fetch_ms for voter in quorum.voters), default=now_ms)
         for voter in quorum.voters:
             behind, heard_ms = quorum.high_watermark - voter.log_end_offset, voter.last_fetch_ms
@@ -92,15 +92,15 @@ def of_brokers(picture: Picture, now_ms: int) -> Iterator[Finding]:
                 yield Finding("warning", f"Controller {voter.node_id} is behind", why, remedy)
 
 
-def of_partitions(picture: Picture, degraded: Mapping[str, Iterable[int]], now_ms: int) -> Iterator[Finding]:
+def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int]], now_ms: int) -> Iterator[Finding]:
     """Yield one finding per cause and broker, covering all affected partitions."""
     causes: dict[tuple[bool, str, int], list[TopicPartition]] = {}
     for name, indexes in degraded.items():
         for index in indexes:
-            partition, view = TopicPartition(name, index), picture.topics[name].view.partitions[index]
-            is_offline, moving = view.leader_id not in picture.brokers, picture.reassignments.get(partition)
+            partition, view = TopicPartition(name, index), snapshot.topics[name].view.partitions[index]
+            is_offline, moving = view.leader_id not in snapshot.brokers, snapshot.reassignments.get(partition)
             for replica in view.replicas:
-                if replica not in picture.brokers:
+                if replica not in snapshot.brokers:
                     cause = "down"
                 elif replica in view.offline_replicas:
                     cause = "disk"
@@ -110,9 +110,9 @@ def of_partitions(picture: Picture, degraded: Mapping[str, Iterable[int]], now_m
                     cause = "moving" if moving is not None and replica in moving.adding else "slow"
                 causes.setdefault((is_offline, cause, replica), []).append(partition)
     for (is_offline, cause, broker_id), partitions in causes.items():
-        copies = [picture.copied(partition, broker_id) for partition in partitions]
+        copies = [snapshot.copied(partition, broker_id) for partition in partitions]
         has = f"{size(sum(done for done, _ in copies))} of the leader's {size(sum(total for _, total in copies))}"
-        lost_ms = picture.lost_ms.get(broker_id)
+        lost_ms = snapshot.lost_ms.get(broker_id)
         since = "" if lost_ms is None else f" It left the cluster {duration(now_ms - lost_ms)} ago."
         why, remedy = {
             "down": (f"Broker {broker_id} is down or fenced.{since}", "Start it again, or reassign its replicas."),
@@ -131,7 +131,7 @@ def of_partitions(picture: Picture, degraded: Mapping[str, Iterable[int]], now_m
         yield Finding(severity, what, why, remedy, topic=partitions[0].topic)
 
 
-def of_transaction(picture: Picture, transaction: OpenTransaction, now_ms: int) -> Finding:
+def of_transaction(snapshot: ClusterSnapshot, transaction: OpenTransaction, now_ms: int) -> Finding:
     """Explain a stuck last stable offset: the producer, the transaction's age, and the command that aborts it."""
     producer, known, age_ms = transaction.producer, transaction.known_as, now_ms - transaction.since_ms
     partition, start = producer.partition, producer.transaction_start_offset
@@ -149,7 +149,7 @@ def of_transaction(picture: Picture, transaction: OpenTransaction, now_ms: int) 
         remedy = f"It times out in {duration(known.timeout_ms - age_ms)}. This aborts it now, and fences the producer:"
         verb, target = ["fence"], known.transactional_id
     targets = ["--", target] if target.startswith("-") else [target]
-    command = shlex.join(["ottla", "transactions", *verb, "-b", picture.servers, *targets])
+    command = shlex.join(["ottla", "transactions", *verb, "-b", snapshot.servers, *targets])
     return Finding(severity, what, f"{why}, so {blocked}.", remedy, command, topic=partition.topic)
 
 
@@ -167,20 +167,20 @@ def describe_event(event: MemberEvent) -> str:
     return texts.get(event.change, event.change) + (f' ("{event.reason}")' if is_telling else "")
 
 
-def of_group(picture: Picture, group: GroupState, now_ms: int) -> list[Finding]:
+def of_group(snapshot: ClusterSnapshot, group: GroupState, now_ms: int) -> list[Finding]:
     """Explain why a group lags, is stuck or keeps rebalancing."""
     if group.description is None:
         return []
-    lagging = list(_of_lag(picture, group, group.description))
+    lagging = list(_of_lag(snapshot, group, group.description))
     own = [*lagging, *_of_membership(group, group.description, now_ms)]
     found = [replace(finding, group=group.group_id) for finding in own]
     for lag in group.lags:
-        transaction = picture.transactions.get(lag.partition)
+        transaction = snapshot.transactions.get(lag.partition)
         if transaction is not None and (lag.committed or 0) <= (transaction.producer.transaction_start_offset or 0):
-            found.insert(0, of_transaction(picture, transaction, now_ms))
+            found.insert(0, of_transaction(snapshot, transaction, now_ms))
     topics = {lag.partition.topic for lag in group.lags} | {t for m in group.description.members for t in m.topics}
-    degraded = {name: picture.degraded[name] for name in sorted(topics & picture.degraded.keys())}
-    found += [finding for finding in of_partitions(picture, degraded, now_ms) if finding.severity == "bad"]
+    degraded = {name: snapshot.degraded[name] for name in sorted(topics & snapshot.degraded.keys())}
+    found += [finding for finding in of_partitions(snapshot, degraded, now_ms) if finding.severity == "bad"]
     if not lagging and all(finding.severity == "note" for finding in found):
         behind = f"It is {counted(group.lag, 'record')} and {duration(group.lag_ms)} behind."
         why = behind if group.lag else "It has no lag." if group.known_lag == 0 else "It has no offsets."
@@ -217,7 +217,7 @@ def _of_membership(group: GroupState, description: GroupDescription, now_ms: int
         yield Finding("note", f"Group {name} has idle members: {some(idle)}", why, "Add partitions, or stop them.")
 
 
-def _of_lag(picture: Picture, group: GroupState, description: GroupDescription) -> Iterator[Finding]:
+def _of_lag(snapshot: ClusterSnapshot, group: GroupState, description: GroupDescription) -> Iterator[Finding]:
     name, total, lags = group.group_id, group.lag, group.lags
     if lost := [lag.partition for lag in lags if lag.committed is not None and lag.committed < lag.log_start_offset]:
         why = "They were deleted before the group read them. Its consumers continue by auto.offset.reset."
@@ -236,19 +236,21 @@ def _of_lag(picture: Picture, group: GroupState, description: GroupDescription) 
     elif group.lag_ms is None:
         yield Finding("note", behind, "Their age is not known: they have no timestamps, or may not be read from here.")
     elif group.lag_ms > LAG_EXPLAINED_MS:
-        for finding in _of_slow_readers(picture, group, description, behind):
+        for finding in _of_slow_readers(snapshot, group, description, behind):
             yield finding if group.lag_ms > LAG_ALARMING_MS else replace(finding, severity="note")
 
 
 def _of_slow_readers(
-    picture: Picture, group: GroupState, description: GroupDescription, behind: str
+    snapshot: ClusterSnapshot, group: GroupState, description: GroupDescription, behind: str
 ) -> Iterator[Finding]:
     total, lags = group.lag, group.lags
     late = [lag for lag in lags if group.waits_ms.get(lag.partition, 0) > LAG_EXPLAINED_MS]
     stuck = [lag for lag in late if group.seen_ms - group.committed_ms[lag.partition] >= STUCK_MS]
     trend, largest = group.lag_history.trend(), max(lags, key=lambda lag: lag.lag or 0)
     if trend < 0:
-        why = f"It catches up by {number(-trend)} records per second, and needs about {duration(total / -trend * 1000)}."
+        why = (
+            f"It catches up by {number(-trend)} records per second, and needs about {duration(total / -trend * 1000)}."
+        )
         yield Finding("note", behind, why)
     elif stuck:
         places = some([lag.partition for lag in stuck])
@@ -265,7 +267,7 @@ def _of_slow_readers(
         yield Finding("warning", behind, why, "Check whether that member is slow, or a few keys have most records.")
     else:
         written = sum(
-            picture.topics[t].rate.last for t in {lag.partition.topic for lag in lags} & picture.topics.keys()
+            snapshot.topics[t].rate.last for t in {lag.partition.topic for lag in lags} & snapshot.topics.keys()
         )
         why = f"Producers write {number(written)} records per second, and it reads {number(max(0, written - trend))}."
         has_room = len(lags) > len(description.members) or group.kind == "share"

@@ -21,9 +21,9 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from ottla.client import Admin
-from ottla.console import drawing, health, markup, words
+from ottla.console import drawing, formatting, health, markup
 from ottla.console.filters import BadInput
-from ottla.console.picture import Picture
+from ottla.console.snapshot import ClusterSnapshot
 from ottla.console.watch import Watcher, now_ms
 from ottla.errors import ErrorCode, KafkaError
 
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 STATIC: Final = Path(__file__).with_name("static")
 PAGE_TIMEOUT_S: Final = 10.0
 CHANGE_TIMEOUT_S: Final = 60.0
-ASKING_MAX: Final = 4
+REQUESTS_MAX: Final = 4
 """The maximum number of pages that query brokers concurrently. Others wait."""
-ROWS_A_PAGE: Final = 100
+ROWS_PER_PAGE: Final = 100
 _MISSING: Final = (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
 Handler = Callable[["Site", Request], Awaitable[Response]]
@@ -74,11 +74,11 @@ class Site:
     admin: Admin
     watcher: Watcher
     options: Options
-    _asking: anyio.Semaphore = field(default_factory=lambda: anyio.Semaphore(ASKING_MAX))
+    _request_slots: anyio.Semaphore = field(default_factory=lambda: anyio.Semaphore(REQUESTS_MAX))
 
     @property
-    def picture(self) -> Picture:
-        return self.watcher.picture
+    def snapshot(self) -> ClusterSnapshot:
+        return self.watcher.snapshot
 
     @cached_property
     def templates(self) -> jinja2.Environment:
@@ -88,25 +88,27 @@ class Site:
         )
         made.globals |= {
             "options": self.options,
-            "picture": self.picture,
+            "snapshot": self.snapshot,
             "assets": max(int(path.stat().st_mtime) for path in STATIC.iterdir()),
         }
         for function in (
-            words.size,
-            words.number,
-            words.duration,
-            words.counted,
-            words.some,
+            formatting.size,
+            formatting.number,
+            formatting.duration,
+            formatting.counted,
+            formatting.some,
             markup.line,
             markup.block,
-            words.short_name,
+            formatting.short_name,
             drawing.plot_data,
             drawing.spark_points,
             health.describe_event,
             segment,
         ):
             made.filters[function.__name__] = function
-        made.filters["ago"] = lambda at_ms: f"{words.duration(now_ms() - at_ms)} ago" if at_ms else words.UNKNOWN
+        made.filters["ago"] = lambda at_ms: (
+            f"{formatting.duration(now_ms() - at_ms)} ago" if at_ms else formatting.UNKNOWN
+        )
         return made
 
     def page(self, request: Request, template: str, *, status: int = 200, **values: Any) -> Response:
@@ -149,11 +151,11 @@ class Site:
             return self.done(request, message, status=status)
         return self.page(request, "error.html", status=status, failure=message, code=status)
 
-    def asking(self) -> anyio.Semaphore:
+    def request_slot(self) -> anyio.Semaphore:
         """Return the semaphore for broker requests. Raise `PageError` if the cluster is known to be down."""
-        if self.picture.trouble is not None:
+        if self.snapshot.trouble is not None:
             raise PageError(503, "The cluster does not respond.")
-        return self._asking
+        return self._request_slots
 
     @cached_property
     def _http(self) -> httpx.AsyncClient:  # noqa: TID251
@@ -181,7 +183,9 @@ class Site:
             raise PageError(502, f"{name} does not respond to {path} with JSON.") from error
         if not response.is_success:
             message = found.get("message") if isinstance(found, dict) else None
-            raise PageError(max(response.status_code, 400), str(message or f"{name} responded with status {response.status_code}."))
+            raise PageError(
+                max(response.status_code, 400), str(message or f"{name} responded with status {response.status_code}.")
+            )
         return found
 
 
@@ -231,6 +235,6 @@ def paged(request: Request, rows: Collection[Any], **keys: Callable[[Any], Any])
     wanted = request.query_params.get("sort", "")
     if (key := keys.get(wanted.removeprefix("-"))) is not None:
         rows = sorted(rows, key=key, reverse=wanted.startswith("-"))
-    pages = max(1, math.ceil(len(rows) / ROWS_A_PAGE))
+    pages = max(1, math.ceil(len(rows) / ROWS_PER_PAGE))
     page = min(max(1, integer(request.query_params, "page", 1)), pages)
-    return Rows(list(islice(rows, (page - 1) * ROWS_A_PAGE, page * ROWS_A_PAGE)), len(rows), page, pages)
+    return Rows(list(islice(rows, (page - 1) * ROWS_PER_PAGE, page * ROWS_PER_PAGE)), len(rows), page, pages)

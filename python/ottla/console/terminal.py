@@ -10,9 +10,9 @@ from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
+from ottla.console.formatting import counted, duration, number, printable, size
 from ottla.console.history import Series
-from ottla.console.picture import GroupState, Picture, TopicState
-from ottla.console.words import counted, duration, number, printable, size
+from ottla.console.snapshot import ClusterSnapshot, GroupState, TopicState
 
 FINDINGS_SHOWN: Final = 4
 BROKERS_SHOWN: Final = 6
@@ -21,13 +21,13 @@ _SPARK_STEPS: Final = 12
 _SPARK_STEP_MS: Final = 2500
 
 
-def _topics(picture: Picture) -> list[TopicState]:
-    shown = (topic for topic in picture.topics.values() if not topic.view.is_internal)
+def _topics(snapshot: ClusterSnapshot) -> list[TopicState]:
+    shown = (topic for topic in snapshot.topics.values() if not topic.view.is_internal)
     return sorted(shown, key=lambda topic: (-topic.rate.last, -(topic.size or 0)))
 
 
-def _groups(picture: Picture) -> list[GroupState]:
-    return sorted(picture.groups.values(), key=lambda group: -group.lag)
+def _groups(snapshot: ClusterSnapshot) -> list[GroupState]:
+    return sorted(snapshot.groups.values(), key=lambda group: -group.lag)
 
 
 def _spark(series: Series) -> str:
@@ -49,27 +49,27 @@ def _table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> Table:
     return table
 
 
-def screen(picture: Picture, *, height: int) -> Group:
+def screen(snapshot: ClusterSnapshot, *, height: int) -> Group:
     """Render the screen, with as many topics and groups as fit into `height` lines."""
-    topics, groups = _topics(picture), _groups(picture)
-    totals = f"{number(picture.rate.last)} records/s  {counted(len(topics), 'topic')}  {counted(len(groups), 'group')}"
-    lines = [(f"ottla top  {totals}  {picture.servers}", "bold")]
-    if picture.trouble is not None:
-        lines.append((f"The cluster does not respond: {picture.trouble}", "bold red"))
-    elif picture.gaps:
-        lines.append((f"Not up to date: {', '.join(picture.gaps)}", "yellow"))
-    elif picture.seen_ms and not picture.findings:
+    topics, groups = _topics(snapshot), _groups(snapshot)
+    totals = f"{number(snapshot.rate.last)} records/s  {counted(len(topics), 'topic')}  {counted(len(groups), 'group')}"
+    lines = [(f"ottla top  {totals}  {snapshot.servers}", "bold")]
+    if snapshot.trouble is not None:
+        lines.append((f"The cluster does not respond: {snapshot.trouble}", "bold red"))
+    elif snapshot.gaps:
+        lines.append((f"Not up to date: {', '.join(snapshot.gaps)}", "yellow"))
+    elif snapshot.seen_ms and not snapshot.findings:
         lines.append(("Healthy", "green"))
     lines += [
         (f"{f.what}. {f.why.splitlines()[0]}", "red" if f.severity == "bad" else "yellow")
-        for f in picture.findings[:FINDINGS_SHOWN]
+        for f in snapshot.findings[:FINDINGS_SHOWN]
     ]
     brokers = []
-    for node, broker in list(picture.brokers.items())[:BROKERS_SHOWN]:
-        trips = picture.round_trips.get(node, Series())
-        role = "controller" if picture.quorum is not None and picture.quorum.leader_id == node else "broker"
-        latency = "no response" if node in picture.silent else f"{number(trips.last)} ms"
-        counts = number(picture.leaders[node]), number(picture.replicas[node])
+    for node, broker in list(snapshot.brokers.items())[:BROKERS_SHOWN]:
+        trips = snapshot.round_trips.get(node, Series())
+        role = "controller" if snapshot.quorum is not None and snapshot.quorum.leader_id == node else "broker"
+        latency = "no response" if node in snapshot.unresponsive else f"{number(trips.last)} ms"
+        counts = number(snapshot.leaders[node]), number(snapshot.replicas[node])
         brokers.append((f"{node}  {broker.host}:{broker.port}", role, *counts, latency, _spark(trips)))
     room = max(2, height - len(lines) - len(brokers) - 6)
     groups = groups[: max(room // 2, room - len(topics))]
@@ -106,19 +106,19 @@ def screen(picture: Picture, *, height: int) -> Group:
     )
 
 
-def as_dict(picture: Picture) -> dict[str, Any]:
+def as_dict(snapshot: ClusterSnapshot) -> dict[str, Any]:
     """Return the screen's data for JSON output, with all rows."""
     return {
-        "records_per_second": picture.rate.last,
-        "controller_id": None if picture.quorum is None else picture.quorum.leader_id,
-        "brokers": [asdict(broker) | {"leaders": picture.leaders[node]} for node, broker in picture.brokers.items()],
+        "records_per_second": snapshot.rate.last,
+        "controller_id": None if snapshot.quorum is None else snapshot.quorum.leader_id,
+        "brokers": [asdict(broker) | {"leaders": snapshot.leaders[node]} for node, broker in snapshot.brokers.items()],
         "topics": [
             {"name": t.view.name, "records": t.records, "bytes": t.size, "records_per_second": t.rate.last}
-            for t in _topics(picture)
+            for t in _topics(snapshot)
         ],
         "groups": [
             {"name": g.group_id, "type": g.kind, "state": g.state, "lag": g.known_lag, "lag_ms": g.lag_ms}
-            for g in _groups(picture)
+            for g in _groups(snapshot)
         ],
-        "findings": [asdict(finding) for finding in picture.findings],
+        "findings": [asdict(finding) for finding in snapshot.findings],
     }

@@ -24,7 +24,7 @@ from ottla.client import EARLIEST, LATEST, MAX_TIMESTAMP, Admin, ProducerState
 from ottla.client.lowlevel import FETCH_VERSION_MAX, fetch, list_offsets
 from ottla.console import health
 from ottla.console.history import Series
-from ottla.console.picture import GroupState, OpenTransaction, Picture, TopicState
+from ottla.console.snapshot import ClusterSnapshot, GroupState, OpenTransaction, TopicState
 from ottla.errors import ErrorCode, KafkaError
 
 REQUEST_TIMEOUT_MS: Final = 5_000
@@ -36,10 +36,10 @@ SLOW_EVERY: Final = 5
 """Sizes and log start offsets are read in every fifth round."""
 GROUPS_FOR_S: Final = 1.0
 """The time budget per round for describing groups, least recently described first."""
-TIMESTAMPS_A_GROUP: Final = 4
+TIMESTAMPS_PER_GROUP: Final = 4
 TIMESTAMPS_IN_DETAIL: Final = 50
-LAST_WRITES_A_ROUND: Final = 500
-TRANSACTIONS_A_ROUND: Final = 20
+LAST_WRITES_PER_ROUND: Final = 500
+TRANSACTIONS_PER_ROUND: Final = 20
 
 
 def now_ms() -> int:
@@ -68,40 +68,40 @@ class Watcher:
         self._is_thorough = is_thorough
         self._admin, self._network = admin, admin.network
         self._topics, self._groups = topics, groups
-        self.picture = Picture(servers)
+        self.snapshot = ClusterSnapshot(servers)
         self._rounds = 0
         self._stable: dict[TopicPartition, int] = {}
         """The last stable offsets of the previous round."""
         self._explained_ms: dict[TopicPartition, int] = {}
-        self._asked_ms: dict[str, int] = {}
+        self._requested_ms: dict[str, int] = {}
 
     async def run(self, interval_s: float = INTERVAL_S) -> None:
         """Poll until cancelled. If the cluster is unreachable, record the error in `snapshot.trouble` and retry."""
         while True:
             began_s = anyio.current_time()
             try:
-                await self.look()
+                await self.poll()
             except (KafkaError, OSError) as error:
-                self.picture.trouble = str(error)
+                self.snapshot.trouble = str(error)
             pause_s = min(PAUSE_MAX_S, (anyio.current_time() - began_s) * PAUSE_FACTOR)
-            has_waited = self.picture.trouble or self.picture.silent or self._rounds == 1
+            has_waited = self.snapshot.trouble or self.snapshot.unresponsive or self._rounds == 1
             await anyio.sleep(interval_s / 2 if has_waited else max(interval_s, pause_s))
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Run one round, and record failed parts in `snapshot.gaps`. Raise `KafkaError` if metadata is unavailable."""
-        picture, gaps = self.picture, {}
-        await self.look_at_metadata()
-        picture.trouble = None
+        snapshot, gaps = self.snapshot, {}
+        await self.poll_metadata()
+        snapshot.trouble = None
         async with anyio.create_task_group() as tasks:
-            for broker_id in picture.brokers:
+            for broker_id in snapshot.brokers:
                 tasks.start_soon(self._measure_round_trip, broker_id)
         for name, step in (
-            ("offsets", self._look_at_offsets),
-            ("transactions", self._look_at_transactions),
-            ("groups", self._look_at_groups),
-            ("the quorum", self._look_at_quorum),
-            ("reassignments", self._look_at_reassignments),
-            ("log directories", self._look_at_log_dirs),
+            ("offsets", self._poll_offsets),
+            ("transactions", self._poll_transactions),
+            ("groups", self._poll_groups),
+            ("the quorum", self._poll_quorum),
+            ("reassignments", self._poll_reassignments),
+            ("log directories", self._poll_log_dirs),
         ):
             try:
                 await step()
@@ -109,31 +109,33 @@ class Watcher:
                 gaps[name] = str(error)
                 if error.retriable:
                     await self._network.refresh(())  # ends the round if the whole cluster is down
-        picture.gaps, picture.findings = gaps, health.of_cluster(picture, now_ms())
-        picture.seen_ms = now_ms()
+        snapshot.gaps, snapshot.findings = gaps, health.of_cluster(snapshot, now_ms())
+        snapshot.seen_ms = now_ms()
         self._rounds += 1
 
-    async def look_at_metadata(self) -> None:
+    async def poll_metadata(self) -> None:
         """Refresh brokers, topics and replicas, or raise `KafkaError`."""
         await self._network.refresh(self._topics)
-        picture, view = self.picture, self._network.view
-        lost_ms = dict.fromkeys(picture.brokers, now_ms()) | picture.lost_ms
-        picture.cluster_id, picture.brokers = view.cluster_id, dict(sorted(view.brokers.items()))
-        picture.lost_ms = {broker_id: at_ms for broker_id, at_ms in lost_ms.items() if broker_id not in view.brokers}
-        picture.silent = {broker_id: error for broker_id, error in picture.silent.items() if broker_id in view.brokers}
-        known, picture.topics = picture.topics, {}
-        picture.leaders, picture.replicas, picture.degraded = Counter(), Counter(), {}
+        snapshot, view = self.snapshot, self._network.view
+        lost_ms = dict.fromkeys(snapshot.brokers, now_ms()) | snapshot.lost_ms
+        snapshot.cluster_id, snapshot.brokers = view.cluster_id, dict(sorted(view.brokers.items()))
+        snapshot.lost_ms = {broker_id: at_ms for broker_id, at_ms in lost_ms.items() if broker_id not in view.brokers}
+        snapshot.unresponsive = {
+            broker_id: error for broker_id, error in snapshot.unresponsive.items() if broker_id in view.brokers
+        }
+        known, snapshot.topics = snapshot.topics, {}
+        snapshot.leaders, snapshot.replicas, snapshot.degraded = Counter(), Counter(), {}
         for name, topic in sorted(view.topics.items()):
             state = known.get(name)
             if state is None or state.view.topic_id != topic.topic_id:
                 state = TopicState(topic)
-            state.view, picture.topics[name] = topic, state
+            state.view, snapshot.topics[name] = topic, state
             for index, partition in topic.partitions.items():
-                picture.leaders[partition.leader_id] += 1
+                snapshot.leaders[partition.leader_id] += 1
                 for replica in partition.replicas:
-                    picture.replicas[replica] += 1
+                    snapshot.replicas[replica] += 1
                 if partition.leader_id not in view.brokers or len(partition.isr) < len(partition.replicas):
-                    picture.degraded.setdefault(name, []).append(index)
+                    snapshot.degraded.setdefault(name, []).append(index)
 
     async def _measure_round_trip(self, broker_id: int) -> None:
         """Time an empty Fetch, which takes the same path as a consumer's requests but reads nothing."""
@@ -142,10 +144,10 @@ class Watcher:
             began_s = time.perf_counter()
             await self._network.send(broker_id, ApiKey.FETCH, FetchRequest(), version_max=FETCH_VERSION_MAX)
         except KafkaError as error:
-            self.picture.silent[broker_id] = str(error)
+            self.snapshot.unresponsive[broker_id] = str(error)
         else:
-            self.picture.silent.pop(broker_id, None)
-            self.picture.round_trips.setdefault(broker_id, Series()).add(
+            self.snapshot.unresponsive.pop(broker_id, None)
+            self.snapshot.round_trips.setdefault(broker_id, Series()).add(
                 now_ms(), (time.perf_counter() - began_s) * 1000
             )
 
@@ -154,11 +156,11 @@ class Watcher:
             TopicPartition(topic.view.name, index)
             for topic in topics
             for index, partition in topic.view.partitions.items()
-            if partition.leader_id not in self.picture.silent
+            if partition.leader_id not in self.snapshot.unresponsive
         ]
 
-    async def _look_at_offsets(self) -> None:
-        topics, network = self.picture.topics, self._network
+    async def _poll_offsets(self) -> None:
+        topics, network = self.snapshot.topics, self._network
         ends: dict[str, dict[int, int]] = {}
         for (name, index), found in (await list_offsets(network, self._reachable(topics.values()), LATEST)).items():
             ends.setdefault(name, {})[index] = found.offset
@@ -169,27 +171,25 @@ class Watcher:
         for name, topic in topics.items():
             topic.on_ends(ends.get(name, {}), time_ms)
         if self._rounds:
-            self.picture.rate.add(time_ms, sum(t.rate.last for t in topics.values() if not t.view.is_internal))
-        unknown = islice((topics[name] for name in ends if topics[name].written_ms is None), LAST_WRITES_A_ROUND)
+            self.snapshot.rate.add(time_ms, sum(t.rate.last for t in topics.values() if not t.view.is_internal))
+        unknown = islice((topics[name] for name in ends if topics[name].written_ms is None), LAST_WRITES_PER_ROUND)
         for (name, _), found in (await list_offsets(network, self._reachable(unknown), MAX_TIMESTAMP)).items():
             topics[name].written_ms = max(topics[name].written_ms or 0, found.timestamp)
 
-    async def _look_at_transactions(self) -> None:
+    async def _poll_transactions(self) -> None:
         """Find stuck last stable offsets: unchanged between two rounds, and below the high watermark."""
-        picture, before = self.picture, self._stable
-        ends = {p: picture.topics[p.topic].ends.get(p.partition, 0) for p in self._reachable(picture.topics.values())}
+        snapshot, before = self.snapshot, self._stable
+        ends = {p: snapshot.topics[p.topic].ends.get(p.partition, 0) for p in self._reachable(snapshot.topics.values())}
         unsettled = [p for p, end in ends.items() if before.get(p, 0) != end]
         listed = await list_offsets(self._network, unsettled, LATEST, read_committed=True)
         self._stable = {p: at for p, at in before.items() if p in ends} | {p: at.offset for p, at in listed.items()}
-        standing = {p: self._explained_ms.get(p, 0) for p, at in listed.items() if before.get(p) == at.offset < ends[p]}
-        self._explained_ms = standing
-        picture.transactions = {p: known for p, known in picture.transactions.items() if p in standing}
-        for partition in sorted(standing, key=standing.__getitem__)[
-            : None if self._is_thorough else TRANSACTIONS_A_ROUND
-        ]:
-            standing[partition] = now_ms()
+        stuck = {p: self._explained_ms.get(p, 0) for p, at in listed.items() if before.get(p) == at.offset < ends[p]}
+        self._explained_ms = stuck
+        snapshot.transactions = {p: known for p, known in snapshot.transactions.items() if p in stuck}
+        for partition in sorted(stuck, key=stuck.__getitem__)[: None if self._is_thorough else TRANSACTIONS_PER_ROUND]:
+            stuck[partition] = now_ms()
             if (found := await self._open_transaction(partition, before[partition], ends[partition])) is not None:
-                picture.transactions[partition] = found
+                snapshot.transactions[partition] = found
 
     async def _open_transaction(self, partition: TopicPartition, offset: int, end: int) -> OpenTransaction | None:
         transactions = self._admin.transactions
@@ -213,58 +213,62 @@ class Watcher:
     async def _timestamp_ms(self, partition: TopicPartition, offset: int) -> int | None:
         return first_timestamp_ms((await fetch(self._network, partition, offset, bytes_max=PEEK_BYTES)).records or b"")
 
-    async def _look_at_groups(self) -> None:
-        picture = self.picture
+    async def _poll_groups(self) -> None:
+        snapshot = self.snapshot
         if self._groups is not None:
             for name in self._groups:
-                await self.look_at_group(name)
+                await self.poll_group(name)
             return
         listings = await self._admin.groups.list_groups()
-        picture.groups = {g.group_id: picture.groups.get(g.group_id) or GroupState(g.group_id) for g in listings}
+        snapshot.groups = {g.group_id: snapshot.groups.get(g.group_id) or GroupState(g.group_id) for g in listings}
         for listing in listings:
-            group = picture.groups[listing.group_id]
+            group = snapshot.groups[listing.group_id]
             group.kind, group.state = listing.kind.lower(), listing.state
-        asked_ms = self._asked_ms = {name: self._asked_ms.get(name, 0) for name in picture.groups}
+        requested_ms = self._requested_ms = {name: self._requested_ms.get(name, 0) for name in snapshot.groups}
         deadline_s, failure = anyio.current_time() + GROUPS_FOR_S, None
-        for name in sorted(asked_ms, key=asked_ms.__getitem__):
-            asked_ms[name] = now_ms()
+        for name in sorted(requested_ms, key=requested_ms.__getitem__):
+            requested_ms[name] = now_ms()
             try:
-                await self.look_at_group(name, timestamps_max=TIMESTAMPS_A_GROUP)
+                await self.poll_group(name, timestamps_max=TIMESTAMPS_PER_GROUP)
             except KafkaError as error:
                 failure = failure if error.code is ErrorCode.GROUP_ID_NOT_FOUND else error
             goes_on = self._is_thorough and not (failure and failure.retriable)  # each could wait for a timeout
             if anyio.current_time() > deadline_s and not goes_on:
                 break
-        for topic in picture.topics.values():
+        for topic in snapshot.topics.values():
             topic.readers = {}
-        for name, group in picture.groups.items():
+        for name, group in snapshot.groups.items():
             for lag in group.lags:
-                if (read := picture.topics.get(lag.partition.topic)) is not None:
+                if (read := snapshot.topics.get(lag.partition.topic)) is not None:
                     read.readers[name] = read.readers.get(name, 0) + (lag.lag or 0)
         if failure is not None:
             raise failure
 
-    async def look_at_group(self, name: str, *, timestamps_max: int = TIMESTAMPS_IN_DETAIL) -> GroupState:
+    async def poll_group(self, name: str, *, timestamps_max: int = TIMESTAMPS_IN_DETAIL) -> GroupState:
         """Describe a group and check its health now. An unknown group raises `KafkaError` (GROUP_ID_NOT_FOUND)."""
-        asked_s = time.monotonic()
+        requested_s = time.monotonic()
         try:
             description = await self._admin.groups.describe(name)
             request = DescribeGroupsRequest(groups=(name,), include_member_events=True)
-            (told,) = (await self._network.send(description.coordinator_id, ApiKey.DESCRIBE_GROUPS, request)).groups
+            (described,) = (
+                await self._network.send(description.coordinator_id, ApiKey.DESCRIBE_GROUPS, request)
+            ).groups
             lags = await self._admin.groups.lag(description)
         except KafkaError:
             self._network.invalidate_coordinator(name)
             raise
-        group = self.picture.groups.setdefault(name, GroupState(name))
-        if asked_s < group.asked_s:  # a later request has already completed
+        group = self.snapshot.groups.setdefault(name, GroupState(name))
+        if requested_s < group.requested_s:  # a later request has already completed
             return group
-        group.asked_s = asked_s
-        group.on_described(description, lags, told.member_events if told.has_member_events else None, now_ms())
-        await self._look_at_waits(group, timestamps_max)
-        group.findings = health.of_group(self.picture, group, now_ms())
+        group.requested_s = requested_s
+        group.on_described(
+            description, lags, described.member_events if described.has_member_events else None, now_ms()
+        )
+        await self._poll_waits(group, timestamps_max)
+        group.findings = health.of_group(self.snapshot, group, now_ms())
         return group
 
-    async def _look_at_waits(self, group: GroupState, timestamps_max: int) -> None:
+    async def _poll_waits(self, group: GroupState, timestamps_max: int) -> None:
         """Measure lag in time. Stuck partitions come first, and their timestamps are fetched only once."""
         waits_ms = {lag.partition: 0 for lag in group.lags if lag.lag == 0}
         timestamps_ms = {}
@@ -286,30 +290,32 @@ class Watcher:
         if group.lag_ms is not None:
             group.wait_history.add(group.seen_ms, group.lag_ms / 1000)
 
-    async def _look_at_quorum(self) -> None:
+    async def _poll_quorum(self) -> None:
         """Describe the quorum. Only this names the active controller, because Metadata names a random broker."""
         try:
-            self.picture.quorum = await self._admin.cluster.describe_quorum()
+            self.snapshot.quorum = await self._admin.cluster.describe_quorum()
         except KafkaError:
-            self.picture.quorum = None
+            self.snapshot.quorum = None
             raise
 
-    async def _look_at_reassignments(self) -> None:
-        self.picture.reassignments = await self._admin.replicas.reassignments()
+    async def _poll_reassignments(self) -> None:
+        self.snapshot.reassignments = await self._admin.replicas.reassignments()
 
-    async def _look_at_log_dirs(self) -> None:
-        picture = self.picture
-        is_known = all(topic.size is not None for topic in picture.topics.values())
-        if self._rounds % SLOW_EVERY and is_known and not picture.reassignments:
+    async def _poll_log_dirs(self) -> None:
+        snapshot = self.snapshot
+        is_known = all(topic.size is not None for topic in snapshot.topics.values())
+        if self._rounds % SLOW_EVERY and is_known and not snapshot.reassignments:
             return
         log_dirs = {}
-        for broker_id in sorted(picture.brokers.keys() - picture.silent.keys()):
-            answer = await self._network.send(broker_id, ApiKey.DESCRIBE_LOG_DIRS, DescribeLogDirsRequest(topics=None))
-            if answer.error_code is not ErrorCode.NONE:
-                raise KafkaError(answer.error_code)
-            log_dirs[broker_id] = answer.results
-        picture.log_dirs = log_dirs
-        picture.sizes = {
+        for broker_id in sorted(snapshot.brokers.keys() - snapshot.unresponsive.keys()):
+            response = await self._network.send(
+                broker_id, ApiKey.DESCRIBE_LOG_DIRS, DescribeLogDirsRequest(topics=None)
+            )
+            if response.error_code is not ErrorCode.NONE:
+                raise KafkaError(response.error_code)
+            log_dirs[broker_id] = response.results
+        snapshot.log_dirs = log_dirs
+        snapshot.sizes = {
             (TopicPartition(topic.name, partition.partition_index), broker_id): partition.partition_size
             for broker_id, directories in log_dirs.items()
             for directory in directories
@@ -318,7 +324,7 @@ class Watcher:
             if not partition.is_future_key
         }
         totals: Counter[str] = Counter()
-        for (partition, _), count in picture.sizes.items():
+        for (partition, _), count in snapshot.sizes.items():
             totals[partition.topic] += count
-        for name, state in picture.topics.items():
+        for name, state in snapshot.topics.items():
             state.size = totals[name]

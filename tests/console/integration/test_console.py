@@ -153,7 +153,7 @@ def test_why_cluster_judges_more_groups_and_transactions_than_fit_into_a_round(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("ottla.console.watch.GROUPS_FOR_S", -1)
-    monkeypatch.setattr("ottla.console.watch.TRANSACTIONS_A_ROUND", 0)
+    monkeypatch.setattr("ottla.console.watch.TRANSACTIONS_PER_ROUND", 0)
     with BrokerProcess(tmp_path / "data", settings=SETTINGS) as broker, Admin(broker.bootstrap_servers) as admin:
         fill(broker.bootstrap_servers)
         hang_transaction(broker.bootstrap_servers, "payments")

@@ -12,10 +12,10 @@ import anyio
 from starlette.requests import Request
 from starlette.responses import Response
 
+from ottla.console.formatting import counted
 from ottla.console.messages import search
 from ottla.console.pages.messages import ranges_of
 from ottla.console.site import Handler, PageError, Site, is_poll, matching, name_of, paged, pairs, segment
-from ottla.console.words import counted
 
 FAILURES_TIMEOUT_S: Final = 5.0
 LETTERS_SHOWN: Final = 20
@@ -63,7 +63,7 @@ class Connector:
         return re.sub(r"^(Caused by: )?([a-z_0-9]+\.)*(?=[A-Z])", "", lines[-1]) if lines else ""
 
 
-async def _ask(site: Site, request: Request, rest: str, method: str = "GET", body: Any = None) -> Any:
+async def _request(site: Site, request: Request, rest: str, method: str = "GET", body: Any = None) -> Any:
     return await site.rest(site.options.connect, f"/connectors/{segment(name_of(request))}{rest}", method, body)
 
 
@@ -92,16 +92,18 @@ async def failures(site: Site, request: Request) -> Response:
 
 
 async def connector(site: Site, request: Request) -> Response:
-    found = Connector(name_of(request), await _ask(site, request, "/status"), await _ask(site, request, "/config"))
+    found = Connector(
+        name_of(request), await _request(site, request, "/status"), await _request(site, request, "/config")
+    )
     topics, progress, letters, waiting = [], [], [], 0
     with suppress(PageError):  # topic tracking can be off, and only Ottla's workers report progress
-        topics = (await _ask(site, request, "/topics"))[found.name]["topics"]
+        topics = (await _request(site, request, "/topics"))[found.name]["topics"]
         progress = [
             task for task in await site.rest(site.options.connect, "/progress") if task["connector"] == found.name
         ]
     queue = found.config.get("errors.deadletterqueue.topic.name", "")
-    if (topic := site.picture.topics.get(queue)) is not None:
-        async with site.asking():
+    if (topic := site.snapshot.topics.get(queue)) is not None:
+        async with site.request_slot():
             ranges = await ranges_of(site, topic)
             for p, done in (await site.admin.offsets.committed(f"connect-{found.name}-replay", list(ranges))).items():
                 ranges[p] = range(max(ranges[p].start, done.offset), ranges[p].stop)
@@ -126,13 +128,13 @@ async def act(site: Site, request: Request) -> Response:
     if action not in _ACTIONS:
         raise PageError(404, f"There is no action {action}.")
     method, rest, said = _ACTIONS[action]
-    await _ask(site, request, rest, method)
+    await _request(site, request, rest, method)
     return site.done(request, f"{said} {name_of(request)}.", go="/connectors" if action == "delete" else None)
 
 
 async def replay(site: Site, request: Request) -> Response:
     try:
-        outcome = await _ask(site, request, "/replay", "POST")
+        outcome = await _request(site, request, "/replay", "POST")
     except PageError as error:
         if error.status in (404, 405):
             raise PageError(404, f"{error} Replay needs the connector on an Ottla worker.") from error
@@ -153,7 +155,7 @@ async def form(site: Site, request: Request) -> Response:
     if is_poll(request):
         return site.page(request, "layout.html")
     is_new, worker = request.scope["path"].startswith("/plugins/"), site.options.connect
-    stored = {"connector.class": name_of(request)} if is_new else await _ask(site, request, "/config")
+    stored = {"connector.class": name_of(request)} if is_new else await _request(site, request, "/config")
     config, is_saved = dict(stored), False
     if request.method == "POST":
         posted = {name: str(value) for name, value in (await request.form()).items()}
@@ -163,7 +165,7 @@ async def form(site: Site, request: Request) -> Response:
         config |= {name: stored[name] for name in ("connector.class", "name") if name in stored}
     if is_saved and not is_new:  # only the changes: a worker may have masked the secrets in `stored`
         changes = {name: config.get(name) for name in stored | config if config.get(name) != stored.get(name)}
-        await _ask(site, request, "/config", "PATCH", changes)
+        await _request(site, request, "/config", "PATCH", changes)
         return site.done(request, f"Saved {name_of(request)}.", go=f"/connectors/{segment(name_of(request))}")
     plugin = config["connector.class"]
     checked = await site.rest(worker, f"/connector-plugins/{segment(plugin)}/config/validate", "PUT", config)

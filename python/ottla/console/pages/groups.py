@@ -13,17 +13,17 @@ from ottla._common.topic_partition import TopicPartition
 from ottla.client import OffsetAndMetadata, PartitionLag
 from ottla.console.drawing import timeline
 from ottla.console.filters import BadInput, parse_time
-from ottla.console.picture import SEVERITIES, GroupState
+from ottla.console.formatting import counted
 from ottla.console.site import Handler, Site, is_poll, matching, name_of, paged, segment
+from ottla.console.snapshot import SEVERITIES, GroupState
 from ottla.console.watch import now_ms
-from ottla.console.words import counted
 
 FRESH_MS: Final = 1000
 """The time for which a group's description is cached and shared between browsers."""
 
 
 async def groups(site: Site, request: Request) -> Response:
-    known = site.picture.groups
+    known = site.snapshot.groups
     rows = paged(
         request,
         sorted((known[name] for name in matching(request, known)), key=lambda g: min(SEVERITIES.index(g.severity), 2)),
@@ -38,13 +38,13 @@ async def groups(site: Site, request: Request) -> Response:
 
 
 async def _described(site: Site, request: Request) -> GroupState:
-    async with site.asking():
-        return await site.watcher.look_at_group(name_of(request))
+    async with site.request_slot():
+        return await site.watcher.poll_group(name_of(request))
 
 
 async def group(site: Site, request: Request) -> Response:
     """Show a group. The first render uses the snapshot, and polls describe the group again."""
-    state = site.picture.groups.get(name_of(request))
+    state = site.snapshot.groups.get(name_of(request))
     if state is None or state.description is None or (is_poll(request) and now_ms() - state.seen_ms > FRESH_MS):
         state = await _described(site, request)
     span_ms, lanes = timeline(state, now_ms())
@@ -68,7 +68,7 @@ async def _targets(site: Site, lags: Sequence[PartitionLag], to: str) -> list[in
     if re.fullmatch(r"[+-]?[0-9]{1,18}", to):
         return [int(to) + ((lag.committed or lag.log_start_offset) if to[0] in "+-" else 0) for lag in lags]
     time_ms = parse_time(to, now_ms())
-    async with site.asking():
+    async with site.request_slot():
         found = await site.admin.offsets.list_offsets({lag.partition: time_ms for lag in lags})
     return [offset if (offset := found[lag.partition].offset) >= 0 else lag.log_end_offset for lag in lags]
 
@@ -81,7 +81,7 @@ async def reset(site: Site, request: Request) -> Response:
     offsets = {TopicPartition(e[1], int(e[2])): OffsetAndMetadata(int(e[3])) for e in entries if e}
     if not offsets or not all(entries):
         raise BadInput("Preview the offsets first.")
-    async with site.asking():
+    async with site.request_slot():
         if state.kind == "share":
             await site.admin.groups.set_share_offsets(state.group_id, {p: at.offset for p, at in offsets.items()})
         else:
@@ -91,9 +91,9 @@ async def reset(site: Site, request: Request) -> Response:
 
 
 async def delete(site: Site, request: Request) -> Response:
-    async with site.asking():
+    async with site.request_slot():
         await site.admin.groups.delete(name_of(request))
-    site.picture.groups.pop(name_of(request), None)
+    site.snapshot.groups.pop(name_of(request), None)
     return site.done(request, f"Deleted {name_of(request)}.", go="/groups")
 
 

@@ -19,8 +19,8 @@ from ottla.console.filters import BadInput, parse_filter, parse_time
 from ottla.console.markup import text_of
 from ottla.console.messages import search
 from ottla.console.pages.topics import topic_named
-from ottla.console.picture import TopicState
 from ottla.console.site import Handler, PageError, Site, integer, is_poll, name_of, pairs
+from ottla.console.snapshot import TopicState
 from ottla.console.watch import now_ms
 
 SHOWN: Final = 50
@@ -85,7 +85,7 @@ async def _messages(site: Site, request: Request, topic: TopicState) -> Response
     matches, start = parse_filter(query.get("where", "")), query.get("from", "").strip() or "latest"
     backwards, committed, index = start == "latest", "committed" in query, integer(query, "partition", -1)
     tail = _parse_cursor(name, query.get("tail", ""))
-    async with site.asking():
+    async with site.request_slot():
         whole = await ranges_of(site, topic, index, read_committed=committed)
         ranges = await _narrowed(site, whole, start, _parse_cursor(name, query.get("cursor", "")))
         ranges = {p: range(max(r.start, tail.get(p, 0)), r.stop) for p, r in ranges.items()}
@@ -129,7 +129,7 @@ def _exported(record: ConsumerRecord) -> dict[str, Any]:
 async def _record(site: Site, request: Request) -> tuple[TopicState, ConsumerRecord]:
     topic = await topic_named(site, name_of(request))
     index, offset = integer(request.path_params, "partition", 0), integer(request.path_params, "offset", 0, bits=62)
-    async with site.asking():
+    async with site.request_slot():
         ranges = {p: range(offset, offset + 1) for p, r in (await ranges_of(site, topic, index)).items() if offset in r}
         found = await search(site.admin.network, ranges, lambda _: True, limit=1)
     if not found.records:
@@ -168,7 +168,7 @@ async def produce(site: Site, request: Request) -> Response:
 async def _send(site: Site, request: Request, value: bytes | None, **fields: Any) -> Response:
     from ottla.client import Producer
 
-    async with site.asking(), Producer(site.picture.servers, client_id="ottla-console") as producer:
+    async with site.request_slot(), Producer(site.snapshot.servers, client_id="ottla-console") as producer:
         written = await producer.send_and_wait(name_of(request), value, **fields)
     return site.done(request, f"Written to {written.topic}-{written.partition} at offset {written.offset}.")
 

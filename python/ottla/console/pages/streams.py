@@ -28,7 +28,7 @@ _ADDRESS: Final = re.compile(r"([a-zA-Z0-9._-]+|\[[0-9a-fA-F:]+\]):[0-9]{1,5}")
 
 
 async def applications(site: Site, request: Request) -> Response:
-    groups = (site.picture.groups[name] for name in matching(request, site.picture.groups))
+    groups = (site.snapshot.groups[name] for name in matching(request, site.snapshot.groups))
     rows = [group for group in groups if group.kind == "streams" or group.assignor in ASSIGNORS]
     return site.page(request, "streams.html", rows=paged(request, rows))
 
@@ -36,38 +36,43 @@ async def applications(site: Site, request: Request) -> Response:
 async def application(site: Site, request: Request) -> Response:
     name, network, described = name_of(request), site.admin.network, None
     addresses: set[str] = set()
-    async with site.asking():
-        group = site.picture.groups.get(name) or await site.watcher.look_at_group(name)
+    async with site.request_slot():
+        group = site.snapshot.groups.get(name) or await site.watcher.poll_group(name)
         if group.kind == "streams":
-            asked = StreamsGroupDescribeRequest(group_ids=(name,))
-            (described,) = (await network.send_to_coordinator(name, ApiKey.STREAMS_GROUP_DESCRIBE, asked)).groups
+            describe = StreamsGroupDescribeRequest(group_ids=(name,))
+            (described,) = (await network.send_to_coordinator(name, ApiKey.STREAMS_GROUP_DESCRIBE, describe)).groups
             addresses = {f"{at.host}:{at.port}" for member in described.members if (at := member.user_endpoint)}
         else:
-            answer = await network.send_to_coordinator(
+            response = await network.send_to_coordinator(
                 name, ApiKey.DESCRIBE_GROUPS, DescribeGroupsRequest(groups=(name,))
             )
-            for member in answer.groups[0].members:
+            for member in response.groups[0].members:
                 with suppress(MalformedSubscription, ValueError, LookupError, TypeError, RecursionError):
                     addresses.add(str(json.loads(decode_subscription(member.member_metadata).user_data or b"")["host"]))
     if addresses or group.state == "Empty":  # a classic group hides its subscriptions during a rebalance
         group.instances = sorted(filter(_ADDRESS.fullmatch, addresses))[:INSTANCES_MAX]
-    found, silent = Application(), set(group.instances)
+    found, unresponsive = Application(), set(group.instances)
 
-    async def ask(address: str) -> None:
+    async def query(address: str) -> None:
         with anyio.move_on_after(STATUS_TIMEOUT_S), suppress(PageError, LookupError, TypeError, ValueError):
             status = await site.rest(f"http://{address}", "/status")
             if status["application_id"] == name:
                 found.on_status(address, status)
-                silent.discard(address)
+                unresponsive.discard(address)
 
     async with anyio.create_task_group() as tasks:
         for address in group.instances:
-            tasks.start_soon(ask, address)
+            tasks.start_soon(query, address)
     if described is not None and not found.graphs:
         found.on_described(described)
     found.tasks.sort(key=lambda task: (task.state != "restoring", len(task.task_id), task.task_id, task.instance))
     return site.page(
-        request, "application.html", group=group, app=found, silent=sorted(silent), rows=paged(request, found.tasks)
+        request,
+        "application.html",
+        group=group,
+        app=found,
+        unresponsive=sorted(unresponsive),
+        rows=paged(request, found.tasks),
     )
 
 

@@ -11,26 +11,26 @@ from starlette.responses import Response
 
 from ottla.client import NewTopic, ResourceType
 from ottla.console import health
-from ottla.console.picture import TopicState
+from ottla.console.formatting import counted
 from ottla.console.site import Handler, PageError, Site, integer, matching, name_of, paged, pairs, segment
+from ottla.console.snapshot import TopicState
 from ottla.console.watch import now_ms
-from ottla.console.words import counted
 
 
 async def topic_named(site: Site, name: str) -> TopicState:
     """Return a topic, refreshing metadata if the snapshot lacks it. May raise `PageError` or `KafkaError`."""
-    if name not in site.picture.topics and re.fullmatch(r"[a-zA-Z0-9._-]{1,249}", name):
-        async with site.asking():
+    if name not in site.snapshot.topics and re.fullmatch(r"[a-zA-Z0-9._-]{1,249}", name):
+        async with site.request_slot():
             await site.admin.network.refresh([name])
             if name in site.admin.network.view.topics:
-                await site.watcher.look_at_metadata()
-    if name not in site.picture.topics:
+                await site.watcher.poll_metadata()
+    if name not in site.snapshot.topics:
         raise PageError(404, f"There is no topic {name}.")
-    return site.picture.topics[name]
+    return site.snapshot.topics[name]
 
 
 async def topics(site: Site, request: Request) -> Response:
-    known, with_internal = site.picture.topics, "internal" in request.query_params
+    known, with_internal = site.snapshot.topics, "internal" in request.query_params
     rows = paged(
         request,
         [known[name] for name in matching(request, known) if with_internal or not known[name].view.is_internal],
@@ -42,20 +42,20 @@ async def topics(site: Site, request: Request) -> Response:
         written=lambda topic: topic.written_ms or 0,
         lag=lambda topic: sum(topic.readers.values()),
     )
-    troubled = {finding.topic for finding in site.picture.findings} | site.picture.degraded.keys()
+    troubled = {finding.topic for finding in site.snapshot.findings} | site.snapshot.degraded.keys()
     return site.page(request, "topics.html", rows=rows, troubled=troubled)
 
 
 async def topic(site: Site, request: Request) -> Response:
     state = await topic_named(site, name_of(request))
-    findings = health.of_topic(site.picture, state.view.name, now_ms())
+    findings = health.of_topic(site.snapshot, state.view.name, now_ms())
     rows = paged(request, state.view.partitions.items())
     return site.page(request, "topic.html", topic=state, findings=findings, rows=rows)
 
 
 async def settings(site: Site, request: Request) -> Response:
     state = await topic_named(site, name_of(request))
-    async with site.asking():
+    async with site.request_slot():
         configs = await site.admin.configs.describe(ResourceType.TOPIC, state.view.name)
     return site.page(request, "topic_settings.html", topic=state, configs=configs)
 
@@ -68,7 +68,7 @@ async def create(site: Site, request: Request) -> Response:
         replication_factor=integer(form, "replicas", -1, bits=15),
         configs=dict(pairs(form.get("configs", ""), "=")),
     )
-    async with site.asking():
+    async with site.request_slot():
         (made,) = await site.admin.topics.create([new])
         await site.admin.network.refresh_until_known([made.name], auto_create=False, timeout_ms=30_000)
     message = f"Created {made.name} with {counted(made.partitions, 'partition')}."
@@ -78,22 +78,22 @@ async def create(site: Site, request: Request) -> Response:
 async def configure(site: Site, request: Request) -> Response:
     name, form = name_of(request), await request.form()
     key, value = str(form.get("key", "")), str(form.get("value", "")).strip()
-    async with site.asking():
+    async with site.request_slot():
         await site.admin.configs.alter(ResourceType.TOPIC, name, {key: value or None})
     return site.done(request, f"{key} is now {value or 'the default'}.", go=f"/topics/{segment(name)}/settings")
 
 
 async def grow(site: Site, request: Request) -> Response:
     name, count = name_of(request), integer(await request.form(), "count", 0)
-    async with site.asking():
+    async with site.request_slot():
         await site.admin.topics.set_partition_count(name, count)
     return site.done(request, f"{name} now has {count} partitions.", go=f"/topics/{segment(name)}")
 
 
 async def delete(site: Site, request: Request) -> Response:
-    async with site.asking():
+    async with site.request_slot():
         await site.admin.topics.delete([name_of(request)])
-        await site.watcher.look_at_metadata()
+        await site.watcher.poll_metadata()
     return site.done(request, f"Deleted {name_of(request)}.", go="/topics")
 
 

@@ -100,7 +100,7 @@ class GroupState:
     findings: Sequence[Finding] = ()
     outside_commits_ms: tuple[int, int] = (0, 0)
     """The last two times that offsets changed without members. Once indicates a reset, repeatedly `assign`."""
-    asked_s: float = 0.0
+    requested_s: float = 0.0
     """The monotonic time at which `description` was requested."""
     seen_ms: int = 0
 
@@ -175,7 +175,7 @@ class OpenTransaction:
 
 
 @dataclass(slots=True)
-class Picture:
+class ClusterSnapshot:
     servers: str
     cluster_id: str | None = None
     brokers: dict[int, Broker] = field(default_factory=dict)
@@ -186,7 +186,7 @@ class Picture:
     """The replica count by broker."""
     round_trips: dict[int, Series] = field(default_factory=dict)
     """The round-trip time of an empty Fetch in ms, by broker."""
-    silent: dict[int, str] = field(default_factory=dict)
+    unresponsive: dict[int, str] = field(default_factory=dict)
     """The error for each broker that is in the metadata but did not respond."""
     quorum: QuorumDescription | None = None
     log_dirs: dict[int, Sequence[DescribeLogDirsResult]] = field(default_factory=dict)
