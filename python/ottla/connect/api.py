@@ -17,7 +17,7 @@ class CounterTask(SourceTask[CounterConfig]):
 
 
 class Counter(Connector[CounterConfig]):
-    \"""Counts.\"""
+    '''Counts.'''
 
     config_type = CounterConfig
     task_type = CounterTask

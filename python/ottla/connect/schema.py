@@ -167,6 +167,7 @@ class PerSchema(Generic[T]):
         """Keyed by identity, because hashing a large schema takes longer than converting a record."""
 
     def __call__(self, schema: Schema) -> T:
+        """Return the object for a schema, and create it on first use."""
         found = self._found.get(id(schema))
         if found is None:
             if len(self._found) >= self._size_max:
