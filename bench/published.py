@@ -61,5 +61,5 @@ class Published:
         parts = [f"Measured {first.circumstances}."]
         for circumstances, loads in again.items():
             how = "in the same way" if circumstances == first.circumstances else circumstances
-            parts.append(f"Once more, {how}: {'; '.join(loads)}.")
+            parts.append(f"Measured again, {how}: {'; '.join(loads)}.")
         return " ".join(parts)

@@ -82,7 +82,7 @@ def headlines(shown: Sequence[Row], phrases: Mapping[tuple[str, str], str]) -> s
 def left_to_gain(shown: Iterable[Row]) -> str:
     """The figures with a goal, the one that is farthest from it first."""
     judged = sorted((row for row in shown if row.share is not None), key=lambda row: -(row.share or 0))
-    lines = ["| load | figure | share of what the goal allows |", "|---|---|---:|"]
+    lines = ["| load | figure | relative to the goal |", "|---|---|---:|"]
     lines += [f"| {row.scenario} | {row.figure} | {row.share:.2f} |" for row in judged]
     return "\n".join(lines) + "\n"
 
@@ -103,7 +103,7 @@ def distance_from_limit(limit: Mapping[str, float], ottla: Figures) -> str:
 def distance_from_load(unhindered: Figures, kafka: Figures, ottla: Figures) -> str:
     """Compare figures with their upper bound: the same load on the discarding broker."""
     lines = [
-        "| load | figure | Apache Kafka | Ottla | keeps nothing | Ottla's share |",
+        "| load | figure | Apache Kafka | Ottla | discarding broker | Ottla / upper bound |",
         "|---|---|---:|---:|---:|---:|",
     ]
     for scenario, figures in unhindered.items():

@@ -23,12 +23,12 @@ def test_a_load_that_was_measured_again_has_both_brokers_figures_of_that_run() -
     assert found.ottla == {"idle": {"ms": 1}, "joins": {"ms": 9}, "commits": {"ms": 3}}
     assert found.kafka["joins"] == {"ms": 18}
     assert found.limit == {"sendfile": 3}
-    assert found.circumstances() == "Measured on Monday. Once more, on Tuesday: joins."
+    assert found.circumstances() == "Measured on Monday. Measured again, on Tuesday: joins."
 
 
 def test_a_run_of_which_nothing_is_left_is_not_named() -> None:
     found = run("on Monday", idle=1).renewed(run("on Tuesday", joins=2)).renewed(run("on Wednesday", joins=3))
-    assert found.circumstances() == "Measured on Monday. Once more, on Wednesday: joins."
+    assert found.circumstances() == "Measured on Monday. Measured again, on Wednesday: joins."
 
 
 def test_runs_that_are_alike_are_named_together() -> None:
@@ -37,7 +37,7 @@ def test_runs_that_are_alike_are_named_together() -> None:
         .renewed(run("on Monday", joins=2))
         .renewed(run("on Monday", idle=3))
     )
-    assert found.circumstances() == "Measured on Monday. Once more, in the same way: joins; idle."
+    assert found.circumstances() == "Measured on Monday. Measured again, in the same way: joins; idle."
 
 
 def test_what_is_written_is_read_back(tmp_path: Path) -> None:

@@ -40,7 +40,7 @@ def apis() -> Iterator[str]:
 
 def clients() -> Iterator[str]:
     results = json.loads(RESULTS.read_text())
-    yield "| client | version | passed | what |"
+    yield "| client | version | passed | tests |"
     yield "|---|---|---|---|"
     for name, found in sorted(results.items(), key=lambda item: item[0].lower()):
         outcomes: dict[str, str] = found["outcomes"]
@@ -51,7 +51,7 @@ def clients() -> Iterator[str]:
 
 
 def deviations() -> Iterator[str]:
-    yield "| key | Ottla | Kafka | why |"
+    yield "| key | Ottla | Kafka | reason |"
     yield "|---|---|---|---|"
     for deviation in DEVIATIONS:
         kafka = "must be set" if deviation.kafka is None else f"`{deviation.kafka}`"
@@ -59,7 +59,7 @@ def deviations() -> Iterator[str]:
 
 
 def answers() -> Iterator[str]:
-    yield "| asked by | why the answer differs |"
+    yield "| test case | difference |"
     yield "|---|---|"
     for deviation in ANSWERS_THAT_DIFFER:
         yield f"| `{deviation.probe}` | {deviation.reason} |"
@@ -68,41 +68,44 @@ def answers() -> Iterator[str]:
 def page() -> str:
     parts = [
         "# Compatibility",
-        f"Compared with Apache Kafka {KAFKA}. Written by `python -m tests.compat.report` from what the broker "
-        "advertises and from the last `make compat`.",
+        f"Compared with Apache Kafka {KAFKA}. `python -m tests.compat.report` generates this page from the API "
+        "versions that the broker advertises and the results of the last `make compat`.",
         "## Clients",
-        "Unmodified clients and tools, run by `tests/compat` against a broker on its defaults.",
+        "`tests/compat` runs these unmodified clients and tools against a broker with default settings.",
         "\n".join(clients()),
-        "The Java clients of 4.4.0 open each connection with ApiVersions 5, which is served: their console tools, "
-        "share consumers and transactional producers work as those of 4.3.1 do.",
+        "The 4.4.0 Java clients open each connection with ApiVersions 5, which Ottla supports. Their console tools, "
+        "share consumers and transactional producers work like those of 4.3.1.",
         "## APIs",
-        "The versions that ApiVersions names. An empty field means that the API is not served.",
+        "The versions that ApiVersions advertises. An empty cell means that the API is not supported.",
         "\n".join(apis()),
-        "## Defaults that differ on purpose",
+        "## Defaults that differ from Kafka",
         "\n".join(deviations()),
-        "`ottla serve` without options listens on `127.0.0.1:9092` (Kafka: on every address), because nothing is "
-        "authenticated so far, and keeps its data in `./ottla-data` (Kafka: `/tmp/kafka-logs`), which no restart of "
-        "the machine empties. Without `advertised.listeners` clients are told the address that they connected to "
-        "(Kafka: the name of the host), which is right wherever addresses are not translated. On a node that was "
-        "formatted as a lone broker internal topics have one replica, whatever `offsets.topic.replication.factor` and "
-        "its like say, because three, Kafka's default, could not be had there.",
-        "In a cluster `broker.heartbeat.interval.ms` is 500 (Kafka: 2000) and `broker.session.timeout.ms` is 2500 "
-        "(Kafka: 9000), so that a silent broker is replaced sooner. Ottla's nodes and Kafka's cannot share a cluster.",
-        "## Answers that differ on purpose",
-        "Of the odd requests in `tests/golden`, which keeps Apache Kafka's answers to them (those of 4.3.1, and what "
-        "4.4.0 says otherwise), these are answered "
-        "otherwise. Texts for humans are our own everywhere.",
+        "By default, `ottla serve` listens on `127.0.0.1:9092` (Kafka: all addresses), because authentication is off. "
+        "It stores its data in `./ottla-data` (Kafka: `/tmp/kafka-logs`), which survives a reboot. Without "
+        "`advertised.listeners`, it advertises the address that the client connected to (Kafka: the host name), which "
+        "is correct unless addresses are translated. On a node that was formatted as a single broker, internal topics "
+        "have one replica regardless of `offsets.topic.replication.factor` and similar settings, because Kafka's "
+        "default of three is impossible there.",
+        "In a cluster, `broker.heartbeat.interval.ms` is 500 (Kafka: 2000) and `broker.session.timeout.ms` is 2500 "
+        "(Kafka: 9000), so that an unresponsive broker is replaced sooner. Ottla nodes and Kafka nodes cannot be "
+        "mixed in one cluster.",
+        "## Responses that differ from Kafka",
+        "`tests/golden` holds edge-case requests and Apache Kafka's responses to them (from 4.3.1, and from 4.4.0 "
+        "where it differs). Ottla deliberately responds differently to the following. The wording of error messages "
+        "differs throughout.",
         "\n".join(answers()),
-        "Beside these, two answers come sooner: a topic that a Metadata request creates is in the answer to that "
-        "request, where Kafka says UNKNOWN_TOPIC_OR_PARTITION until it is asked again (so a client that lists a topic "
-        "which it has just deleted, and lets it be created, sees it at once), and FindCoordinator answers when the "
-        "coordinator's topic is served, where Kafka says COORDINATOR_NOT_AVAILABLE while it is made.",
-        "Dead-letter topics of share groups (KIP-1191) are served with share.version 2, which new clusters have; on "
-        "older ones `kafka-features upgrade --feature share.version=2` brings them. Two things are stricter than in "
-        "Kafka. A group is refused a topic that cannot work: one that is missing while topics are not created for it, "
-        "has not the prefix, or is not enabled. And a record whose dead letter cannot be written is held and tried "
-        "again, where Kafka archives it with a line in its log; the group goes no further than "
-        "`share.partition.max.record.locks` beyond it. `ottla_share_held_records` counts them.",
+        "In two more cases Ottla succeeds sooner. A topic that a Metadata request auto-creates is in the response to "
+        "that request, whereas Kafka returns UNKNOWN_TOPIC_OR_PARTITION until the client retries. A client that "
+        "deletes a topic and then lists it with auto-creation enabled therefore sees it again immediately. "
+        "FindCoordinator waits until the coordinator's topic is available, whereas Kafka returns "
+        "COORDINATOR_NOT_AVAILABLE while it creates the topic.",
+        "Dead-letter topics for share groups (KIP-1191) need share.version 2, the default for new clusters. Enable it "
+        "on older clusters with `kafka-features upgrade --feature share.version=2`. Ottla is stricter than Kafka in "
+        "two ways. It rejects a dead-letter topic that cannot work: one that is missing while auto-creation is off, "
+        "lacks the required prefix, or is not enabled. And if a dead-letter record cannot be written, Ottla holds the "
+        "record and retries, whereas Kafka logs the failure and archives it. The group advances at most "
+        "`share.partition.max.record.locks` records past a held record. `ottla_share_held_records` counts the held "
+        "records.",
     ]
     return "\n\n".join(parts) + "\n"
 

@@ -20,8 +20,8 @@ class Deviation:
         return probe == self.probe and re.fullmatch(self.places, path) is not None
 
 
-KAFKA_FAILS: Final = "Kafka fails inside (UNKNOWN_SERVER_ERROR, or a closed connection) where the request is at fault"
-ACKS_FIRST: Final = "acks that do not exist are refused before the records are looked at"
+KAFKA_FAILS: Final = "Kafka fails internally (UNKNOWN_SERVER_ERROR, or a closed connection) on an invalid request"
+ACKS_FIRST: Final = "an invalid acks value is rejected before the records are validated"
 
 DEVIATIONS: Final = (
     Deviation(
@@ -30,37 +30,35 @@ DEVIATIONS: Final = (
         KAFKA_FAILS,
     ),
     Deviation(
-        "share_fetch/acquired_batches", "/limited and small/0", "acquired ranges end where batches do in both modes"
+        "share_fetch/acquired_batches", "/limited and small/0", "acquired ranges end at batch boundaries in both modes"
     ),
-    Deviation(
-        "share_fetch/deliveries", "/offsets .*/start_offset", "Kafka writes where a group is with the next write"
-    ),
+    Deviation("share_fetch/deliveries", "/offsets .*/start_offset", "Kafka persists the start offset one write later"),
     Deviation(
         "share_states/life_of_a_state",
         "/summary after/.*/delivery_complete_count",
-        "what a write says of completed deliveries counts, also where it has no start offset",
+        "a write's count of completed deliveries applies even if it has no start offset",
     ),
-    Deviation("configs/broker_changes", "/2/.*|/3/.*", "log.cleaner.threads is kept for tools and has no effect"),
-    Deviation("configs/broker_configs", r"/ottla\..*", "keys of our own"),
+    Deviation("configs/broker_changes", "/2/.*|/3/.*", "log.cleaner.threads is stored for tools and has no effect"),
+    Deviation("configs/broker_configs", r"/ottla\..*", "Ottla has additional keys"),
     Deviation("consumer_groups/member_commits", "/read by nobody with an epoch/groups/0/error_code", KAFKA_FAILS),
     Deviation("configs/incremental_changes", "/./unknown operation/0/responses/0/error_code", KAFKA_FAILS),
+    Deviation("offsets/delete_records", "/./offsets after/2/0/.*", "Kafka finds a record below the log start offset"),
     Deviation(
-        "offsets/delete_records", "/./offsets after/2/0/.*", "Kafka finds a record that is below the log's start"
-    ),
-    Deviation(
-        "produce/several_partitions", "/topic twice/0/responses", "Kafka joins two entries of one topic in its answer"
+        "produce/several_partitions",
+        "/topic twice/0/responses",
+        "Kafka merges two entries for one topic in its response",
     ),
     Deviation("produce/odd_batch", "/varint without end/error_code", KAFKA_FAILS),
-    Deviation("produce/compressed", "/./record delta/.*", "wrong offset deltas are set right, not refused"),
+    Deviation("produce/compressed", "/./record delta/.*", "wrong offset deltas are corrected, not rejected"),
     Deviation(
         "produce/compressed",
         "/./(two frames|bytes after|good again)/(base_offset|end)",
-        "follows from the record taken before",
+        "a consequence of accepting the previous record",
     ),
     Deviation(
         "produce/compressed",
         "/4/nothing/error_code",
-        "an empty zstd payload is a damaged one, as with the other codecs",
+        "an empty zstd payload is corrupt, as with the other codecs",
     ),
     Deviation("odd_cluster/create_delegation_token", "/owner_principal_name .*/3/error_code", KAFKA_FAILS),
     Deviation("odd_logs/fetch", "/(max_bytes|session_id) .*", KAFKA_FAILS),
@@ -68,12 +66,12 @@ DEVIATIONS: Final = (
     Deviation(
         "odd_members/consumer_group_heartbeat-expression",
         "/.*/1/heartbeat_interval_ms",
-        "a member with nothing but an expression that is to be looked up is told to come back at once",
+        "a member with only an unresolved regular expression is instructed to heartbeat again immediately",
     ),
     Deviation(
         "odd_topics/describe_topic_partitions",
         "/cursor / partition_index greatest/0/next_cursor",
-        "a cursor behind the last partition ends the topic; Kafka's count overflows",
+        "a cursor after the last partition ends the topic; Kafka's count overflows",
     ),
     Deviation("odd_topics/incremental_alter_configs", "/.* / config_operation .*/responses/0/error_code", KAFKA_FAILS),
     Deviation("odd_transactions/write_txn_markers", "/markers / producer_(id|epoch) -1/.*/error_code", KAFKA_FAILS),
