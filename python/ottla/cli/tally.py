@@ -37,9 +37,6 @@ class GroupTally:
         self.out_of_order += 1
         self.first_fault = self.first_fault or text
 
-    def read_of(self, topic: str) -> int:
-        return sum(offset for partition, offset in self.next_offsets.items() if partition.topic == topic)
-
     def is_proven(self, written: dict[TopicPartition, int]) -> bool:
         """Return whether exactly the written records (counts by partition) were read, each once and in order."""
         return self.out_of_order == 0 and self.next_offsets == {p: n for p, n in written.items() if n}

@@ -343,11 +343,11 @@ def _with_error(request: RequestFrame, answer: bytes, fault: Fault) -> bytes:
     """Inject the fault's error into the broker's response."""
     response = decode_response_frame(request.api, request.version, answer)
     assert fault.error is not None
-    changed = _marked(response.message, fault.error, is_top=True)
+    changed = _marked(response.message, fault.error)
     return encode_response_frame(request.api, request.version, changed, correlation_id=response.correlation_id)
 
 
-def _marked(message: Any, code: ErrorCode, *, is_top: bool = False) -> Any:
+def _marked(message: Any, code: ErrorCode) -> Any:
     """Return a copy with the error in its innermost entries, or at the top level if it has no entries."""
     changes: dict[str, Any] = {}
     for name, value in structs.asdict(message).items():

@@ -155,15 +155,6 @@ impl<E: IndexEntry> IndexTail<E> {
         }
     }
 
-    /// Creates an index with no entries in the file yet.
-    pub fn of_memory(entries: IndexEntries<E>) -> Self {
-        Self {
-            last: entries.last(),
-            entries,
-            ..Self::default()
-        }
-    }
-
     /// Returns the number of entries, in memory or not.
     pub fn len(&self) -> usize {
         self.dropped + self.entries.len()

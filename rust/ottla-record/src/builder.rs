@@ -71,7 +71,6 @@ pub struct BatchBuilder {
     max_timestamp: i64,
     last_offset_delta: i32,
     record_count: i32,
-    uncompressed_bytes: usize,
 }
 
 impl BatchBuilder {
@@ -88,7 +87,6 @@ impl BatchBuilder {
             max_timestamp: NO_TIMESTAMP,
             last_offset_delta: -1,
             record_count: 0,
-            uncompressed_bytes: 0,
         })
     }
 
@@ -114,16 +112,10 @@ impl BatchBuilder {
         self.scratch.clear();
         write_record(offset_delta, timestamp_delta, record, &mut self.scratch);
         self.encoder.write(&self.scratch)?;
-        self.uncompressed_bytes += self.scratch.len();
         self.max_timestamp = self.max_timestamp.max(record.timestamp_ms);
         self.last_offset_delta = offset_delta;
         self.record_count += 1;
         Ok(())
-    }
-
-    /// Returns the uncompressed size of the batch so far.
-    pub fn uncompressed_size_bytes(&self) -> usize {
-        BATCH_OVERHEAD + self.uncompressed_bytes
     }
 
     /// Returns the largest timestamp so far, -1 if none.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from msgspec import Struct, structs
@@ -19,8 +19,6 @@ from tests.kit.wire import ClosedByBroker, Wire
 TOPIC = "golden"
 DESCRIBE_RETRIES_MAX = 10
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
-
-Ask = Callable[[str, Send], None]
 
 
 def substitute(value: Any, names: Mapping[str, Any]) -> Any:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-import uuid
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -25,8 +24,6 @@ from ottla.errors import ErrorCode
 from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.probes.commits import commit, fetch
 from tests.golden.probes.groups import join_request, stable
-
-UNKNOWN_TOPIC = uuid.UUID(int=77)
 
 
 class Group:

@@ -18,7 +18,6 @@ import trio
 from msgspec import Struct
 
 from ottla.broker.clock import now_ms
-from ottla.broker.observability.event_log import EventLog
 from ottla.broker.share.core.acknowledgement import Acknowledgement, check_acknowledgements
 from ottla.broker.share.core.partition import Acquired, FetchedBatch
 from ottla.broker.share.core.sessions import SessionKey, ShareKey, ShareSession, ShareSessions, TopicPartition
@@ -27,8 +26,6 @@ from ottla.broker.share.runtime import LedSharePartition, SharePartitions, Write
 from ottla.broker.share.settings import ShareGroupSettings, ShareSettingsTable
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
-
-log = EventLog("share_fetches")
 
 READ_BYTES: Final = 1 << 20
 """Read size per partition, unless `min_bytes` is larger. A member acquires only a limited number of records."""

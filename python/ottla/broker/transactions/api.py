@@ -49,9 +49,6 @@ _END_BY_NEW_RULES_FROM_VERSION: Final = 5
 """Clients use these versions only if transaction.version 2 is finalized."""
 _NEW_RULES: Final = 2
 _OLD_RULES: Final = 0
-_DURATION_FROM_VERSION: Final = 1
-_LOADING_KNOWN: Final = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
-NOT_ACTIVE: Final = -1
 
 
 @dataclass(slots=True)

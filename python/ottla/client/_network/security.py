@@ -25,7 +25,6 @@ class Security:
     """The TLS and SASL configuration of a connection. The default is neither."""
 
     context: ssl.SSLContext | None = None
-    checks_hostname: bool = True
     mechanism: str | None = None
     begin: Callable[[str], Awaitable[sasl.Exchange]] | None = field(default=None, repr=False)
     """Begins an exchange of that mechanism with a host."""
@@ -70,7 +69,6 @@ def security_of(settings: SecuritySettings) -> Security:
     tokens = TokenSource(_token_source(settings)) if mechanism == "OAUTHBEARER" else None
     return Security(
         context=context,
-        checks_hostname=context is not None and context.check_hostname,
         mechanism=mechanism,
         begin=_exchange_factory(mechanism, settings, tokens) if mechanism else None,
         tokens=tokens,

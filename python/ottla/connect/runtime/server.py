@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import signal
 import socket
 from collections.abc import Callable, Mapping, Sequence
@@ -28,8 +27,6 @@ from ottla.connect.runtime.worker import Worker
 from ottla.connect.settings import ConfigError, InvalidConfig
 from ottla.connect.worker.assignment import Members
 from ottla.connect.worker_config import Worker as WorkerSettings
-
-log = logging.getLogger("ottla.connect")
 
 CLOSE_TIMEOUT_S: Final = 3.0
 LOOPBACK: Final = "127.0.0.1"

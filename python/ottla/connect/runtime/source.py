@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -22,8 +21,6 @@ from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance
 from ottla.connect.worker.offsets import offset_record, partition_key
 from ottla.errors import ErrorCode, KafkaError
-
-log = logging.getLogger("ottla.connect.source")
 
 Offsets = list[tuple[Json, Json]]
 RECORD_ERRORS = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD, ErrorCode.INVALID_TIMESTAMP)

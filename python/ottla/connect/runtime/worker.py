@@ -113,10 +113,6 @@ class Worker:
             await self.resolve(name, self.storage.configs.connectors.get(name, {}))
         return self.provided(name)
 
-    def nudge(self) -> None:
-        """Trigger a reconciliation."""
-        self._nudge.set()
-
     async def run(self, stop: trio.Event) -> None:
         """Run until `stop` is set. A failure to write to the storage raises `KafkaError` or `OSError`."""
         async with trio.open_nursery() as nursery:

@@ -57,11 +57,6 @@ impl DataPlane {
         self.verifies_transactions = verifies;
     }
 
-    /// Returns whether `take_unverified` would return any requests.
-    pub fn has_unverified(&self) -> bool {
-        !self.unverified.is_empty()
-    }
-
     /// Returns the new requests for the transaction coordinator. Pass each result to `on_verified`.
     pub fn take_unverified(&mut self) -> Vec<Unverified> {
         std::mem::take(&mut self.unverified)

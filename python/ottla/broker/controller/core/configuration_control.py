@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
-from typing import Any, Final
+from typing import Final
 
 from ottla._auth.jaas import SASL_MECHANISMS, parse_login
 from ottla._auth.principals import parse_kerberos_rules
@@ -91,11 +91,6 @@ class ConfigurationControl:
             default=self._metadata.config(*CLUSTER_BROKERS),
             broker=self._metadata.config(ResourceType.BROKER, str(self._node_id)),
         )
-
-    def topic_value(self, topic: str, name: str) -> Any:
-        """Return the effective value of one topic setting."""
-        overrides = self._metadata.config(ResourceType.TOPIC, topic)
-        return topic_setting(TOPIC_KEYS[name], overrides, self.effective_config())[0]
 
     def new_topic_configs(self, pairs: Iterable[tuple[str, str | None]]) -> dict[str, str]:
         """Validate the configuration of a new topic, or raise `Rejected`. If a key is repeated, the last value wins."""

@@ -22,7 +22,6 @@ from ottla.broker.security.core.rejections import refused, rejected_entries
 from ottla.errors import ErrorCode
 
 TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLUSTER
-TRANSACTIONAL_ID = ResourceType.TRANSACTIONAL_ID
 
 NOT_REQUESTED: Final = -(2**31)
 """The value of an authorized-operations field that the client did not request."""

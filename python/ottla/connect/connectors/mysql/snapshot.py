@@ -72,11 +72,6 @@ class Snapshot:
         return not self._tables and self._until is None
 
     @property
-    def next_table(self) -> TableId | None:
-        """The table that is being read."""
-        return self._tables[0] if self._tables else None
-
-    @property
     def progress(self) -> Progress | None:
         """Where to resume after the rows that `take` has returned. None if the snapshot is complete."""
         return Progress(self._tables[0], self._after) if self._tables else None
