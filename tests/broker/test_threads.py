@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 
 import pytest
 import trio
 
 from ottla.broker.threads import close_in_thread, in_thread, not_closed
+from tests.kit.waiting import wait_until
 
 WAIT_S_MAX = 20
 
@@ -89,10 +89,7 @@ def test_what_is_not_closed_is_known_until_it_is() -> None:
         close.let_go.set()
 
     trio.run(main)
-    deadline_s = time.monotonic() + WAIT_S_MAX
-    while not_closed():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.001)
+    wait_until(lambda: not not_closed(), timeout_s=WAIT_S_MAX, pause_s=0.001)
 
 
 def test_work_that_waits_for_a_thread_is_not_begun_any_more() -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -16,10 +15,10 @@ from ottla.testing.broker import BrokerProcess
 from tests.compat.batteries import JAVA
 from tests.compat.test_java_clients import version
 from tests.kit.ports import free_port
+from tests.kit.waiting import wait_until
 
 CLIENT = ("Kafka Connect", version)
 
-PATIENCE_S = 60
 LINES = 2_000
 COMMON = {
     "key.converter": "org.apache.kafka.connect.storage.StringConverter",
@@ -32,13 +31,6 @@ COMMON = {
 def write_properties(path: Path, values: dict[str, str]) -> Path:
     path.write_text("".join(f"{key}={value}\n" for key, value in values.items()))
     return path
-
-
-def wait_until(is_so: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not is_so():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.1)
 
 
 class Worker:

@@ -20,15 +20,10 @@ from ottla.streams import (
     Topology,
     serdes,
 )
-from ottla.testing.cluster import free_ports
 from tests.kit.waiting import wait_until
 
 TEXT: dict[str, Any] = {"key_serde": serdes.STRING, "value_serde": serdes.STRING}
 TIMEOUT_S = 60
-
-
-def free_port() -> int:
-    return free_ports(1)[0]
 
 
 class Lab:

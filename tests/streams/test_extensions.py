@@ -26,7 +26,8 @@ from ottla.streams import (
 from ottla.streams.core.task import Task
 from ottla.streams.runtime.assignment import reassign
 from ottla.streams.runtime.layout import TaskId
-from tests.streams.lab import Lab, free_port, task_states, until, word_count
+from tests.kit.ports import free_port
+from tests.streams.lab import Lab, task_states, until, word_count
 
 TASK = TaskId(0, 0)
 

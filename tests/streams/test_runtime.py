@@ -34,7 +34,8 @@ from ottla.streams import (
     serdes,
 )
 from ottla.streams.runtime.assignment import decode_assigned, decode_state
-from tests.streams.lab import TEXT, TIMEOUT_S, Lab, contents, free_port, task_states, until, word_count
+from tests.kit.ports import free_port
+from tests.streams.lab import TEXT, TIMEOUT_S, Lab, contents, task_states, until, word_count
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])

@@ -16,6 +16,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.kit.preload import preload
+from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
 YEAR_S = 365 * 24 * 3600
@@ -102,8 +103,5 @@ def test_a_clock_that_jumps_disturbs_nobody(tmp_path: Path, wrong_by_s: Path) ->
         broker.start()
         with Wire(broker.port) as again:
             assert len(timestamps(again, "stamped")) == count
-            deadline_s = time.monotonic() + 5
-            while again.ask(ApiKey.HEARTBEAT, 3, heartbeat).error_code is not ErrorCode.NONE:
-                assert time.monotonic() < deadline_s
-                time.sleep(0.05)
+            wait_until(lambda: again.ask(ApiKey.HEARTBEAT, 3, heartbeat).error_code is ErrorCode.NONE, timeout_s=5)
         assert "Traceback" not in broker.output_path.read_text()

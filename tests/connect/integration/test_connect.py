@@ -7,7 +7,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -17,6 +17,7 @@ from ottla.testing.broker import BrokerProcess
 from tests.golden.connect.calls import CHAPTERS, FILE
 from tests.golden.connect.compare import differences
 from tests.kit.connect_worker import TEXT, ConnectWorker, alone, distributed
+from tests.kit.waiting import wait_until
 
 PATIENCE_S = 60
 OTTLA = [sys.executable, "-c", "from ottla.cli.entry import main; main()"]
@@ -26,13 +27,6 @@ OTTLA = [sys.executable, "-c", "from ottla.cli.entry import main; main()"]
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     with BrokerProcess(tmp_path_factory.mktemp("broker") / "data") as broker:
         yield broker.bootstrap_servers
-
-
-def wait_until(is_so: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not is_so():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.05)
 
 
 def lines_of(file: Path) -> list[str]:

@@ -10,8 +10,9 @@ import httpx
 import pytest
 
 from ottla.testing.broker import BrokerProcess
-from tests.connect.integration.test_connect import lines_of, wait_until
+from tests.connect.integration.test_connect import lines_of
 from tests.kit.connect_worker import ConnectWorker, alone, distributed
+from tests.kit.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 CANARY = "import pathlib\npathlib.Path('imported').touch()\n"

@@ -17,9 +17,10 @@ import pytest
 
 from ottla.client.sync import Consumer, Producer
 from ottla.testing.broker import BrokerProcess
-from tests.connect.integration.test_connect import lines_of, wait_until
+from tests.connect.integration.test_connect import lines_of
 from tests.kit.connect_worker import alone
 from tests.kit.ports import free_port
+from tests.kit.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

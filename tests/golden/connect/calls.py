@@ -13,6 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from tests.kit.waiting import wait_until
+
 PATIENCE_S = 60
 FILE = "org.apache.kafka.connect.file.FileStream"
 TEXT = "org.apache.kafka.connect.storage.StringConverter"
@@ -197,10 +199,7 @@ def sinks(rest: Rest, run: str) -> None:
     rest.call("GET", f"{base}/status")
     rest.call("PUT", f"{base}/resume")
     rest.until_running(name, tasks=2)
-    deadline = time.monotonic() + PATIENCE_S
-    while not out.exists() or len(out.read_text().splitlines()) < 2:
-        assert time.monotonic() < deadline, "nothing is written"
-        time.sleep(0.1)
+    wait_until(lambda: out.exists() and len(out.read_text().splitlines()) >= 2, "nothing is written")
     rest.call("GET", f"{base}/tasks")
     rest.call("PUT", f"{base}/config", config | {"tasks.max": "1"})
     rest.until_running(name, tasks=1)

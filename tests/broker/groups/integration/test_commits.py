@@ -35,6 +35,7 @@ from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
 from tests.broker.groups.integration.test_heartbeat_cache import SESSION_MS, SETTINGS, Classic, Consumer, state_of
 from tests.kit.transactional import TransactionalProducer
+from tests.kit.waiting import wait_until
 from tests.kit.wire import ClosedByBroker, Wire
 
 VERSION = 9
@@ -135,10 +136,7 @@ def test_a_member_stays_while_it_commits_and_no_longer(port: int) -> None:
             offset += 1
             time.sleep(0.05)
         assert state_of(other, "commits") == "Stable"
-        deadline = time.monotonic() + PATIENCE_S
-        while state_of(other, "commits") == "Stable":
-            assert time.monotonic() < deadline
-            time.sleep(0.01)
+        wait_until(lambda: state_of(other, "commits") != "Stable", timeout_s=PATIENCE_S, pause_s=0.01)
         assert commit(wire, "commits", offset, **who) is ErrorCode.UNKNOWN_MEMBER_ID
         assert fetch(other, "commits") == offset - 1
 

@@ -26,6 +26,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.kit.innocent import Innocent
+from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
 pytestmark = pytest.mark.alone
@@ -247,10 +248,7 @@ def open_descriptors(broker: BrokerProcess) -> int:
 
 
 def wait_for_descriptors(broker: BrokerProcess, wanted: int, *, timeout_s: float = 10) -> None:
-    deadline_s = time.monotonic() + timeout_s
-    while open_descriptors(broker) > wanted:
-        assert time.monotonic() < deadline_s, "connections of clients that left are still open"
-        time.sleep(0.02)
+    wait_until(lambda: open_descriptors(broker) <= wanted, "closed connections are still open", timeout_s=timeout_s)
 
 
 def parked_fetch() -> bytes:

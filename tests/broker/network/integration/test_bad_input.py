@@ -24,6 +24,7 @@ from ottla._protocol.messages.offset_commit import (
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
+from tests.kit.waiting import wait_until
 from tests.kit.wire import ClosedByBroker, Wire
 
 GROWTH_BYTES_MAX = 24 << 20
@@ -115,10 +116,7 @@ def test_a_client_that_leaves_while_its_fetch_waits_is_noticed_at_once(victim: B
     for _ in range(50):
         with connect(victim) as sock:
             sock.sendall(fetch_frame(max_wait_ms=600_000, min_bytes=1 << 30))
-    deadline_s = time.monotonic() + 3
-    while len(list(descriptors.iterdir())) > before and time.monotonic() < deadline_s:
-        time.sleep(0.05)
-    assert len(list(descriptors.iterdir())) <= before
+    wait_until(lambda: len(list(descriptors.iterdir())) <= before, timeout_s=3)
 
 
 @pytest.mark.parametrize("seed", range(4))

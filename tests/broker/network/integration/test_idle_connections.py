@@ -24,6 +24,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.kit.innocent import Innocent, Repeating, memory_bytes
+from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
 CONNECTIONS: Final = 3000
@@ -160,10 +161,7 @@ def sockets(broker: BrokerProcess) -> int:
 
 
 def wait_until_closed(broker: BrokerProcess, wanted: int) -> None:
-    deadline_s = time.monotonic() + IDLE_MS / 1000 + 10
-    while (left := sockets(broker)) > wanted:
-        assert time.monotonic() < deadline_s, f"{left} are open"
-        time.sleep(0.1)
+    wait_until(lambda: sockets(broker) <= wanted, lambda: sockets(broker), timeout_s=IDLE_MS / 1000 + 10, pause_s=0.1)
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ import socket
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -28,6 +28,7 @@ from ottla.broker.rpc.frames import framed
 from ottla.broker.storage.data_dirs import open_data_dirs
 from ottla.errors import ErrorCode
 from tests.kit.native_lab import now_ms, wall_ms
+from tests.kit.waiting import wait_until
 
 SECONDS_MAX = 30.0
 TOPIC, TOPIC_ID = "t", uuid.UUID(int=7)
@@ -153,13 +154,6 @@ def brokers(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[dict[int
         for follower in (brokers[2], brokers[3]):
             follower.follow(1, 0, partition_epoch=0)
         yield brokers
-
-
-def wait_until(is_so: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + SECONDS_MAX
-    while not is_so():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 @pytest.mark.parametrize("brokers", ["quiet"], indirect=True)

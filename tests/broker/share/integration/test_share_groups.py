@@ -36,6 +36,7 @@ from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFea
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
+from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
 GROUP = "sharers"
@@ -111,10 +112,7 @@ def test_a_group_outlives_the_broker(broker: BrokerProcess) -> None:
 
 
 def wait_for_partitions(wire: Wire, partitions: set[int]) -> None:
-    deadline_s = time.monotonic() + 10
-    while set(offsets(wire)) != partitions:
-        assert time.monotonic() < deadline_s, offsets(wire)
-        time.sleep(0.05)
+    wait_until(lambda: set(offsets(wire)) == partitions, lambda: offsets(wire), timeout_s=10)
 
 
 def test_a_group_is_moved_made_to_forget_and_deleted(broker: BrokerProcess) -> None:

@@ -74,10 +74,7 @@ def test_a_full_disk_refuses_records_and_heals_without_a_restart(small_disk: Pat
         assert wire.values("full") == acknowledged
         wire.create("made-while-full")
         hog.unlink()
-        deadline_s = time.monotonic() + 5
-        while produce(wire, 1) != {ErrorCode.NONE}:
-            assert time.monotonic() < deadline_s, "there is room again, but records are still refused"
-            time.sleep(0.05)
+        wait_until(lambda: produce(wire, 1) == {ErrorCode.NONE}, "writes fail although there is room", timeout_s=5)
         assert wire.values("full") == acknowledged
         time.sleep(1.2)
         broker.kill()

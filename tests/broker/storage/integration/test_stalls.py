@@ -28,6 +28,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from tests.kit.innocent import Repeating
+from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
 WORST_S = 1.0
@@ -284,11 +285,11 @@ def test_a_stop_beside_a_disk_that_stalls_ends(tmp_path: Path, slow_disk: Stalli
                 wire.send(ApiKey.DELETE_TOPICS, 5, request)
                 time.sleep(0.3)
                 os.kill(broker.pid, signal.SIGTERM)
-                wait_for((fast / CLEAN).exists, STOP_S)
+                wait_until((fast / CLEAN).exists, timeout_s=STOP_S)
                 with pytest.raises(ConnectionRefusedError):
                     Wire(broker.port)
                 # The kernel keeps the rest of a process for as long as one of its threads waits for a disk.
-                wait_for(lambda: is_over(broker.pid), GIVE_UP_S)
+                wait_until(lambda: is_over(broker.pid), timeout_s=GIVE_UP_S)
             finally:
                 slow_disk.go_on()
         assert broker.terminate() == 1
@@ -324,8 +325,8 @@ def test_a_stop_beside_the_stalled_disk_of_the_metadata_ends(tmp_path: Path, slo
                 wire.send(ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=(topic,), timeout_ms=60_000))
                 time.sleep(0.3)
                 os.kill(broker.pid, signal.SIGTERM)
-                wait_for((fast / CLEAN).exists, STOP_S)
-                wait_for(lambda: is_over(broker.pid), GIVE_UP_S)
+                wait_until((fast / CLEAN).exists, timeout_s=STOP_S)
+                wait_until(lambda: is_over(broker.pid), timeout_s=GIVE_UP_S)
             finally:
                 slow_disk.go_on()
         assert broker.terminate() == 1
@@ -365,9 +366,9 @@ def test_a_start_beside_a_disk_that_stalls_can_be_stopped(tmp_path: Path, slow_d
     starting = threading.Thread(target=start)
     starting.start()
     try:
-        wait_for(lambda: waits_for_disk(broker.pid), STOP_S)
+        wait_until(lambda: waits_for_disk(broker.pid), timeout_s=STOP_S)
         os.kill(broker.pid, signal.SIGTERM)
-        wait_for(lambda: is_over(broker.pid), GIVE_UP_S)
+        wait_until(lambda: is_over(broker.pid), timeout_s=GIVE_UP_S)
     finally:
         slow_disk.go_on()
     starting.join(GIVE_UP_S)
@@ -378,13 +379,6 @@ def test_a_start_beside_a_disk_that_stalls_can_be_stopped(tmp_path: Path, slow_d
     assert "Traceback" not in said
     with broker, Wire(broker.port) as wire:
         assert [wire.values(topic) for topic in topics.values()] == [[b"0"], [b"0"]]
-
-
-def wait_for(condition: Callable[[], bool], seconds: float) -> None:
-    deadline_s = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline_s, "not in time"
-        time.sleep(0.05)
 
 
 def is_over(pid: int) -> bool:

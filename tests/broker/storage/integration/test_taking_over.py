@@ -8,7 +8,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -20,6 +19,7 @@ from ottla.broker.metadata.core.held_records import ClientQuotaRecord, UserScram
 from ottla.broker.metadata.core.records import FeatureLevelRecord, MetadataRecord, decode_record, encode_record
 from ottla.testing.broker import BrokerProcess
 from tests.broker.metadata.test_records import GOLDEN, values_in
+from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
 AGED = GOLDEN / "kafka-4.3.1-aged"
@@ -46,9 +46,7 @@ def test_old_metadata_is_served_and_written_into_snapshots_again(left_by_kafka: 
         with Wire(broker.port) as wire:
             answer = wire.ask(ApiKey.METADATA, 12, MetadataRequest(topics=None))
             assert [(topic.name, topic.partitions[0].leader_id) for topic in answer.topics] == [("kept", 1)]
-        deadline_s = time.monotonic() + 10
-        while snapshots(left_by_kafka)[-1].name == theirs.name and time.monotonic() < deadline_s:
-            time.sleep(0.02)
+        wait_until(lambda: snapshots(left_by_kafka)[-1].name != theirs.name, timeout_s=10)
     ours = snapshots(left_by_kafka)[-1]
     assert ours.name != theirs.name
 
