@@ -17,6 +17,8 @@ from uuid import uuid4
 import pytest
 
 from ottla.testing.broker import BrokerProcess
+from tests.compat import batteries
+from tests.compat.tools import JavaTools
 
 HERE = Path(__file__).parent
 TOOLS = HERE.parents[1] / ".tools"
@@ -96,3 +98,15 @@ def unique() -> Callable[[str], str]:
     """A factory of names that no other test uses."""
     run = uuid4().hex[:8]
     return lambda stem: f"{stem}-{run}"
+
+
+@pytest.fixture(scope="module")
+def tools() -> Iterator[JavaTools]:
+    with JavaTools() as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def outcomes(request: pytest.FixtureRequest, bootstrap: str) -> dict[str, str]:
+    """The outcome of each check of the battery that the module's `COMMAND` runs."""
+    return batteries.run(*request.module.COMMAND, bootstrap)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -23,12 +22,6 @@ COMPLAINT = re.compile(
     re.IGNORECASE,
 )
 RECORD_COUNT = 3000
-
-
-@pytest.fixture(scope="module")
-def tools() -> Iterator[JavaTools]:
-    with JavaTools() as running:
-        yield running
 
 
 @pytest.fixture(scope="module", params=["stopped", "killed"])

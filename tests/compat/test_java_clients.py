@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.testing.broker import BrokerProcess
-from tests.compat.batteries import JAVA, TOOLS, run, survive
+from tests.compat.batteries import JAVA, TOOLS, survive
 
 COMMAND = [*JAVA, "Battery"]
 CHECKS = [
@@ -31,11 +31,6 @@ def version() -> str:
 
 
 CLIENT = ("Java clients", version)
-
-
-@pytest.fixture(scope="module")
-def outcomes(bootstrap: str) -> dict[str, str]:
-    return run(*COMMAND, bootstrap)
 
 
 @pytest.mark.parametrize("check", CHECKS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.testing.broker import BrokerProcess
-from tests.compat.batteries import JAVA, run, survive
+from tests.compat.batteries import JAVA, survive
 from tests.compat.test_java_clients import version
 
 COMMAND = [*JAVA, "ConsumerGroups"]
@@ -20,11 +20,6 @@ CHECKS = [
     "group configs",
 ]
 CLIENT = ("Java consumer groups (KIP-848)", version)
-
-
-@pytest.fixture(scope="module")
-def outcomes(bootstrap: str) -> dict[str, str]:
-    return run(*COMMAND, bootstrap)
 
 
 @pytest.mark.parametrize("check", CHECKS)

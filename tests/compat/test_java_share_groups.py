@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.testing.broker import BrokerProcess
-from tests.compat.batteries import JAVA, run, survive
+from tests.compat.batteries import JAVA, survive
 from tests.compat.test_java_clients import version
 
 COMMAND = [*JAVA, "ShareGroups"]
@@ -19,11 +19,6 @@ CHECKS = [
     "administration",
 ]
 CLIENT = ("Java share groups (KIP-932)", version)
-
-
-@pytest.fixture(scope="module")
-def outcomes(bootstrap: str) -> dict[str, str]:
-    return run(*COMMAND, bootstrap)
 
 
 @pytest.mark.parametrize("check", CHECKS)

@@ -18,12 +18,6 @@ from tests.compat.tools import CLASSES, JavaTools, run_alone
 CLIENT = ("Java tools", version)
 
 
-@pytest.fixture(scope="module")
-def tools() -> Iterator[JavaTools]:
-    with JavaTools() as running:
-        yield running
-
-
 def table(printed: str) -> list[dict[str, str]]:
     """Read a table with a heading in capitals."""
     lines = [line.split() for line in printed.splitlines() if line.strip()]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.testing.broker import BrokerProcess
-from tests.compat.batteries import JAVA, run, survive
+from tests.compat.batteries import JAVA, survive
 from tests.compat.test_java_clients import CLIENT
 
 __all__ = ["CLIENT"]
@@ -21,11 +21,6 @@ CHECKS = [
     "members of the past cannot commit",
     "pending offsets are unstable",
 ]
-
-
-@pytest.fixture(scope="module")
-def outcomes(bootstrap: str) -> dict[str, str]:
-    return run(*COMMAND, bootstrap)
 
 
 @pytest.mark.parametrize("check", CHECKS)

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from ottla.testing.broker import BrokerProcess
-from tests.compat.batteries import HERE, TOOLS, run, survive
+from tests.compat.batteries import HERE, TOOLS, survive
 
 COMMAND = ["node", HERE / "js" / "battery.js"]
 CHECKS = [
@@ -32,11 +32,6 @@ def version() -> str:
 
 
 CLIENT = ("kafkajs", version)
-
-
-@pytest.fixture(scope="module")
-def outcomes(bootstrap: str) -> dict[str, str]:
-    return run(*COMMAND, bootstrap)
 
 
 @pytest.mark.parametrize("check", CHECKS)

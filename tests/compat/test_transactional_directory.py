@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -21,12 +20,6 @@ from tests.compat.tools import JavaTools
 from tests.kit.wire import Wire
 
 __all__ = ["CLIENT"]
-
-
-@pytest.fixture(scope="module")
-def tools() -> Iterator[JavaTools]:
-    with JavaTools() as running:
-        yield running
 
 
 @pytest.fixture(scope="module")

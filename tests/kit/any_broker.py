@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 import ottla
@@ -11,7 +11,7 @@ from ottla.testing.inspector import Inspector
 
 
 @contextmanager
-def any_broker() -> Iterator[Inspector]:
+def any_broker(settings: Mapping[str, str] | None = None) -> Iterator[Inspector]:
     if given := os.environ.get("OTTLA_TEST_SERVERS"):
         inspector = Inspector(given)
         try:
@@ -19,5 +19,5 @@ def any_broker() -> Iterator[Inspector]:
         finally:
             inspector.close_clients()
     else:
-        with ottla.embedded() as broker:
+        with ottla.embedded(settings=settings) as broker:
             yield broker

@@ -34,11 +34,6 @@ CONFIGS = {"max.message.bytes": "100000", "retention.ms": "-1"}
 """Some records here have timestamps in 2023."""
 
 
-@pytest.fixture(scope="module", params=["asyncio", "trio"])
-def anyio_backend(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if given := os.environ.get("OTTLA_TEST_SERVERS"):

@@ -27,11 +27,6 @@ EARLIEST: dict[str, Any] = {"auto_offset_reset": "earliest", "fetch_max_wait_ms"
 PROTOCOLS = pytest.mark.parametrize("protocol", ["classic", "consumer"])
 
 
-@pytest.fixture(scope="module", params=["asyncio", "trio"])
-def anyio_backend(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
 @pytest.fixture(scope="module")
 def broker() -> Iterator[EmbeddedBroker]:
     with ottla.embedded(faults=True) as running:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import uuid
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
@@ -12,7 +11,6 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-import ottla
 from ottla.client import (
     Admin,
     Consumer,
@@ -24,22 +22,15 @@ from ottla.client import (
     TopicPartition,
     sync,
 )
+from tests.kit.any_broker import any_broker
 
 pytestmark = pytest.mark.anyio
 KEYS = [b"ann", b"ben", b"cat", b"dan"]
 
 
-@pytest.fixture(scope="module", params=["asyncio", "trio"])
-def anyio_backend(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
 @pytest.fixture(scope="module")
 def servers() -> Iterator[str]:
-    if given := os.environ.get("OTTLA_TEST_SERVERS"):
-        yield given
-        return
-    with ottla.embedded() as broker:
+    with any_broker() as broker:
         yield broker.bootstrap_servers
 
 

@@ -2,32 +2,23 @@
 
 from __future__ import annotations
 
-import os
 import uuid
 from collections.abc import Iterator
 
 import anyio
 import pytest
 
-import ottla
 from ottla.client import Admin, NewTopic, Producer, ShareConsumer, sync
 from ottla.client._admin.configs import ResourceType
 from ottla.errors import ErrorCode, KafkaError
+from tests.kit.any_broker import any_broker
 
 pytestmark = pytest.mark.anyio
 
 
-@pytest.fixture(scope="module", params=["asyncio", "trio"])
-def anyio_backend(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
 @pytest.fixture(scope="module")
 def servers() -> Iterator[str]:
-    if given := os.environ.get("OTTLA_TEST_SERVERS"):
-        yield given
-        return
-    with ottla.embedded(settings={"group.share.min.record.lock.duration.ms": "1000"}) as broker:
+    with any_broker(settings={"group.share.min.record.lock.duration.ms": "1000"}) as broker:
         yield broker.bootstrap_servers
 
 

@@ -7,13 +7,11 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from ottla.client.sync import Consumer, Producer
-from ottla.testing.broker import BrokerProcess
 from tests.golden.connect.calls import CHAPTERS, FILE
 from tests.golden.connect.compare import differences
 from tests.kit.connect_worker import TEXT, ConnectWorker, alone, distributed
@@ -21,12 +19,6 @@ from tests.kit.waiting import wait_until
 
 PATIENCE_S = 60
 OTTLA = [sys.executable, "-c", "from ottla.cli.entry import main; main()"]
-
-
-@pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with BrokerProcess(tmp_path_factory.mktemp("broker") / "data") as broker:
-        yield broker.bootstrap_servers
 
 
 def lines_of(file: Path) -> list[str]:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
 
-from ottla.testing.broker import BrokerProcess
 from tests.connect.integration.test_connect import lines_of
 from tests.kit.connect_worker import ConnectWorker, alone, distributed
 from tests.kit.waiting import wait_until
@@ -18,12 +16,6 @@ pytestmark = pytest.mark.slow
 CANARY = "import pathlib\npathlib.Path('imported').touch()\n"
 SOURCE = {"connector.class": "FileStreamSource", "topic": "t"}
 PYTHON = {"transforms": "t", "transforms.t.type": "ottla.PythonTransform"}
-
-
-@pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with BrokerProcess(tmp_path_factory.mktemp("broker") / "data") as broker:
-        yield broker.bootstrap_servers
 
 
 def put(worker: ConnectWorker, name: str, config: dict[str, str]) -> Any:

@@ -8,7 +8,6 @@ import socketserver
 import threading
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -16,17 +15,10 @@ from typing import Any
 import pytest
 
 from ottla.client.sync import Consumer, Producer
-from ottla.testing.broker import BrokerProcess
 from tests.connect.integration.test_connect import lines_of
 from tests.kit.connect_worker import alone
 from tests.kit.ports import free_port
 from tests.kit.waiting import wait_until
-
-
-@pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with BrokerProcess(tmp_path_factory.mktemp("broker") / "data") as broker:
-        yield broker.bootstrap_servers
 
 
 def config_file(tmp_path: Path, **connectors: dict[str, Any]) -> Path:
