@@ -11,17 +11,17 @@ from dataclasses import dataclass, field
 
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from hypothesis.stateful import initialize, invariant, precondition, rule
 
 from ottla._protocol.messages.join_group import JoinGroupResponse
 from ottla._protocol.messages.offset_commit import OffsetCommitResponse
 from ottla._protocol.messages.sync_group import SyncGroupResponse
 from ottla.broker.coordinator.core.shard import coordinator_error
 from ottla.broker.groups.classic.core.group import ClassicGroup, GroupState
-from ottla.broker.groups.core import records
 from ottla.broker.groups.core.config import GroupConfig
 from ottla.errors import ErrorCode
 from tests.kit.groups.context import GROUP, REBALANCE_MS, GroupContext, protocols, subscription
+from tests.kit.groups.model import GroupModel
 
 PARTITIONS = 4
 CLIENTS = 4
@@ -55,7 +55,7 @@ class Client:
         return self.joining is None and self.syncing is None
 
 
-class GroupCoordinatorModel(RuleBasedStateMachine):
+class GroupCoordinatorModel(GroupModel):
     @initialize(
         delay_ms=st.sampled_from([0, 3_000]), wait_ms=st.sampled_from([0, 10]), size_max=st.sampled_from([3, 100])
     )
@@ -70,7 +70,6 @@ class GroupCoordinatorModel(RuleBasedStateMachine):
         self.acknowledged: dict[int, int] = {}
         self.next_offset = 1
         self.generation_seen = 0
-        self.checked = 0
 
     clients_at = st.integers(0, CLIENTS)
 
@@ -183,10 +182,6 @@ class GroupCoordinatorModel(RuleBasedStateMachine):
         self.group.advance(ms)
         self.collect()
 
-    @rule()
-    def hold_commits(self) -> None:
-        self.group.holding = True
-
     @rule(some=st.integers(1, 3))
     def commit_some(self, some: int) -> None:
         self.group.commit_batches(some)
@@ -297,10 +292,6 @@ class GroupCoordinatorModel(RuleBasedStateMachine):
     # Invariants
 
     @invariant()
-    def what_stands_is_what_the_machine_would_say(self) -> None:
-        self.group.standing.check()
-
-    @invariant()
     def generations_only_rise(self) -> None:
         group = self.group.machine.table.groups.get(GROUP)
         generation_id = 0 if group is None else group.generation_id
@@ -312,16 +303,6 @@ class GroupCoordinatorModel(RuleBasedStateMachine):
         found = self.group.fetch_offsets()
         for partition, offset in self.acknowledged.items():
             assert found.get((TOPIC, partition), -1) >= offset
-
-    @invariant()
-    def a_restart_finds_what_is_committed(self) -> None:
-        assert self.group.restarted().durable() == self.group.durable()
-
-    @invariant()
-    def records_say_what_was_replayed(self) -> None:
-        for record in self.group.log[self.checked :]:
-            assert records.decode(record.key, record.value) == record.content
-        self.checked = len(self.group.log)
 
     @invariant()
     def memory_agrees_with_the_log(self) -> None:

@@ -12,15 +12,15 @@ from typing import Any
 
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from hypothesis.stateful import initialize, invariant, precondition, rule
 
 from ottla._protocol.messages.offset_commit import OffsetCommitResponse
 from ottla.broker.groups.consumer.core.group import ConsumerGroup
-from ottla.broker.groups.core import records
 from ottla.broker.groups.core.config import ConsumerGroupConfig, GroupConfig
 from ottla.errors import ErrorCode
 from tests.kit.groups.consumers import Consumer, ConsumerContext
 from tests.kit.groups.context import GROUP
+from tests.kit.groups.model import ConsumerProtocolModel
 
 CLIENTS = 4
 TOPICS = ("t1", "t2", "u1")
@@ -36,7 +36,7 @@ class Client(Consumer):
     regex: str | None = None
 
 
-class ConsumerGroupModel(RuleBasedStateMachine):
+class ConsumerGroupModel(ConsumerProtocolModel):
     @initialize(
         interval_ms=st.sampled_from([0, 1_000]), size_max=st.sampled_from([3, 100]), quiet_ms=st.sampled_from([0, 2])
     )
@@ -60,7 +60,6 @@ class ConsumerGroupModel(RuleBasedStateMachine):
         ]
         self.clients[3].regex = "t.*"
         self.committed_epoch = 0
-        self.checked = 0
         self.next_offset = 1
         self.acknowledged = -1
         self.committing: dict[int, int] = {}
@@ -212,10 +211,6 @@ class ConsumerGroupModel(RuleBasedStateMachine):
     def advance(self, ms: int) -> None:
         self.group.advance(ms)
 
-    @rule()
-    def hold_commits(self) -> None:
-        self.group.holding = True
-
     @rule(some=st.integers(1, 5))
     def commit_some(self, some: int) -> None:
         self.group.commit_batches(some)
@@ -272,19 +267,6 @@ class ConsumerGroupModel(RuleBasedStateMachine):
 
     # Invariants
 
-    @property
-    def consumers(self) -> ConsumerGroup | None:
-        return self.group.machine.table.consumers.get(GROUP)
-
-    @invariant()
-    def nobody_shares_a_partition(self) -> None:
-        group = self.consumers
-        if group is None:
-            return
-        held = [at for _, member in group.members.items() for at in member.partitions()]
-        assert len(held) == len(set(held))
-        assert set(held) == set(group.owners)
-
     @invariant()
     def clients_have_no_more_than_the_coordinator_knows(self) -> None:
         """Covers members at their current epoch: a removed member only finds out with its next request."""
@@ -320,16 +302,6 @@ class ConsumerGroupModel(RuleBasedStateMachine):
         assert {regex for regex, _ in group.regexes.items()} <= set(group.subscriptions.regexes)
 
     @invariant()
-    def a_restart_finds_what_is_committed(self) -> None:
-        assert self.group.restarted().durable() == self.group.durable()
-
-    @invariant()
-    def records_say_what_was_replayed(self) -> None:
-        for record in self.group.log[self.checked :]:
-            assert records.decode(record.key, record.value) == record.content
-        self.checked = len(self.group.log)
-
-    @invariant()
     def nobody_waits_for_long_when_nothing_is_being_written(self) -> None:
         machine = self.group.machine
         is_written = self.group.high_watermark == self.group.shard.end_offset
@@ -339,19 +311,9 @@ class ConsumerGroupModel(RuleBasedStateMachine):
             assert due_ms <= self.group.now.now_ms + self.quiet_ms
 
     @invariant()
-    def what_stands_is_what_the_machine_would_say(self) -> None:
-        self.group.standing.check()
-
-    @invariant()
     def acknowledged_offsets_stay(self) -> None:
         self.collect_commits()
         assert self.group.fetch_offsets().get(("t1", 0), -1) >= self.acknowledged
-
-    @invariant()
-    def a_group_is_of_one_kind(self) -> None:
-        table = self.group.machine.table
-        assert self.consumers is None or GROUP not in table.metadata
-        assert not table.superseded()
 
     def teardown(self) -> None:
         """Once changes stop, the assignment is even, complete and stable. Without heartbeats the group empties."""

@@ -11,19 +11,18 @@ from dataclasses import dataclass
 
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from hypothesis.stateful import initialize, invariant, precondition, rule
 
 from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatResponse
 from ottla._protocol.messages.join_group import JoinGroupResponse
 from ottla._protocol.messages.leave_group import MemberIdentity
 from ottla._protocol.messages.sync_group import SyncGroupResponse
 from ottla.broker.groups.classic.core.subscription import encode_assignment, parse_assignment
-from ottla.broker.groups.consumer.core.group import ConsumerGroup
-from ottla.broker.groups.core import records
 from ottla.broker.groups.core.config import MigrationPolicy
 from ottla.errors import ErrorCode
 from tests.kit.groups.consumers import Consumer, ConsumerContext, with_config
 from tests.kit.groups.context import GROUP, protocols
+from tests.kit.groups.model import ConsumerProtocolModel
 
 PARTITIONS = 4
 
@@ -50,14 +49,13 @@ class Classic:
         return struct.pack(">hih5si", 1, 1, 5, b"topic", -1) + owned
 
 
-class GroupMigrationModel(RuleBasedStateMachine):
+class GroupMigrationModel(ConsumerProtocolModel):
     @initialize(policy=st.sampled_from(MigrationPolicy), quiet_ms=st.sampled_from([0, 2]))
     def start(self, policy: MigrationPolicy, quiet_ms: int) -> None:
         self.group = ConsumerContext(config=with_config(migration_policy=policy, targets_quiet_ms=quiet_ms))
         self.modern = [Consumer(self.group, "b"), Consumer(self.group, "s", instance_id="static")]
         self.classic = [Classic(), Classic(), Classic(instance_id="static")]
         self.waiting: dict[int, Consumer] = {}
-        self.checked = 0
 
     # What consumers do
 
@@ -226,10 +224,6 @@ class GroupMigrationModel(RuleBasedStateMachine):
         self.group.append_error = None
         self.collect()
 
-    @rule()
-    def hold_commits(self) -> None:
-        self.group.holding = True
-
     @rule(some=st.integers(1, 5))
     def commit_some(self, some: int) -> None:
         self.group.commit_batches(some)
@@ -257,25 +251,6 @@ class GroupMigrationModel(RuleBasedStateMachine):
 
     # Invariants
 
-    @property
-    def consumers(self) -> ConsumerGroup | None:
-        return self.group.machine.table.consumers.get(GROUP)
-
-    @invariant()
-    def nobody_shares_a_partition(self) -> None:
-        group = self.consumers
-        if group is not None:
-            held = [at for _, member in group.members.items() for at in member.partitions()]
-            assert len(held) == len(set(held))
-            assert set(held) == set(group.owners)
-            assert group.classic_count == sum(member.is_classic for _, member in group.members.items())
-
-    @invariant()
-    def a_group_is_of_one_kind(self) -> None:
-        table = self.group.machine.table
-        assert self.consumers is None or GROUP not in table.metadata
-        assert not table.superseded()
-
     @invariant()
     def everybody_has_an_end(self) -> None:
         group = self.group.machine.table.groups.get(GROUP)
@@ -283,20 +258,6 @@ class GroupMigrationModel(RuleBasedStateMachine):
             return
         for member in group.members.values():
             assert member.session.at_ms is not None or member.is_awaiting_response, "it would stay for ever"
-
-    @invariant()
-    def what_stands_is_what_the_machine_would_say(self) -> None:
-        self.group.standing.check()
-
-    @invariant()
-    def a_restart_finds_what_is_committed(self) -> None:
-        assert self.group.restarted().durable() == self.group.durable()
-
-    @invariant()
-    def records_say_what_was_replayed(self) -> None:
-        for record in self.group.log[self.checked :]:
-            assert records.decode(record.key, record.value) == record.content
-        self.checked = len(self.group.log)
 
     def teardown(self) -> None:
         if not hasattr(self, "group"):
