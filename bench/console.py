@@ -15,7 +15,8 @@ from ottla.client import NewTopic
 from ottla.client.sync import Admin
 from ottla.testing.broker import BrokerProcess
 from tests.kit.browser import chromium
-from tests.kit.console import OTTLA, serving
+from tests.kit.console import serving
+from tests.kit.operating import OTTLA
 
 RUNS = 5
 TOPICS = 5000

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -13,7 +12,17 @@ from confluent_kafka.admin import NewPartitions
 
 from ottla.testing.broker import BrokerProcess
 from tests.compat.test_confluent_kafka import CLIENT as CLASSIC
-from tests.compat.test_confluent_kafka import TIMEOUT_S, admin, create, done, poll, produce, share, values
+from tests.compat.test_confluent_kafka import (
+    TIMEOUT_S,
+    admin,
+    create,
+    done,
+    poll,
+    produce,
+    read_each_once,
+    share,
+    values,
+)
 
 CLIENT = ("confluent-kafka, consumer groups (KIP-848)", CLASSIC[1])
 
@@ -55,15 +64,7 @@ def test_group_shares_work(bootstrap: str, unique: Callable[[str], str]) -> None
             assert (described.state.name, described.type.name) == ("STABLE", "CONSUMER")
             for partition in range(6):
                 produce(bootstrap, topic, [f"{partition}-{number}" for number in range(20)], partition=partition)
-            seen: Counter[str] = Counter()
-            deadline_s = time.monotonic() + TIMEOUT_S
-            while sum(seen.values()) < 120 and time.monotonic() < deadline_s:
-                for member in (one, two):
-                    message = member.poll(0.1)
-                    if message is not None and message.error() is None:
-                        seen[(message.value() or b"").decode()] += 1
-            assert len(seen) == 120
-            assert set(seen.values()) == {1}
+            read_each_once([one, two], 120)
             one.commit(asynchronous=False)
             two.commit(asynchronous=False)
         hold(one, 6)
@@ -119,15 +120,7 @@ def test_broker_is_killed(mortal: BrokerProcess, unique: Callable[[str], str]) -
             for number in range(100, 200):
                 producer.produce(topic, str(number))
             assert producer.flush(60) == 0
-            seen: Counter[str] = Counter()
-            deadline_s = time.monotonic() + 60
-            while len(seen) < 200 and time.monotonic() < deadline_s:
-                for member in (one, two):
-                    message = member.poll(0.1)
-                    if message is not None and message.error() is None:
-                        seen[(message.value() or b"").decode()] += 1
-            assert len(seen) == 200
-            assert set(seen.values()) == {1}
+            read_each_once([one, two], 200, timeout_s=60)
             assert held == [sorted(p.partition for p in member.assignment()) for member in (one, two)]
             one.commit(asynchronous=False)
             two.commit(asynchronous=False)

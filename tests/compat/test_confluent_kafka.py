@@ -95,6 +95,19 @@ def poll(running: Consumer, count: int, *, timeout_s: float = TIMEOUT_S) -> list
     return found
 
 
+def read_each_once(members: list[Consumer], count: int, *, timeout_s: float = TIMEOUT_S) -> None:
+    """Assert that the members together read `count` distinct values, none of them twice."""
+    seen: Counter[str] = Counter()
+    deadline_s = time.monotonic() + timeout_s
+    while seen.total() < count and time.monotonic() < deadline_s:
+        for member in members:
+            message = member.poll(0.1)
+            if message is not None and message.error() is None:
+                seen[(message.value() or b"").decode()] += 1
+    assert len(seen) == count
+    assert set(seen.values()) == {1}
+
+
 def values(messages: list[Message]) -> list[str]:
     return [(message.value() or b"").decode() for message in messages]
 
@@ -181,15 +194,7 @@ def test_group_shares_work(bootstrap: str, unique: Callable[[str], str], strateg
             assert sorted(p.partition for p in one.assignment() + two.assignment()) == list(range(6))
             for partition in range(6):
                 produce(bootstrap, topic, [f"{partition}-{number}" for number in range(20)], partition=partition)
-            seen: Counter[str] = Counter()
-            deadline_s = time.monotonic() + TIMEOUT_S
-            while sum(seen.values()) < 120 and time.monotonic() < deadline_s:
-                for member in (one, two):
-                    message = member.poll(0.1)
-                    if message is not None and message.error() is None:
-                        seen[(message.value() or b"").decode()] += 1
-            assert len(seen) == 120
-            assert set(seen.values()) == {1}
+            read_each_once([one, two], 120)
             one.commit(asynchronous=False)
             two.commit(asynchronous=False)
         deadline_s = time.monotonic() + TIMEOUT_S

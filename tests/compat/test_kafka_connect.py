@@ -14,6 +14,7 @@ from typing import Any
 from ottla.testing.broker import BrokerProcess
 from tests.compat.batteries import JAVA
 from tests.compat.test_java_clients import version
+from tests.kit.connect_worker import lines_of
 from tests.kit.ports import free_port
 from tests.kit.waiting import wait_until
 
@@ -104,10 +105,6 @@ def running(worker: Worker) -> Iterator[Worker]:
     finally:
         if worker.process is not None and worker.process.poll() is None:
             worker.kill()
-
-
-def lines_of(path: Path) -> list[str]:
-    return path.read_text().splitlines() if path.exists() else []
 
 
 def source(file: Path, topic: str) -> dict[str, str]:

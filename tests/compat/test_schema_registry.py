@@ -16,7 +16,7 @@ from google.rpc.status_pb2 import Status
 
 from ottla.client import serializers
 from ottla.testing.broker import EmbeddedBroker
-from tests.registry.integration.test_registry import registry
+from tests.kit.console import serving
 
 pytestmark = pytest.mark.compat
 
@@ -26,7 +26,7 @@ USER = {"type": "record", "name": "User", "fields": [{"name": "age", "type": "in
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     data: Path = tmp_path_factory.mktemp("registry") / "data"
-    with EmbeddedBroker(data) as broker, registry(broker.bootstrap_servers) as url:
+    with EmbeddedBroker(data) as broker, serving("registry", "-b", broker.bootstrap_servers) as url:
         yield url
 
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 from tests.golden.connect.calls import Rest
+from tests.kit.operating import OTTLA
 
 TEXT = "org.apache.kafka.connect.storage.StringConverter"
 
@@ -22,7 +22,7 @@ class ConnectWorker:
     def __init__(self, command: Sequence[str], directory: Path) -> None:
         self._log = (directory / "worker.log").open("ab")
         self.process = subprocess.Popen(
-            [sys.executable, "-c", "from ottla.cli.entry import main; main()", "connect", *command],
+            [*OTTLA, "connect", *command],
             stdout=subprocess.PIPE,
             stderr=self._log,
             cwd=directory,
@@ -94,3 +94,7 @@ def running(worker: ConnectWorker) -> Iterator[ConnectWorker]:
     finally:
         if worker.process.poll() is None:
             worker.stop()
+
+
+def lines_of(file: Path) -> list[str]:
+    return file.read_text().splitlines() if file.exists() else []

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,11 +13,11 @@ from ottla._protocol.versions import ApiKey
 from ottla.client import NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.errors import ErrorCode
+from tests.kit.operating import OTTLA
 from tests.kit.transactional import TransactionalProducer
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
-OTTLA = [sys.executable, "-c", "from ottla.cli.entry import main; main()"]
 SETTINGS = {"transaction.partition.verification.enable": "false", "group.min.session.timeout.ms": "100"}
 """Brokers need these for `hang_transaction` and `join_and_fall_silent`."""
 SCRIPT = "<script>document.title='owned'</script>"

@@ -23,6 +23,7 @@ from ottla.testing.cluster import LocalCluster, free_ports
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
+OTTLA = [sys.executable, "-c", "from ottla.cli.entry import main; main()"]
 PATIENT = {"broker.session.timeout.ms": "30000", "ottla.http.listeners": "http://127.0.0.1:0"}
 """A long session timeout, so that a busy host fences no broker. Closed connections reveal a killed broker."""
 
@@ -145,3 +146,13 @@ def metrics(node: BrokerProcess) -> dict[str, float]:
     port = wait_until(lambda: re.findall(r"http_opened .*port=(\d+)", node.output_path.read_text()))[-1]
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=60) as page:
         return {name: float(value) for name, value in re.findall(r"^ottla_(\w+) (\S+)$", page.read().decode(), re.M)}
+
+
+def active_controller(cluster: LocalCluster) -> int:
+    """Who claimed last, by the nodes' own logs."""
+    claims = {
+        int(epoch): node_id
+        for node_id, node in cluster.nodes.items()
+        for epoch in re.findall(r"controller_active epoch=(\d+)", node.output_path.read_text())
+    }
+    return claims[max(claims)]

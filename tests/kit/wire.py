@@ -161,11 +161,11 @@ class Wire(Connection):
             found += [record[3] or b"" for batch in batches for record in batch.records if record[0] >= offset]
             offset = batches[-1].last_offset + 1
 
-    def create_with(self, topic: str, **configs: str) -> None:
-        """Create a topic with one partition. Underscores in config names stand for dots."""
+    def create_with(self, topic: str, *, partitions: int = 1, **configs: str) -> None:
+        """Create a topic. An underscore in a config's name stands for a dot."""
         wanted = CreatableTopic(
             name=topic,
-            num_partitions=1,
+            num_partitions=partitions,
             replication_factor=1,
             configs=tuple(
                 CreatableTopicConfig(name=name.replace("_", "."), value=value) for name, value in configs.items()

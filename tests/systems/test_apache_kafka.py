@@ -14,8 +14,8 @@ from ottla.client.sync import Admin, Consumer
 from ottla.testing.broker import BrokerProcess
 from tests.cli.integration.test_migrate import fill, migrate, unread, write
 from tests.compat import test_kafka_connect as java
-from tests.connect.integration.test_connect import OTTLA, lines_of
-from tests.kit.connect_worker import ConnectWorker, running
+from tests.kit.connect_worker import ConnectWorker, lines_of, running
+from tests.kit.operating import OTTLA
 from tests.systems.pipes import Pipe
 from tests.systems.servers import JAVA, classpath, free_port, install, wait_until
 

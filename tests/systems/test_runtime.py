@@ -14,9 +14,10 @@ from ottla.client import NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.errors import KafkaError
 from ottla.testing.broker import BrokerProcess
-from tests.connect.integration.test_connect import OTTLA, lines_of, make_source
+from tests.connect.integration.test_connect import make_source
 from tests.connect.integration.test_connect_systems import read
-from tests.kit.connect_worker import ConnectWorker, distributed
+from tests.kit.connect_worker import ConnectWorker, distributed, lines_of
+from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
 from tests.systems.pipes import texts
 

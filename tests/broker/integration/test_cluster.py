@@ -20,7 +20,7 @@ from ottla.client._admin.topics import NewTopic
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from ottla.testing.cluster import LocalCluster
-from tests.kit.operating import PATIENT, create_topic, wait_formed
+from tests.kit.operating import PATIENT, active_controller, create_topic, wait_formed
 from tests.kit.waiting import wait_until
 
 
@@ -43,16 +43,6 @@ def brokers_of(node: BrokerProcess) -> dict[int, int]:
     """The ports of the brokers that a broker knows, by their ids."""
     described = asked(node.bootstrap_servers, lambda admin: admin.describe_cluster())
     return {broker.node_id: broker.port for broker in described.brokers}
-
-
-def active_controller(cluster: LocalCluster) -> int:
-    """Return the node that last became active controller, according to the nodes' logs."""
-    claims = {
-        int(epoch): node_id
-        for node_id, node in cluster.nodes.items()
-        for epoch in re.findall(r"controller_active epoch=(\d+)", node.output_path.read_text())
-    }
-    return claims[max(claims)]
 
 
 async def write_and_read(servers: str, topic: str, count: int) -> None:

@@ -14,7 +14,7 @@ import ottla
 from ottla.client import NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
 from ottla.client._admin.offsets import LATEST
 from ottla.client.sync import Admin, Consumer, Producer
-from tests.connect.integration.test_connect import OTTLA
+from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
 
 ORDERS = TopicPartition("orders", 1)

@@ -16,8 +16,8 @@ from ottla.client import DecodeError, ProducerRecord, ResourceType, TopicPartiti
 from ottla.client.sync import Consumer, Producer, ShareConsumer
 from ottla.testing.inspector import Inspector
 from tests.kit.any_broker import any_broker
+from tests.kit.console import serving
 from tests.kit.waiting import wait_until
-from tests.registry.integration.test_registry import registry
 
 
 @dataclasses.dataclass
@@ -118,7 +118,7 @@ def test_a_bad_value_costs_an_arrow_batch_no_other_record(broker: Inspector) -> 
 def test_avro_schemas_evolve_in_a_registry(broker: Inspector) -> None:
     first = {"type": "record", "name": "Order", "fields": [{"name": "item", "type": "string"}]}
     second = first | {"fields": [*first["fields"], {"name": "count", "type": "int", "default": 1}]}
-    with registry(broker.bootstrap_servers) as url:
+    with serving("registry", "-b", broker.bootstrap_servers) as url:
         data = serializers.avro(url, first, subject="orders-value").serialize({"item": "tea"})
         assert data == b"\x00\x00\x00\x00\x01\x06tea"
         assert serializers.avro(url, subject="orders-value").serialize({"item": "tea"}) == data

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 import time
 from collections import Counter
 from pathlib import Path
@@ -14,15 +13,11 @@ import pytest
 from ottla.client.sync import Consumer, Producer
 from tests.golden.connect.calls import CHAPTERS, FILE
 from tests.golden.connect.compare import differences
-from tests.kit.connect_worker import TEXT, ConnectWorker, alone, distributed
+from tests.kit.connect_worker import TEXT, ConnectWorker, alone, distributed, lines_of
+from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
 
 PATIENCE_S = 60
-OTTLA = [sys.executable, "-c", "from ottla.cli.entry import main; main()"]
-
-
-def lines_of(file: Path) -> list[str]:
-    return file.read_text().splitlines() if file.exists() else []
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.connect.integration.test_connect import OTTLA
+from tests.kit.operating import OTTLA
 
 PAGE = (Path(__file__).parents[3] / "docs/connect.md").read_text()
 

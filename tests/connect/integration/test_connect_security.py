@@ -8,8 +8,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.connect.integration.test_connect import lines_of
-from tests.kit.connect_worker import ConnectWorker, alone, distributed
+from tests.kit.connect_worker import ConnectWorker, alone, distributed, lines_of
 from tests.kit.waiting import wait_until
 
 pytestmark = pytest.mark.slow

@@ -15,8 +15,7 @@ from typing import Any
 import pytest
 
 from ottla.client.sync import Consumer, Producer
-from tests.connect.integration.test_connect import lines_of
-from tests.kit.connect_worker import alone
+from tests.kit.connect_worker import alone, lines_of
 from tests.kit.ports import free_port
 from tests.kit.waiting import wait_until
 

@@ -29,17 +29,8 @@ from ottla.client.sync import Admin, Consumer, Producer
 from ottla.streams import Streams
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster
-from tests.kit.console import (
-    BINARY,
-    ORDERS,
-    OTTLA,
-    SCRIPT,
-    SETTINGS,
-    fill,
-    hang_transaction,
-    join_and_fall_silent,
-    serving,
-)
+from tests.kit.console import BINARY, ORDERS, SCRIPT, SETTINGS, fill, hang_transaction, join_and_fall_silent, serving
+from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
 
 FORM = {"hx-request": "true"}

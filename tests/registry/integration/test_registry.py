@@ -3,37 +3,13 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from ottla.testing.broker import EmbeddedBroker
-
-
-@contextmanager
-def registry(servers: str) -> Iterator[str]:
-    command = [
-        sys.executable,
-        "-c",
-        "from ottla.cli.entry import main; main()",
-        "registry",
-        "-b",
-        servers,
-        "--port",
-        "0",
-    ]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout is not None
-        try:
-            yield process.stdout.readline().split()[-1]
-        finally:
-            process.terminate()
-        assert process.wait() == 0
+from tests.kit.console import serving
 
 
 def call(method: str, url: str, body: object = None) -> tuple[int, Any]:
@@ -49,7 +25,7 @@ def call(method: str, url: str, body: object = None) -> tuple[int, Any]:
 
 def test_schemas_outlive_the_registry(tmp_path: Path) -> None:
     with EmbeddedBroker(tmp_path / "data") as broker:
-        with registry(broker.bootstrap_servers) as url:
+        with serving("registry", "-b", broker.bootstrap_servers) as url:
             status, answer = call("POST", f"{url}/subjects/shop%2Forders/versions", {"schema": '"int"'})
             assert (status, answer["id"]) == (200, 1)
             assert call("POST", f"{url}/subjects/shop%2Forders/versions", {"schema": '"string"'})[0] == 409
@@ -60,6 +36,6 @@ def test_schemas_outlive_the_registry(tmp_path: Path) -> None:
             for _ in range(900):
                 nested = [nested]
             assert call("POST", f"{url}/subjects/deep/versions", nested)[0] in (400, 422)
-        with registry(broker.bootstrap_servers) as url:
+        with serving("registry", "-b", broker.bootstrap_servers) as url:
             assert call("GET", f"{url}/schemas/ids/1")[1]["schema"] == '"int"'
             assert call("GET", f"{url}/subjects/") == (200, ["shop/orders"])

@@ -13,7 +13,6 @@ from ottla._protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequestTopicPartitions,
     ConsumerGroupHeartbeatResponse,
 )
-from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla._protocol.messages.heartbeat import HeartbeatRequest
@@ -40,9 +39,7 @@ PATIENCE_S = 20
 def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     with EmbeddedBroker(tmp_path_factory.mktemp("standing"), settings=SETTINGS) as broker:
         with Wire(broker.port) as wire:
-            topic = CreatableTopic(name="topic", num_partitions=2, replication_factor=1)
-            created = wire.ask(ApiKey.CREATE_TOPICS, 7, CreateTopicsRequest(topics=(topic,), timeout_ms=10_000))
-            assert created.topics[0].error_code is ErrorCode.NONE
+            wire.create_with("topic", partitions=2)
             wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
         yield broker.port
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import signal
 import time
 from collections.abc import Iterator
@@ -20,7 +19,7 @@ from ottla.client import Consumer, Producer
 from ottla.client._admin.admin import Admin
 from ottla.client._admin.topics import NewTopic
 from ottla.testing.cluster import LocalCluster, free_ports
-from tests.kit.operating import PATIENT, create, create_topic, wait_formed
+from tests.kit.operating import PATIENT, active_controller, create, create_topic, wait_formed
 from tests.kit.wire import ClosedByBroker, Wire
 
 TOPIC = "kept"
@@ -81,15 +80,6 @@ async def wait_in_sync(servers: str) -> None:
                 if all(len(partition.isr) == 3 for partition in topic.partitions.values()):
                     return
                 await trio.sleep(0.1)
-
-
-def active_controller(cluster: LocalCluster) -> int:
-    claims = {
-        int(epoch): node_id
-        for node_id, node in cluster.nodes.items()
-        for epoch in re.findall(r"controller_active epoch=(\d+)", node.output_path.read_text())
-    }
-    return claims[max(claims)]
 
 
 @pytest.fixture

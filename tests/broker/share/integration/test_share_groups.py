@@ -14,7 +14,6 @@ from ottla._protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic,
 )
-from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla._protocol.messages.delete_groups import DeleteGroupsRequest
 from ottla._protocol.messages.delete_share_group_offsets import (
     DeleteShareGroupOffsetsRequest,
@@ -49,8 +48,7 @@ def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
     with Wire(broker.port) as wire:
         update = FeatureUpdateKey(feature="share.version", max_version_level=1, upgrade_type=1)
         wire.ask(ApiKey.UPDATE_FEATURES, 1, UpdateFeaturesRequest(feature_updates=(update,), timeout_ms=10_000))
-        topic = CreatableTopic(name="t", num_partitions=3, replication_factor=1)
-        wire.ask(ApiKey.CREATE_TOPICS, 7, CreateTopicsRequest(topics=(topic,), timeout_ms=10_000))
+        wire.create_with("t", partitions=3)
         find = FindCoordinatorRequest(coordinator_keys=(GROUP,))
         assert wire.ask(ApiKey.FIND_COORDINATOR, 6, find).coordinators[0].error_code is ErrorCode.NONE
         # Compute the target assignment on each change, so that tests need not wait.

@@ -14,7 +14,6 @@ from ottla._protocol.messages import (
     read_share_group_state_summary,
     write_share_group_state,
 )
-from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
@@ -34,12 +33,6 @@ GROUP = "readers"
 def find(wire: Wire, *keys: str) -> list[Any]:
     request = FindCoordinatorRequest(key_type=2, coordinator_keys=keys)
     return list(wire.ask(ApiKey.FIND_COORDINATOR, 6, request).coordinators)
-
-
-def create(wire: Wire) -> None:
-    topic = CreatableTopic(name="t", num_partitions=3, replication_factor=1)
-    response = wire.ask(ApiKey.CREATE_TOPICS, 7, CreateTopicsRequest(topics=(topic,), timeout_ms=10_000))
-    assert response.topics[0].error_code is ErrorCode.NONE
 
 
 def topic_id_of(wire: Wire, name: str) -> uuid.UUID:
@@ -101,7 +94,7 @@ def test_states_outlive_the_broker(tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path / "data").start()
     try:
         with Wire(broker.port) as wire:
-            create(wire)
+            wire.create_with("t", partitions=3)
             topic_id = topic_id_of(wire, "t")
             assert initialize(wire, topic_id, 1) == [ErrorCode.NOT_COORDINATOR], "nobody has asked for one yet"
             keys = [f"{GROUP}:AAAAAAAAAAAAAAAAAAAAAA:{i}" for i in range(3)]
@@ -129,7 +122,7 @@ def test_states_outlive_the_broker(tmp_path: Path) -> None:
 
 def test_the_log_of_states_is_dumped_in_words(ottla: Ottla, tmp_path: Path) -> None:
     with BrokerProcess(tmp_path / "data") as broker, Wire(broker.port) as wire:
-        create(wire)
+        wire.create_with("t", partitions=3)
         topic_id = topic_id_of(wire, "t")
         find(wire, f"{GROUP}:AAAAAAAAAAAAAAAAAAAAAA:0")
         assert initialize(wire, topic_id, 1) == [ErrorCode.NONE]

@@ -9,7 +9,6 @@ import resource
 import shutil
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -26,6 +25,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from tests.kit.innocent import Repeating
+from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
@@ -287,7 +287,7 @@ def test_a_damaged_partition_is_fenced_off_and_said_to_be(whole: Path, tmp_path:
         ):
             began = time.monotonic()
             done = subprocess.run(
-                [sys.executable, "-c", "from ottla.cli.entry import main; main()", *command,
+                [*OTTLA, *command,
                  "--bootstrap-server", f"127.0.0.1:{broker.port}"],
                 check=False, capture_output=True, text=True, timeout=60,
             )  # fmt: skip
@@ -339,7 +339,7 @@ def test_a_coordinator_whose_log_is_damaged_is_named_with_the_place(tmp_path: Pa
     assert "topic=__consumer_offsets partition=0 read_to=" in failed
     assert said in failed
     checked = subprocess.run(
-        [sys.executable, "-c", "from ottla.cli.entry import main; main()", "check", str(data_dir)],
+        [*OTTLA, "check", str(data_dir)],
         check=False, capture_output=True, text=True, timeout=60,
     )  # fmt: skip
     assert checked.returncode == 1
