@@ -17,7 +17,7 @@ from ottla.broker import foreground
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.node import Ready
 from ottla.broker.threads import close_in_thread
-from tests.broker.test_threads import Held
+from tests.kit.fakes import Held
 
 READY = Ready(node_id=1, cluster_id="c", listeners={"P": Endpoint(name="P", host="127.0.0.1", port=9092)}, http=None)
 

@@ -2,33 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
-import threading
-
 import pytest
 import trio
 
 from ottla.broker.threads import close_in_thread, in_thread, not_closed
+from tests.kit.fakes import WAIT_S_MAX, Held
 from tests.kit.waiting import wait_until
-
-WAIT_S_MAX = 20
-
-
-class Held:
-    """Work that blocks until it is released."""
-
-    def __init__(self) -> None:
-        self.began = trio.Event()
-        self.let_go = threading.Event()
-        self.is_done = False
-        self._token = trio.lowlevel.current_trio_token()
-
-    def __call__(self) -> str:
-        with contextlib.suppress(trio.RunFinishedError):
-            self._token.run_sync_soon(self.began.set)
-        assert self.let_go.wait(WAIT_S_MAX)
-        self.is_done = True
-        return "done"
 
 
 def test_what_work_returns_or_raises_is_handed_on() -> None:

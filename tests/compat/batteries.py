@@ -20,6 +20,8 @@ JAVA = [
     f"{TOOLS}/java/classes:{TOOLS}/java/lib/*",
 ]
 GO = TOOLS / "go-programs"
+SKIPPED_GO_TESTS = "SCRAM"
+"""Tests of SASL."""
 
 
 def run(*command: str | Path, timeout_s: float = 180) -> dict[str, str]:
@@ -68,3 +70,18 @@ def survive(
             guard.cancel()
             process.kill()
     return outcome
+
+
+def in_go_module(*command: str) -> str:
+    result = subprocess.run(
+        command, cwd=HERE / "go", capture_output=True, text=True, check=True, env=os.environ | {"PATH": go_path()}
+    )
+    return result.stdout.strip()
+
+
+def go_path() -> str:
+    return f"{HERE.parents[1]}/.tools/go/bin:{os.environ['PATH']}"
+
+
+def java_client_version() -> str:
+    return next((TOOLS / "java" / "lib").glob("kafka-clients-*.jar")).stem.removeprefix("kafka-clients-")

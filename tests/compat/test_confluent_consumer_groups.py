@@ -12,17 +12,7 @@ from confluent_kafka.admin import NewPartitions
 
 from ottla.testing.broker import BrokerProcess
 from tests.compat.test_confluent_kafka import CLIENT as CLASSIC
-from tests.compat.test_confluent_kafka import (
-    TIMEOUT_S,
-    admin,
-    create,
-    done,
-    poll,
-    produce,
-    read_each_once,
-    share,
-    values,
-)
+from tests.kit.confluent import TIMEOUT_S, admin, create, done, poll, produce, read_each_once, share, values
 
 CLIENT = ("confluent-kafka, consumer groups (KIP-848)", CLASSIC[1])
 

@@ -9,8 +9,9 @@ import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 from ottla.testing.broker import BrokerProcess
-from tests.compat.test_confluent_kafka import CLIENT, TIMEOUT_S, consumer, create, poll, values
+from tests.compat.test_confluent_kafka import CLIENT
 from tests.compat.transactions import check_history
+from tests.kit.confluent import TIMEOUT_S, consumer, create, poll, values
 
 __all__ = ["CLIENT"]
 

@@ -11,16 +11,12 @@ import pytest
 from confluent_kafka import Producer
 
 from ottla.testing.broker import BrokerProcess
-from tests.compat.test_confluent_kafka import consumer, create, poll
-from tests.compat.test_java_clients import version
+from tests.compat.batteries import java_client_version
+from tests.compat.dumps import dump, logs, warnings
 from tests.compat.tools import JavaTools
+from tests.kit.confluent import consumer, create, poll
 
-CLIENT = ("DumpLogSegments", version)
-COMPLAINT = re.compile(
-    r"mismatch|non-consecutive|is followed by|out of order|not found|"
-    r"invalid|corrupt|isvalid: false|cannot be|exception|error",
-    re.IGNORECASE,
-)
+CLIENT = ("DumpLogSegments", java_client_version)
 RECORD_COUNT = 3000
 
 
@@ -54,23 +50,6 @@ def data_dir(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
         if request.param == "killed":
             broker.kill()
     return directory
-
-
-def dump(tools: JavaTools, files: list[Path], *options: str, status: int | None = 0) -> str:
-    assert files
-    # The tool reports index and offset problems on standard error, and exits with status 0.
-    return tools.run("dump-log", "--files", ",".join(map(str, files)), *options, status=status, warnings=True)
-
-
-def warnings(printed: str, files: list[Path]) -> list[str]:
-    """What the tool found wrong. Values may hold any word, and the offset before the first of any file is -1 to it."""
-    starts = "|".join(str(int(file.stem)) for file in files if file.suffix == ".log") or "nothing"
-    quirk = rf"Non-consecutive offsets in .*\n +-1 is followed by (?:{starts})\n"
-    return COMPLAINT.findall(re.sub(quirk, "", re.sub(r"payload: .*", "", printed)))
-
-
-def logs(data_dir: Path, partitions: str, suffix: str = "log") -> list[Path]:
-    return sorted(data_dir.glob(f"{partitions}/*.{suffix}"))
 
 
 def test_segments(tools: JavaTools, data_dir: Path) -> None:

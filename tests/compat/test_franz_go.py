@@ -12,7 +12,7 @@ import pytest
 from ottla.client.sync import Admin
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster
-from tests.compat.batteries import GO, HERE, run, survive
+from tests.compat.batteries import GO, SKIPPED_GO_TESTS, in_go_module, run, survive
 from tests.kit.operating import wait_formed
 
 CHECKS = [
@@ -23,25 +23,12 @@ CHECKS = [
     "offsets and seeking",
     "commit and resume",
 ]
-SKIPPED = "SCRAM"
-"""Tests of SASL."""
 ONE_BROKER_ONLY = "Test848RegexBrokerResolves"
 """It subscribes to three topics, stops at any two, and expects a certain two: only a single fetch makes that sure."""
 
 
-def in_module(*command: str) -> str:
-    result = subprocess.run(
-        command, cwd=HERE / "go", capture_output=True, text=True, check=True, env=os.environ | {"PATH": go_path()}
-    )
-    return result.stdout.strip()
-
-
-def go_path() -> str:
-    return f"{HERE.parents[1]}/.tools/go/bin:{os.environ['PATH']}"
-
-
 def version() -> str:
-    return in_module("go", "list", "-m", "-f", "{{.Version}}", "github.com/twmb/franz-go").removeprefix("v")
+    return in_go_module("go", "list", "-m", "-f", "{{.Version}}", "github.com/twmb/franz-go").removeprefix("v")
 
 
 CLIENT = ("franz-go", version)
@@ -92,8 +79,8 @@ def test_own_suite_on_a_cluster(tmp_path: Path) -> None:
 
 
 def run_own_suite(bootstrap: str, *, replicas: int) -> None:
-    package = in_module("go", "list", "-f", "{{.Dir}}", "github.com/twmb/franz-go/pkg/kgo")
-    skipped = SKIPPED if replicas == 1 else f"{SKIPPED}|{ONE_BROKER_ONLY}"
+    package = in_go_module("go", "list", "-f", "{{.Dir}}", "github.com/twmb/franz-go/pkg/kgo")
+    skipped = SKIPPED_GO_TESTS if replicas == 1 else f"{SKIPPED_GO_TESTS}|{ONE_BROKER_ONLY}"
     settings = {
         "KGO_SEEDS": bootstrap,
         "KGO_TEST_RF": str(replicas),

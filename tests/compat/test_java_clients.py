@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.testing.broker import BrokerProcess
-from tests.compat.batteries import JAVA, TOOLS, survive
+from tests.compat.batteries import JAVA, java_client_version, survive
 
 COMMAND = [*JAVA, "Battery"]
 CHECKS = [
@@ -26,11 +26,7 @@ CHECKS = [
 ]
 
 
-def version() -> str:
-    return next((TOOLS / "java" / "lib").glob("kafka-clients-*.jar")).stem.removeprefix("kafka-clients-")
-
-
-CLIENT = ("Java clients", version)
+CLIENT = ("Java clients", java_client_version)
 
 
 @pytest.mark.parametrize("check", CHECKS)

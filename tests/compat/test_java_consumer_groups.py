@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.testing.broker import BrokerProcess
-from tests.compat.batteries import JAVA, survive
-from tests.compat.test_java_clients import version
+from tests.compat.batteries import JAVA, java_client_version, survive
 
 COMMAND = [*JAVA, "ConsumerGroups"]
 CHECKS = [
@@ -19,7 +18,7 @@ CHECKS = [
     "administration",
     "group configs",
 ]
-CLIENT = ("Java consumer groups (KIP-848)", version)
+CLIENT = ("Java consumer groups (KIP-848)", java_client_version)
 
 
 @pytest.mark.parametrize("check", CHECKS)

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.testing.broker import BrokerProcess
-from tests.compat.batteries import JAVA, survive
-from tests.compat.test_java_clients import version
+from tests.compat.batteries import JAVA, java_client_version, survive
 
 COMMAND = [*JAVA, "ShareGroups"]
 CHECKS = [
@@ -18,7 +17,7 @@ CHECKS = [
     "two consumers, one partition",
     "administration",
 ]
-CLIENT = ("Java share groups (KIP-932)", version)
+CLIENT = ("Java share groups (KIP-932)", java_client_version)
 
 
 @pytest.mark.parametrize("check", CHECKS)

@@ -11,11 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.batteries import JAVA
-from tests.compat.test_java_clients import version
+from tests.compat.batteries import JAVA, java_client_version
 from tests.compat.tools import CLASSES, JavaTools, run_alone
 
-CLIENT = ("Java tools", version)
+CLIENT = ("Java tools", java_client_version)
 
 
 def table(printed: str) -> list[dict[str, str]]:

@@ -12,13 +12,12 @@ from pathlib import Path
 from typing import Any
 
 from ottla.testing.broker import BrokerProcess
-from tests.compat.batteries import JAVA
-from tests.compat.test_java_clients import version
+from tests.compat.batteries import JAVA, java_client_version
 from tests.kit.connect_worker import lines_of
 from tests.kit.ports import free_port
 from tests.kit.waiting import wait_until
 
-CLIENT = ("Kafka Connect", version)
+CLIENT = ("Kafka Connect", java_client_version)
 
 LINES = 2_000
 COMMON = {

@@ -15,10 +15,9 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster
-from tests.compat.batteries import JAVA
-from tests.compat.test_java_clients import version
+from tests.compat.batteries import JAVA, java_client_version
 
-CLIENT = ("Kafka Streams", version)
+CLIENT = ("Kafka Streams", java_client_version)
 
 WORDS = ("one", "two", "three", "five", "eight")
 PARTITIONS = 2

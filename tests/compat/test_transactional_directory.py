@@ -7,16 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.broker.transactions.integration.test_transactional_writes import (
-    PRODUCER,
-    Table,
-    batch,
-    end,
-    produce,
-    serving,
-)
-from tests.compat.test_data_directory import CLIENT, dump, logs, warnings
+from tests.compat.dumps import dump, logs, warnings
+from tests.compat.test_data_directory import CLIENT
 from tests.compat.tools import JavaTools
+from tests.kit.transactional_writes import PRODUCER, Table, batch, end, produce, serving
 from tests.kit.wire import Wire
 
 __all__ = ["CLIENT"]

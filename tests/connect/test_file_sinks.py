@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import io
-import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -12,36 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from avro.datafile import DataFileReader
-from avro.io import DatumReader
 
-from ottla.client import ProducerRecord
 from ottla.connect import api
 from ottla.connect.connectors.files.commits import Commits
 from ottla.connect.connectors.files.local import LocalConfig, LocalStore, LocalTask
 from ottla.connect.runtime.sink import Context
-
-PARTITION = api.TopicPartition("t", 0)
-
-
-def rows_of(files: Mapping[str, bytes]) -> list[Any]:
-    """Read by other libraries than those that wrote the files."""
-    rows: list[Any] = []
-    for path, data in sorted(files.items()):
-        if path.endswith(".parquet"):
-            rows += pytest.importorskip("polars").read_parquet(data).to_dicts()
-        elif path.endswith(".avro"):
-            rows += DataFileReader(io.BytesIO(data), DatumReader())
-        else:
-            rows += map(json.loads, data.splitlines())
-    return rows
-
-
-def records_of(values: Sequence[Any], schema: api.Schema | None = None) -> list[api.SinkRecord]:
-    place = {"topic": "t", "original_topic": "t", "original_partition": 0, "consumed": ProducerRecord(b"x")}
-    return [
-        api.SinkRecord(value=v, value_schema=schema, offset=n, timestamp_ms=0, **place) for n, v in enumerate(values)
-    ]
+from tests.kit.sinks import PARTITION, records_of, rows_of
 
 
 def written(directory: Path, records: list[api.SinkRecord], **settings: Any) -> tuple[dict[str, bytes], list[int]]:

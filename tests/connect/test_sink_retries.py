@@ -14,7 +14,7 @@ from ottla.connect.api import RetriableError
 from ottla.connect.connectors.email import EmailConfig, EmailTask
 from ottla.connect.connectors.http_sink import HttpSinkConfig, HttpSinkTask
 from ottla.connect.runtime.sink import Context
-from tests.connect.test_file_sinks import PARTITION, records_of
+from tests.kit.sinks import PARTITION, records_of
 
 
 def test_http_resumes_at_the_failed_batch_and_finds_the_refused_record() -> None:

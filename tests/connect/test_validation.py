@@ -18,7 +18,7 @@ from ottla.connect.secrets import masked, scrubbed
 from ottla.connect.settings import InvalidConfig, read_config
 from ottla.connect.validation import errors_of, known_keys, typos, validate
 from ottla.connect.worker_config import Worker
-from tests.connect.test_file_sinks import records_of
+from tests.kit.sinks import records_of
 
 SINK = {"name": "n", "connector.class": "HttpSink", "topics": "t", "url": "http://h"}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
@@ -9,9 +10,12 @@ import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
-from tests.golden.connect.calls import Rest
+from ottla.client.sync import Consumer
+from tests.golden.connect.calls import FILE, Rest
 from tests.kit.operating import OTTLA
+from tests.kit.waiting import wait_until
 
 TEXT = "org.apache.kafka.connect.storage.StringConverter"
 
@@ -98,3 +102,18 @@ def running(worker: ConnectWorker) -> Iterator[ConnectWorker]:
 
 def lines_of(file: Path) -> list[str]:
     return file.read_text().splitlines() if file.exists() else []
+
+
+def make_source(worker: ConnectWorker, file: Path, topic: str, **more: str) -> None:
+    config = {"connector.class": FILE + "SourceConnector", "file": str(file), "topic": topic}
+    config |= {name.replace("_", "."): text for name, text in more.items()}
+    status, _, answer = worker.rest.ask("PUT", f"/connectors/{topic}/config", config)
+    assert status in (200, 201), answer
+
+
+def read_json_values(servers: str, topic: str, count: int) -> list[Any]:
+    found: list[Any] = []
+    with Consumer(servers, group_id=f"read-{topic}", auto_offset_reset="earliest") as consumer:
+        consumer.subscribe(topic)
+        wait_until(lambda: bool(found.extend(r.value for r in consumer.poll(200))) or len(found) >= count, f"{found}")
+    return [json.loads(value) for value in found]

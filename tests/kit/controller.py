@@ -3,10 +3,25 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from random import Random
 from typing import Any
 
+from ottla._protocol.codec import decode_request, encode_request
+from ottla._protocol.messages.alter_partition import (
+    AlterPartitionRequest,
+    AlterPartitionRequestPartitionData,
+    AlterPartitionRequestTopicData,
+    AlterPartitionResponsePartitionData,
+    BrokerState,
+)
+from ottla._protocol.messages.assign_replicas_to_dirs import (
+    AssignReplicasToDirsRequest,
+    AssignReplicasToDirsRequestDirectoryData,
+    AssignReplicasToDirsRequestPartitionData,
+    AssignReplicasToDirsRequestTopicData,
+    AssignReplicasToDirsResponse,
+)
 from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
 from ottla._protocol.messages.broker_registration import (
     BrokerRegistrationRequest,
@@ -14,6 +29,13 @@ from ottla._protocol.messages.broker_registration import (
     Feature,
     Listener,
 )
+from ottla._protocol.messages.create_topics import (
+    CreatableReplicaAssignment,
+    CreatableTopic,
+    CreatableTopicConfig,
+    CreateTopicsRequest,
+)
+from ottla._protocol.versions import ApiKey
 from ottla.broker.config import BrokerConfig
 from ottla.broker.controller.core.controller import Controller
 from ottla.broker.controller.core.feature_control import bootstrap_records
@@ -21,7 +43,8 @@ from ottla.broker.controller.core.result import Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import supported_feature_ranges
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration
-from ottla.broker.metadata.core.records import MetadataRecord, decode_record, encode_record
+from ottla.broker.metadata.core.records import FeatureLevelRecord, MetadataRecord, decode_record, encode_record
+from ottla.errors import ErrorCode
 
 FEATURES = tuple(
     Feature(name=f.name, min_supported_version=f.min_supported_version, max_supported_version=f.max_supported_version)
@@ -129,3 +152,127 @@ class Cluster:
         found = self.image().partition(name, index)
         assert found is not None
         return found
+
+
+def create(cluster: Cluster, name: str, *assignment: tuple[int, ...]) -> None:
+    topic = CreatableTopic(
+        name=name,
+        num_partitions=-1,
+        replication_factor=-1,
+        assignments=tuple(
+            CreatableReplicaAssignment(partition_index=index, broker_ids=replicas)
+            for index, replicas in enumerate(assignment)
+        ),
+    )
+    response = cluster.call(CreateTopicsRequest(topics=(topic,)))
+    assert response.topics[0].error_code is ErrorCode.NONE, response
+
+
+def started(*replicas: int, min_isr: int = 1, elr: bool = False, unclean: bool = False) -> Cluster:
+    """Live brokers that hold one partition, t-0."""
+    cluster = Cluster().start(*replicas)
+    cluster.take([FeatureLevelRecord(name="eligible.leader.replicas.version", feature_level=int(elr))])
+    configs = {"min.insync.replicas": str(min_isr), "unclean.leader.election.enable": str(unclean).lower()}
+    topic = CreatableTopic(
+        name="t",
+        num_partitions=-1,
+        replication_factor=-1,
+        assignments=(CreatableReplicaAssignment(partition_index=0, broker_ids=replicas),),
+        configs=tuple(CreatableTopicConfig(name=name, value=value) for name, value in configs.items()),
+    )
+    assert cluster.call(CreateTopicsRequest(topics=(topic,))).topics[0].error_code is ErrorCode.NONE
+    return cluster
+
+
+def propose(
+    cluster: Cluster,
+    isr: Sequence[int],
+    *,
+    leader: int | None = None,
+    leader_epoch: int | None = None,
+    partition_epoch: int | None = None,
+    broker_epochs: dict[int, int] | None = None,
+    recovering: int = 0,
+    version: int = 3,
+    index: int = 0,
+    topic_id: uuid.UUID | None = None,
+) -> AlterPartitionResponsePartitionData:
+    """Propose an ISR as the leader of t-0, over the wire. Other fields default to the leader's current view."""
+    now = cluster.partition("t")
+    leader = now.leader if leader is None else leader
+    epochs = cluster.epochs | (broker_epochs or {})
+    wanted = AlterPartitionRequestPartitionData(
+        partition_index=index,
+        leader_epoch=now.leader_epoch if leader_epoch is None else leader_epoch,
+        partition_epoch=now.partition_epoch if partition_epoch is None else partition_epoch,
+        leader_recovery_state=recovering,
+        **(
+            {"new_isr": tuple(isr)}
+            if version == 2
+            else {"new_isr_with_epochs": tuple(BrokerState(broker_id=b, broker_epoch=epochs.get(b, 0)) for b in isr)}
+        ),
+    )
+    request = AlterPartitionRequest(
+        broker_id=leader,
+        broker_epoch=cluster.epochs[leader],
+        topics=(
+            AlterPartitionRequestTopicData(topic_id=topic_id or cluster.image().topic_ids["t"], partitions=(wanted,)),
+        ),
+    )
+    request = decode_request(ApiKey.ALTER_PARTITION, version, encode_request(ApiKey.ALTER_PARTITION, version, request))
+    answer = cluster.call(request)
+    assert answer.error_code is ErrorCode.NONE
+    partition: AlterPartitionResponsePartitionData = answer.topics[0].partitions[0]
+    return partition
+
+
+def summary(partition: PartitionRegistration) -> tuple[int, tuple[int, ...], tuple[int, ...], tuple[int, ...]]:
+    """Leader, ISR, eligible leader replicas, last known leader."""
+    return (
+        partition.leader,
+        partition.isr,
+        tuple(sorted(partition.eligible_leader_replicas)),
+        partition.last_known_elr,
+    )
+
+
+def crash(cluster: Cluster, broker_id: int) -> None:
+    cluster.take(cluster.controller.on_broker_lost(broker_id))
+
+
+def come_back(cluster: Cluster, broker_id: int, *, clean: bool) -> None:
+    cluster.register(broker_id, previous_broker_epoch=cluster.epochs[broker_id] if clean else -1)
+    cluster.heartbeat(broker_id)
+
+
+def request_assignment(
+    cluster: Cluster, broker_id: int, assignments: dict[tuple[uuid.UUID, int], uuid.UUID], *, epoch: int | None = None
+) -> AssignReplicasToDirsResponse:
+    request = AssignReplicasToDirsRequest(
+        broker_id=broker_id,
+        broker_epoch=cluster.epochs[broker_id] if epoch is None else epoch,
+        directories=tuple(
+            AssignReplicasToDirsRequestDirectoryData(
+                id_=directory,
+                topics=(
+                    AssignReplicasToDirsRequestTopicData(
+                        topic_id=topic_id,
+                        partitions=(AssignReplicasToDirsRequestPartitionData(partition_index=index),),
+                    ),
+                ),
+            )
+            for (topic_id, index), directory in assignments.items()
+        ),
+    )
+    response: AssignReplicasToDirsResponse = cluster.call(request)
+    return response
+
+
+def assign(cluster: Cluster, broker_id: int, assignments: dict[tuple[uuid.UUID, int], uuid.UUID]) -> list[ErrorCode]:
+    """Return one error per replica, in order."""
+    return [
+        partition.error_code
+        for directory in request_assignment(cluster, broker_id, assignments).directories
+        for topic in directory.topics
+        for partition in topic.partitions
+    ]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from types import SimpleNamespace
@@ -18,6 +20,7 @@ from ottla.errors import ErrorCode, KafkaError
 WALL_START_MS = 1_750_000_000_000
 MARKER_KEYS = {False: b"\0\0\0\0", True: b"\0\0\0\1"}
 """Keys of control records, by whether they commit."""
+WAIT_S_MAX = 20
 
 
 def instant() -> Instant:
@@ -195,3 +198,20 @@ class FakePartition:
         """(timestamp, offset, leader epoch) of the log's ends."""
         assert isolation_level == 0
         return -1, {LATEST: self.high_watermark, EARLIEST: self.log_start_offset}[timestamp], 3
+
+
+class Held:
+    """Work that blocks until it is released."""
+
+    def __init__(self) -> None:
+        self.began = trio.Event()
+        self.let_go = threading.Event()
+        self.is_done = False
+        self._token = trio.lowlevel.current_trio_token()
+
+    def __call__(self) -> str:
+        with contextlib.suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(self.began.set)
+        assert self.let_go.wait(WAIT_S_MAX)
+        self.is_done = True
+        return "done"

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import gzip
+import json
+import os
 import re
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from tests.streams.neutral import KINDS, Case
 
 GENERATED = re.compile(r"[A-Za-z-]*[A-Z]-\d{10}[A-Za-z-]*")
 OWN_WORDS = ("__streams.errors.stacktrace", "__streams.errors.message", "__streams.errors.exception")
+DIRECTORY = Path(os.environ.get("OTTLA_STREAMS_GOLDEN", Path(__file__).parent))
 
 
 def differences(kafka: Case, ours: Case) -> list[str]:
@@ -53,3 +59,9 @@ def error_differences(kafka: Case | None, ours: Case | None) -> list[str]:
         and set(GENERATED.findall(kafka["message"])) <= set(GENERATED.findall(str(ours["cause"])))
     )
     return [] if same else [f"error: Kafka {kafka}, here {ours}"]
+
+
+def cases(directory: Path = DIRECTORY) -> Iterator[Case]:
+    for path in sorted([*directory.glob("*.jsonl"), *directory.glob("*.jsonl.gz")]):
+        with gzip.open(path, "rt", encoding="utf-8") if path.suffix == ".gz" else path.open(encoding="utf-8") as lines:
+            yield from (json.loads(line) for line in lines if line.strip())

@@ -16,8 +16,8 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Any
 
+from tests.streams.compare import cases
 from tests.streams.neutral import Case
-from tests.streams.test_golden import cases
 
 JOINS = ("join", "leftJoin", "outerJoin")
 KEYS = ("first", "first", "first", "first", "key", "value", "value-or-null", "mark-or-null")

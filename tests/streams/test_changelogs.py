@@ -13,8 +13,8 @@ import pytest
 from ottla.streams import Processor, Record, StreamsBuilder, TopologyTestDriver, stores
 from ottla.streams.core.task import Task
 from ottla.streams.records import InputRecord, SourceRecord
+from tests.streams.compare import cases
 from tests.streams.neutral import Case, run
-from tests.streams.test_golden import cases
 
 RECORDED = Path(__file__).with_name("internal-topics.json.gz")
 """Golden case -> topic -> keys and values in hex, as Kafka Streams 4.3.1 wrote them in its TopologyTestDriver."""

@@ -13,9 +13,8 @@ from ottla.streams.runtime.disk import FILE_NAME, TaskDatabase
 from ottla.streams.runtime.layout import TaskId
 from ottla.streams.runtime.snapshots import Snapshots
 from ottla.streams.runtime.state_directory import StateDirectory
-from tests.streams.compare import differences
+from tests.streams.compare import cases, differences
 from tests.streams.neutral import run
-from tests.streams.test_golden import cases
 
 DRIVER_ONLY = {"r1-156", "g102-2563", "g102-5962"}
 """Kafka expires sessions by segment, and loses some deletes of versions. Only the in-memory engines copy that."""

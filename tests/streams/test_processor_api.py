@@ -21,8 +21,8 @@ from ottla.streams import (
     serdes,
     stores,
 )
+from tests.streams.compare import cases
 from tests.streams.neutral import Building, config_of
-from tests.streams.test_golden import cases
 
 TEXT: dict[str, Any] = {"key_serde": serdes.STRING, "value_serde": serdes.STRING}
 

@@ -14,8 +14,8 @@ from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import free_ports
+from tests.kit.streams_instance import STREAMS_GROUPS, TIMEOUT_S, TOPICS, Instance
 from tests.kit.waiting import wait_until
-from tests.streams.test_exactly_once import STREAMS_GROUPS, TIMEOUT_S, TOPICS, Instance
 
 WORDS = [f"w{number}" for number in range(20)]
 NEVER_MS = 600_000

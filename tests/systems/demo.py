@@ -23,7 +23,7 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 
 from ottla.connect.files import read_files
-from tests.connect.test_file_sinks import rows_of
+from tests.kit.sinks import rows_of
 from tests.systems.databases import MongoDb
 from tests.systems.pipes import Pipe
 from tests.systems.servers import JAVA, MariaDb, OpenSearch, Server, classpath, free_port

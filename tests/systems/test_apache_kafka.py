@@ -12,9 +12,9 @@ from bench.servers import ApacheKafka
 from ottla.client import TopicPartition
 from ottla.client.sync import Admin, Consumer
 from ottla.testing.broker import BrokerProcess
-from tests.cli.integration.test_migrate import fill, migrate, unread, write
 from tests.compat import test_kafka_connect as java
 from tests.kit.connect_worker import ConnectWorker, lines_of, running
+from tests.kit.migration import fill, migrate, unread, write
 from tests.kit.operating import OTTLA
 from tests.systems.pipes import Pipe
 from tests.systems.servers import JAVA, classpath, free_port, install, wait_until

@@ -14,9 +14,7 @@ from ottla.client import NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.errors import KafkaError
 from ottla.testing.broker import BrokerProcess
-from tests.connect.integration.test_connect import make_source
-from tests.connect.integration.test_connect_systems import read
-from tests.kit.connect_worker import ConnectWorker, distributed, lines_of
+from tests.kit.connect_worker import ConnectWorker, distributed, lines_of, make_source, read_json_values
 from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
 from tests.systems.pipes import texts
@@ -83,8 +81,8 @@ def test_a_record_that_the_broker_refuses_is_a_whole_dead_letter(servers: str, t
     with Admin(servers) as admin, distributed(servers, tmp_path) as worker:
         admin.topics.create([NewTopic(name="t", configs={"max.message.bytes": "1000"})])
         make_source(worker, file, "t", errors_tolerance="all", errors_deadletterqueue_topic_name="dead")
-        assert read(servers, "dead", 1)[0]["payload"] == "x" * 2000
-        assert read(servers, "t", 2) == [1, 3]
+        assert read_json_values(servers, "dead", 1)[0]["payload"] == "x" * 2000
+        assert read_json_values(servers, "t", 2) == [1, 3]
         file.write_text("")
         worker.rest.until("/connectors/t/status", lambda found: "was truncated" in str(found))
 
@@ -104,8 +102,12 @@ def test_own_offsets_topic_and_fencing_of_earlier_tasks(servers: str, tmp_path: 
         with zombie.transaction():
             zombie.send_and_wait("other", b"0")
         make_source(worker, file, "t", offsets_storage_topic="own")
-        assert read(servers, "t", 1) == [2]
-        assert read(servers, "own", 2)[1:] == read(servers, "connect-offsets", 1) == [{"position": 4}]
+        assert read_json_values(servers, "t", 1) == [2]
+        assert (
+            read_json_values(servers, "own", 2)[1:]
+            == read_json_values(servers, "connect-offsets", 1)
+            == [{"position": 4}]
+        )
         with pytest.raises(KafkaError), zombie.transaction():
             zombie.send_and_wait("other", b"0")
 

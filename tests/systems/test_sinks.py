@@ -20,7 +20,7 @@ from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
 from ottla.connect.api import ConnectError
 from ottla.connect.runtime.sink import Context
-from tests.connect.test_file_sinks import records_of, rows_of
+from tests.kit.sinks import records_of, rows_of
 from tests.systems.pipes import Pipe, connector
 from tests.systems.servers import OpenSearch, Server, free_port
 from tests.systems.targets import Collector, Elasticsearch, Hdfs, MailServer, Minio, Prometheus

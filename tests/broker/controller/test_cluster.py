@@ -25,21 +25,7 @@ from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFea
 from ottla.broker.metadata.core.features import supported_feature_ranges
 from ottla.broker.metadata.core.records import NO_LEADER, FeatureLevelRecord, PartitionChangeRecord
 from ottla.errors import ErrorCode
-from tests.kit.controller import FEATURES, Cluster
-
-
-def create(cluster: Cluster, name: str, *assignment: tuple[int, ...]) -> None:
-    topic = CreatableTopic(
-        name=name,
-        num_partitions=-1,
-        replication_factor=-1,
-        assignments=tuple(
-            CreatableReplicaAssignment(partition_index=index, broker_ids=replicas)
-            for index, replicas in enumerate(assignment)
-        ),
-    )
-    response = cluster.call(CreateTopicsRequest(topics=(topic,)))
-    assert response.topics[0].error_code is ErrorCode.NONE, response
+from tests.kit.controller import FEATURES, Cluster, create
 
 
 def test_a_broker_serves_once_it_has_seen_its_own_registration() -> None:

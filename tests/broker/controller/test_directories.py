@@ -7,13 +7,6 @@ from collections.abc import Callable
 
 import pytest
 
-from ottla._protocol.messages.assign_replicas_to_dirs import (
-    AssignReplicasToDirsRequest,
-    AssignReplicasToDirsRequestDirectoryData,
-    AssignReplicasToDirsRequestPartitionData,
-    AssignReplicasToDirsRequestTopicData,
-    AssignReplicasToDirsResponse,
-)
 from ottla.broker.metadata.core.records import (
     DIRECTORY_FAILED,
     DIRECTORY_LOST,
@@ -23,45 +16,10 @@ from ottla.broker.metadata.core.records import (
 )
 from ottla.errors import ErrorCode
 from tests.broker.controller import test_isr
-from tests.broker.controller.test_cluster import create
-from tests.broker.controller.test_isr import come_back, crash, summary
-from tests.kit.controller import Cluster
+from tests.kit.controller import Cluster, assign, come_back, crash, create, request_assignment, summary
 
 FIRST, SECOND, THIRD = (uuid.UUID(int=500 + number) for number in range(3))
 UNKNOWN = uuid.UUID(int=999)
-
-
-def ask(
-    cluster: Cluster, broker_id: int, assignments: dict[tuple[uuid.UUID, int], uuid.UUID], *, epoch: int | None = None
-) -> AssignReplicasToDirsResponse:
-    request = AssignReplicasToDirsRequest(
-        broker_id=broker_id,
-        broker_epoch=cluster.epochs[broker_id] if epoch is None else epoch,
-        directories=tuple(
-            AssignReplicasToDirsRequestDirectoryData(
-                id_=directory,
-                topics=(
-                    AssignReplicasToDirsRequestTopicData(
-                        topic_id=topic_id,
-                        partitions=(AssignReplicasToDirsRequestPartitionData(partition_index=index),),
-                    ),
-                ),
-            )
-            for (topic_id, index), directory in assignments.items()
-        ),
-    )
-    response: AssignReplicasToDirsResponse = cluster.call(request)
-    return response
-
-
-def assign(cluster: Cluster, broker_id: int, assignments: dict[tuple[uuid.UUID, int], uuid.UUID]) -> list[ErrorCode]:
-    """Return one error per replica, in order."""
-    return [
-        partition.error_code
-        for directory in ask(cluster, broker_id, assignments).directories
-        for topic in directory.topics
-        for partition in topic.partitions
-    ]
 
 
 def started() -> tuple[Cluster, uuid.UUID]:
@@ -202,7 +160,7 @@ def test_only_the_broker_of_this_epoch_is_heard() -> None:
         (1, cluster.epochs[1] - 1, ErrorCode.STALE_BROKER_EPOCH),
         (4, 0, ErrorCode.BROKER_ID_NOT_REGISTERED),
     ):
-        assert ask(cluster, broker_id, {(topic_id, 0): FIRST}, epoch=epoch).error_code is code
+        assert request_assignment(cluster, broker_id, {(topic_id, 0): FIRST}, epoch=epoch).error_code is code
     assert len(cluster.log) == length
 
 

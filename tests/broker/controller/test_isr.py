@@ -3,107 +3,21 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Sequence
 
 import pytest
 
-from ottla._protocol.codec import decode_request, encode_request
 from ottla._protocol.messages.alter_partition import (
     AlterPartitionRequest,
-    AlterPartitionRequestPartitionData,
-    AlterPartitionRequestTopicData,
-    AlterPartitionResponsePartitionData,
-    BrokerState,
 )
 from ottla._protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
-    CreatableTopicConfig,
     CreateTopicsRequest,
 )
 from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
-from ottla._protocol.versions import ApiKey
-from ottla.broker.metadata.core.image import PartitionRegistration
-from ottla.broker.metadata.core.records import NO_LEADER, FeatureLevelRecord
+from ottla.broker.metadata.core.records import NO_LEADER
 from ottla.errors import ErrorCode
-from tests.kit.controller import Cluster
-
-
-def started(*replicas: int, min_isr: int = 1, elr: bool = False, unclean: bool = False) -> Cluster:
-    """Live brokers that hold one partition, t-0."""
-    cluster = Cluster().start(*replicas)
-    cluster.take([FeatureLevelRecord(name="eligible.leader.replicas.version", feature_level=int(elr))])
-    configs = {"min.insync.replicas": str(min_isr), "unclean.leader.election.enable": str(unclean).lower()}
-    topic = CreatableTopic(
-        name="t",
-        num_partitions=-1,
-        replication_factor=-1,
-        assignments=(CreatableReplicaAssignment(partition_index=0, broker_ids=replicas),),
-        configs=tuple(CreatableTopicConfig(name=name, value=value) for name, value in configs.items()),
-    )
-    assert cluster.call(CreateTopicsRequest(topics=(topic,))).topics[0].error_code is ErrorCode.NONE
-    return cluster
-
-
-def propose(
-    cluster: Cluster,
-    isr: Sequence[int],
-    *,
-    leader: int | None = None,
-    leader_epoch: int | None = None,
-    partition_epoch: int | None = None,
-    broker_epochs: dict[int, int] | None = None,
-    recovering: int = 0,
-    version: int = 3,
-    index: int = 0,
-    topic_id: uuid.UUID | None = None,
-) -> AlterPartitionResponsePartitionData:
-    """Propose an ISR as the leader of t-0, over the wire. Other fields default to the leader's current view."""
-    now = cluster.partition("t")
-    leader = now.leader if leader is None else leader
-    epochs = cluster.epochs | (broker_epochs or {})
-    wanted = AlterPartitionRequestPartitionData(
-        partition_index=index,
-        leader_epoch=now.leader_epoch if leader_epoch is None else leader_epoch,
-        partition_epoch=now.partition_epoch if partition_epoch is None else partition_epoch,
-        leader_recovery_state=recovering,
-        **(
-            {"new_isr": tuple(isr)}
-            if version == 2
-            else {"new_isr_with_epochs": tuple(BrokerState(broker_id=b, broker_epoch=epochs.get(b, 0)) for b in isr)}
-        ),
-    )
-    request = AlterPartitionRequest(
-        broker_id=leader,
-        broker_epoch=cluster.epochs[leader],
-        topics=(
-            AlterPartitionRequestTopicData(topic_id=topic_id or cluster.image().topic_ids["t"], partitions=(wanted,)),
-        ),
-    )
-    request = decode_request(ApiKey.ALTER_PARTITION, version, encode_request(ApiKey.ALTER_PARTITION, version, request))
-    answer = cluster.call(request)
-    assert answer.error_code is ErrorCode.NONE
-    partition: AlterPartitionResponsePartitionData = answer.topics[0].partitions[0]
-    return partition
-
-
-def summary(partition: PartitionRegistration) -> tuple[int, tuple[int, ...], tuple[int, ...], tuple[int, ...]]:
-    """Leader, ISR, eligible leader replicas, last known leader."""
-    return (
-        partition.leader,
-        partition.isr,
-        tuple(sorted(partition.eligible_leader_replicas)),
-        partition.last_known_elr,
-    )
-
-
-def crash(cluster: Cluster, broker_id: int) -> None:
-    cluster.take(cluster.controller.on_broker_lost(broker_id))
-
-
-def come_back(cluster: Cluster, broker_id: int, *, clean: bool) -> None:
-    cluster.register(broker_id, previous_broker_epoch=cluster.epochs[broker_id] if clean else -1)
-    cluster.heartbeat(broker_id)
+from tests.kit.controller import Cluster, assign, come_back, crash, propose, started, summary
 
 
 @pytest.mark.parametrize("version", [2, 3])
@@ -247,8 +161,6 @@ def test_a_log_directory_that_fails_costs_its_leaderships_only() -> None:
     assignments = tuple(CreatableReplicaAssignment(partition_index=i, broker_ids=(1, 2)) for i in range(2))
     topic = CreatableTopic(name="t", num_partitions=-1, replication_factor=-1, assignments=assignments)
     cluster.call(CreateTopicsRequest(topics=(topic,)))
-    from tests.broker.controller.test_directories import assign
-
     topic_id = cluster.image().topic_ids["t"]
     assign(cluster, 1, {(topic_id, 0): good, (topic_id, 1): bad})
     cluster.heartbeat(1, offline_log_dirs=(bad,))

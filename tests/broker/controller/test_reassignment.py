@@ -12,8 +12,7 @@ from ottla._protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsTopics,
 )
 from ottla.errors import ErrorCode
-from tests.broker.controller.test_isr import crash, propose, started
-from tests.kit.controller import Cluster
+from tests.kit.controller import Cluster, crash, propose, started
 
 
 def reassign(

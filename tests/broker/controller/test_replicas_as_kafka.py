@@ -16,9 +16,8 @@ from ottla._protocol.messages.alter_partition_reassignments import (
     ReassignablePartition,
     ReassignableTopic,
 )
-from tests.broker.controller.test_cluster import create
 from tests.golden.replicas.scenario import ANSWERS, MIN_ISR, STEPS, TOPICS
-from tests.kit.controller import Cluster
+from tests.kit.controller import Cluster, create
 
 DIFFERENT: Final = {
     ("move moved 1,2", "moved"),

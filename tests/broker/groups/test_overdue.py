@@ -8,9 +8,9 @@ import pytest
 
 from ottla.broker.groups.core.machine import DECISIONS_PER_TICK_MAX
 from ottla.errors import ErrorCode
-from tests.broker.groups.consumer.test_group_conversion import rejoin, settled_classic
 from tests.kit.groups.consumers import Consumer, ConsumerContext, settle
 from tests.kit.groups.context import GROUP, GroupContext
+from tests.kit.groups.conversion import rejoin, settled_classic
 from tests.kit.groups.sharers import ShareContext
 
 CONSUMER_SESSION_MS = 45_000

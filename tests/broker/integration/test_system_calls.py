@@ -13,7 +13,7 @@ from ottla._protocol.messages.produce import PartitionProduceData, ProduceReques
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
-from tests.broker.integration.test_kills import battle
+from tests.kit.kills import battle
 from tests.kit.preload import preload
 from tests.kit.wire import Wire
 

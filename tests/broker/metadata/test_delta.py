@@ -23,7 +23,7 @@ from ottla.broker.metadata.core.records import (
     UnregisterBrokerRecord,
     decode_record,
 )
-from tests.broker.metadata.test_records import KAFKAS_LOG, KAFKAS_RECORDS, values_in
+from tests.kit.metadata_log import KAFKAS_LOG, KAFKAS_RECORDS, values_in
 
 TOPIC = uuid.UUID(int=1)
 

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import struct
 import uuid
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -20,44 +17,10 @@ from ottla.broker.metadata.core.records import (
     decode_record,
     encode_record,
 )
+from tests.kit.metadata_log import KAFKAS_LOG, KAFKAS_RECORDS, values_in
 
-GOLDEN = Path(__file__).parents[2] / "golden" / "metadata"
-KAFKAS_LOG = GOLDEN / "kafka-4.3.1.log"
-KAFKAS_RECORDS = [line.split() for line in (GOLDEN / "kafka-4.4.0-records.txt").read_text().splitlines()]
-"""Kind, version and bytes of one record of each kind and version, written by Apache Kafka 4.4.0."""
 LEVELS = (33, 30, 29, 22, 16, 7)
 """Of metadata.version: between them records change."""
-
-
-def _varint(data: bytes, at: int) -> tuple[int, int]:
-    shift = value = 0
-    while True:
-        byte = data[at]
-        at += 1
-        value |= (byte & 0x7F) << shift
-        shift += 7
-        if byte < 0x80:
-            return (value >> 1) ^ -(value & 1), at
-
-
-def values_in(log: bytes) -> Iterator[bytes]:
-    """The values of the records in a log of uncompressed batches, control batches left out."""
-    at = 0
-    while at + 61 <= len(log):
-        (length,) = struct.unpack_from(">i", log, at + 8)
-        (attributes,) = struct.unpack_from(">h", log, at + 21)
-        (count,) = struct.unpack_from(">i", log, at + 57)
-        here = at + 61
-        for _ in range(count if not attributes & 0x20 else 0):
-            size, here = _varint(log, here)
-            end = here + size
-            _, here = _varint(log, here + 1)
-            _, here = _varint(log, here)
-            key_size, here = _varint(log, here)
-            value_size, here = _varint(log, here + max(key_size, 0))
-            yield log[here : here + value_size]
-            here = end
-        at += 12 + length
 
 
 def test_kafkas_own_metadata_log_is_read_and_written_back_to_the_same_bytes() -> None:

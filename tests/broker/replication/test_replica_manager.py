@@ -20,7 +20,6 @@ from ottla.broker.metadata.core.records import (
     Endpoint,
     MetadataRecord,
     PartitionChangeRecord,
-    PartitionRecord,
     RegisterBrokerRecord,
     RemoveTopicRecord,
     TopicRecord,
@@ -31,10 +30,9 @@ from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.storage.directories import OfflineReplicas
 from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.errors import ErrorCode
+from tests.kit.partition_records import NAMESAKE, NODE, TOPIC, partition_record
 
-NODE = 1
 INCARNATION = uuid.UUID(int=2)
-TOPIC, NAMESAKE = uuid.UUID(int=7), uuid.UUID(int=8)
 
 
 class NotedPlane:
@@ -95,18 +93,6 @@ class NotedPlane:
         self.calls.append(("delete", topic, partition))
         del self.served[topic, partition]
         self._wait(topic)
-
-
-def partition_record(index: int, topic_id: uuid.UUID = TOPIC, *, leader: int = NODE) -> PartitionRecord:
-    return PartitionRecord(
-        partition_id=index,
-        topic_id=topic_id,
-        replicas=(leader,),
-        isr=(leader,),
-        leader=leader,
-        leader_epoch=0,
-        partition_epoch=0,
-    )
 
 
 def run(

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from ottla.broker.replication.core.roles import Follower, Leader, role_of
-from tests.broker.controller.test_cluster import create
-from tests.broker.controller.test_isr import crash, started
+from tests.kit.controller import crash, create, started
 
 
 def test_a_broker_leads_follows_or_has_nothing() -> None:

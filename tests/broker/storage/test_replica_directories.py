@@ -31,7 +31,7 @@ from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.storage.directories import ASSIGNMENTS_MAX, RETRY_S, DirectoryAssignments, OfflineReplicas
 from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.errors import ErrorCode, KafkaError
-from tests.broker.replication.test_replica_manager import NODE, TOPIC, partition_record
+from tests.kit.partition_records import NODE, TOPIC, partition_record
 
 A, B, GONE = (uuid.UUID(int=100 + number) for number in range(3))
 Told = Mapping[Replica, uuid.UUID]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import json
 import os
 import signal
@@ -10,8 +9,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -23,48 +21,15 @@ from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
 from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from ottla._protocol.versions import ApiKey
-from ottla.cli.main import COMMANDS, main
+from ottla.cli.main import COMMANDS
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
+from tests.kit.commands import Ottla, Ran, ottla
 from tests.kit.wire import Wire
 
+__all__ = ["ottla"]  # a fixture
+
 NOBODY = "127.0.0.1:1"
-
-
-@dataclass(frozen=True, slots=True)
-class Ran:
-    status: int
-    out: bytes
-    err: str
-
-    @property
-    def json(self) -> Any:
-        return json.loads(self.out)
-
-    @property
-    def lines(self) -> list[bytes]:
-        return self.out.splitlines()
-
-
-Ottla = Callable[..., Ran]
-
-
-@pytest.fixture
-def ottla(monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]) -> Ottla:
-    """Run a command in this process, as its entry point does."""
-
-    def run(*words: str | Path, stdin: bytes = b"") -> Ran:
-        monkeypatch.setattr(sys, "argv", ["ottla", *map(str, words)])
-        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
-        try:
-            main()
-            status: Any = 0
-        except SystemExit as ended:
-            status = ended.code or 0
-        captured = capfdbinary.readouterr()
-        return Ran(status, captured.out, captured.err.decode())
-
-    return run
 
 
 @pytest.fixture

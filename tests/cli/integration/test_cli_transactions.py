@@ -12,7 +12,7 @@ import pytest
 from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.errors import ErrorCode
 from ottla.testing.broker import EmbeddedBroker
-from tests.cli.integration.test_cli import Ottla, ottla
+from tests.kit.commands import Ottla, ottla
 from tests.kit.transactional import TransactionalProducer, committed_values
 from tests.kit.wire import Wire
 

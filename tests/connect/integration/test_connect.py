@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from ottla.client.sync import Consumer, Producer
-from tests.golden.connect.calls import CHAPTERS, FILE
+from tests.golden.connect.calls import CHAPTERS
 from tests.golden.connect.compare import differences
-from tests.kit.connect_worker import TEXT, ConnectWorker, alone, distributed, lines_of
+from tests.kit.connect_worker import TEXT, ConnectWorker, alone, distributed, lines_of, make_source
 from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
 
@@ -49,13 +49,6 @@ def test_a_file_flows_through_a_topic_into_another(servers: str, tmp_path: Path)
     with alone(servers, tmp_path, config):
         wait_until(lambda: len(lines_of(target)) >= 3, f"{lines_of(target)}")
     assert lines_of(target) == ["one", "two", "three"]
-
-
-def make_source(worker: ConnectWorker, file: Path, topic: str, **more: str) -> None:
-    config = {"connector.class": FILE + "SourceConnector", "file": str(file), "topic": topic}
-    config |= {name.replace("_", "."): text for name, text in more.items()}
-    status, _, answer = worker.rest.ask("PUT", f"/connectors/{topic}/config", config)
-    assert status in (200, 201), answer
 
 
 def test_connectors_outlive_a_killed_worker(servers: str, tmp_path: Path) -> None:

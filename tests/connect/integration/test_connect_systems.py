@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from ottla.client.sync import Consumer, Producer
-from tests.kit.connect_worker import alone, lines_of
+from ottla.client.sync import Producer
+from tests.kit.connect_worker import alone, lines_of, read_json_values
 from tests.kit.ports import free_port
 from tests.kit.waiting import wait_until
 
@@ -24,14 +24,6 @@ def config_file(tmp_path: Path, **connectors: dict[str, Any]) -> Path:
     file = tmp_path / "connectors.json"
     file.write_text(json.dumps({"worker": {"offset.flush.interval.ms": 300}, "connectors": connectors}))
     return file
-
-
-def read(servers: str, topic: str, count: int) -> list[Any]:
-    found: list[Any] = []
-    with Consumer(servers, group_id=f"read-{topic}", auto_offset_reset="earliest") as consumer:
-        consumer.subscribe(topic)
-        wait_until(lambda: bool(found.extend(r.value for r in consumer.poll(200))) or len(found) >= count, f"{found}")
-    return [json.loads(value) for value in found]
 
 
 @pytest.mark.slow
@@ -47,13 +39,13 @@ def test_logs_through_rotation_and_restart(servers: str, tmp_path: Path) -> None
             log.rename(tmp_path / "access.log.1")
             log.write_text(lines[3])
             old.write(lines[2])  # the server has not opened the new file yet
-        assert [row["path"] for row in read(servers, "access", 4)] == [f"/{n}" for n in range(4)]
+        assert [row["path"] for row in read_json_values(servers, "access", 4)] == [f"/{n}" for n in range(4)]
     log.rename(tmp_path / "access.log.1")
     with (tmp_path / "access.log.1").open("a") as old:
         old.write(lines[4])
     log.write_text(lines[5])
     with alone(servers, tmp_path, config):
-        rows = read(servers, "access", 2)
+        rows = read_json_values(servers, "access", 2)
     assert [row["path"] for row in rows] == ["/4", "/5"]
 
 
@@ -71,7 +63,7 @@ def test_syslog(servers: str, tmp_path: Path) -> None:
         with socket.create_connection(("127.0.0.1", port)) as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
             tcp.sendall(b"<165>1 2026-12-20T12:00:01Z web app - - - by tcp\n")
             udp.sendto(b"<34>Dec 20 12:00:01 web su: by udp", ("127.0.0.1", port))
-            rows = read(servers, "syslog", 2)
+            rows = read_json_values(servers, "syslog", 2)
     assert {row["message"] for row in rows} == {"by tcp", "by udp"}
 
 
@@ -95,7 +87,7 @@ def test_http_push_is_answered_when_it_is_written(servers: str, tmp_path: Path) 
         wait_until(lambda: post("wrong") == 401, "nobody listens")
         assert post("secret") == 204
         assert worker.rest.ask("GET", "/connectors/push/config")[2]["token"] == "[hidden]"
-    assert read(servers, "pushed", 2) == [{"id": 1}, {"id": 2}]
+    assert read_json_values(servers, "pushed", 2) == [{"id": 1}, {"id": 2}]
 
 
 def test_http_sink_tries_again_and_reports_what_is_refused(servers: str, tmp_path: Path) -> None:
@@ -130,7 +122,7 @@ def test_http_sink_tries_again_and_reports_what_is_refused(servers: str, tmp_pat
             wait_until(lambda: len(taken) == 4, f"{taken}")
         server.shutdown()
     assert taken == [({"n": 0}, 503), ({"n": 0}, 200), ({"n": 1}, 400), ({"n": 2}, 200)]
-    assert read(servers, "hooks-dead", 1) == [{"n": 1}]
+    assert read_json_values(servers, "hooks-dead", 1) == [{"n": 1}]
 
 
 def test_mails(servers: str, tmp_path: Path) -> None:

@@ -33,7 +33,7 @@ from ottla._protocol.messages.txn_offset_commit import (
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
-from tests.broker.groups.integration.test_heartbeat_cache import SESSION_MS, SETTINGS, Classic, Consumer, state_of
+from tests.kit.groups.wire_members import SESSION_MS, SETTINGS, Classic, Consumer, state_of
 from tests.kit.transactional import TransactionalProducer
 from tests.kit.waiting import wait_until
 from tests.kit.wire import ClosedByBroker, Wire

@@ -29,7 +29,7 @@ from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.broker.groups.core import records
 from ottla.broker.groups.core.records import OffsetCommitValue
 from ottla.errors import ErrorCode
-from tests.broker.transactions.integration.test_transactional_writes import PRODUCER, Table, serving
+from tests.kit.transactional_writes import PRODUCER, Table, serving
 from tests.kit.wire import Wire
 
 GROUP = "consumers"

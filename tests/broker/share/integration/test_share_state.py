@@ -22,7 +22,7 @@ from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.broker.share.core.coordinator.state import SharePartition
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
-from tests.cli.integration.test_cli import Ottla, ottla
+from tests.kit.commands import Ottla, ottla
 from tests.kit.wire import Wire
 
 __all__ = ["ottla"]  # a fixture

@@ -18,7 +18,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.broker.metadata.core.held_records import ClientQuotaRecord, UserScramCredentialRecord
 from ottla.broker.metadata.core.records import FeatureLevelRecord, MetadataRecord, decode_record, encode_record
 from ottla.testing.broker import BrokerProcess
-from tests.broker.metadata.test_records import GOLDEN, values_in
+from tests.kit.metadata_log import GOLDEN, values_in
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 

@@ -1,0 +1,31 @@
+"""Reads a data directory with Apache Kafka's DumpLogSegments."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from tests.compat.tools import JavaTools
+
+COMPLAINT = re.compile(
+    r"mismatch|non-consecutive|is followed by|out of order|not found|"
+    r"invalid|corrupt|isvalid: false|cannot be|exception|error",
+    re.IGNORECASE,
+)
+
+
+def dump(tools: JavaTools, files: list[Path], *options: str, status: int | None = 0) -> str:
+    assert files
+    # The tool reports index and offset problems on standard error, and exits with status 0.
+    return tools.run("dump-log", "--files", ",".join(map(str, files)), *options, status=status, warnings=True)
+
+
+def warnings(printed: str, files: list[Path]) -> list[str]:
+    """What the tool found wrong. Values may hold any word, and the offset before the first of any file is -1 to it."""
+    starts = "|".join(str(int(file.stem)) for file in files if file.suffix == ".log") or "nothing"
+    quirk = rf"Non-consecutive offsets in .*\n +-1 is followed by (?:{starts})\n"
+    return COMPLAINT.findall(re.sub(quirk, "", re.sub(r"payload: .*", "", printed)))
+
+
+def logs(data_dir: Path, partitions: str, suffix: str = "log") -> list[Path]:
+    return sorted(data_dir.glob(f"{partitions}/*.{suffix}"))

@@ -1,0 +1,111 @@
+"""Group members of both protocols that talk to a running broker."""
+
+from __future__ import annotations
+
+import uuid
+
+from ottla._protocol.messages.consumer_group_heartbeat import (
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatRequestTopicPartitions,
+    ConsumerGroupHeartbeatResponse,
+)
+from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla._protocol.messages.heartbeat import HeartbeatRequest
+from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
+from tests.kit.wire import Wire
+
+SESSION_MS = 600
+SETTINGS = {
+    "group.min.session.timeout.ms": "100",
+    "group.consumer.min.session.timeout.ms": "100",
+    "group.consumer.session.timeout.ms": str(SESSION_MS),
+    "group.consumer.min.heartbeat.interval.ms": "10",
+    "group.consumer.heartbeat.interval.ms": "50",
+    "group.consumer.assignment.interval.ms": "0",
+}
+
+
+class Classic:
+    """A member that leads its group alone."""
+
+    def __init__(self, wire: Wire, group: str) -> None:
+        self.wire, self.group, self.member_id = wire, group, ""
+        self.join()
+
+    def join(self) -> None:
+        request = JoinGroupRequest(
+            group_id=self.group,
+            session_timeout_ms=SESSION_MS,
+            rebalance_timeout_ms=10_000,
+            member_id=self.member_id,
+            protocol_type="consumer",
+            protocols=(JoinGroupRequestProtocol(name="range", metadata=b"\0\0\0\0\0\0\xff\xff\xff\xff"),),
+        )
+        joined = self.wire.ask(ApiKey.JOIN_GROUP, 3, request)
+        assert joined.error_code is ErrorCode.NONE
+        self.member_id, self.generation_id = joined.member_id, joined.generation_id
+        assignment = SyncGroupRequestAssignment(member_id=self.member_id, assignment=b"all")
+        synced = self.wire.ask(
+            ApiKey.SYNC_GROUP,
+            2,
+            SyncGroupRequest(
+                group_id=self.group,
+                generation_id=self.generation_id,
+                member_id=self.member_id,
+                assignments=(assignment,),
+            ),
+        )
+        assert synced.error_code is ErrorCode.NONE
+
+    def beat(self) -> ErrorCode:
+        request = HeartbeatRequest(group_id=self.group, generation_id=self.generation_id, member_id=self.member_id)
+        code: ErrorCode = self.wire.ask(ApiKey.HEARTBEAT, 3, request).error_code
+        return code
+
+
+def state_of(wire: Wire, group: str) -> str:
+    (described,) = wire.ask(ApiKey.DESCRIBE_GROUPS, 5, DescribeGroupsRequest(groups=(group,))).groups
+    return str(described.group_state)
+
+
+class Consumer:
+    def __init__(self, wire: Wire, group: str) -> None:
+        self.wire, self.group, self.member_id = wire, group, str(uuid.uuid4())
+        answer = self.send(
+            ConsumerGroupHeartbeatRequest(
+                group_id=group,
+                member_id=self.member_id,
+                rebalance_timeout_ms=10_000,
+                subscribed_topic_names=("topic",),
+                topic_partitions=(),
+            )
+        )
+        while answer.assignment is not None:
+            owned = tuple(
+                ConsumerGroupHeartbeatRequestTopicPartitions(topic_id=t.topic_id, partitions=t.partitions)
+                for t in answer.assignment.topic_partitions
+            )
+            answer = self.send(
+                ConsumerGroupHeartbeatRequest(
+                    group_id=group,
+                    member_id=self.member_id,
+                    member_epoch=answer.member_epoch,
+                    topic_partitions=owned,
+                )
+            )
+        self.epoch = answer.member_epoch
+
+    def send(self, request: ConsumerGroupHeartbeatRequest) -> ConsumerGroupHeartbeatResponse:
+        answer: ConsumerGroupHeartbeatResponse = self.wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, request)
+        assert answer.error_code is ErrorCode.NONE, answer
+        return answer
+
+    def beat(self) -> ConsumerGroupHeartbeatResponse:
+        return self.send(
+            ConsumerGroupHeartbeatRequest(
+                group_id=self.group, member_id=self.member_id, member_epoch=self.epoch, topic_partitions=None
+            )
+        )
