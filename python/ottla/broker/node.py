@@ -363,7 +363,7 @@ class Server:
             OSError: An address or a directory cannot be used.
             InvalidConfig, InvalidEndpoint: A setting is invalid.
             InvalidDataDirectory, KafkaError: A data directory is corrupt, in use, or belongs to another node.
-            QuorumDamagedError: The metadata log is corrupt.
+            QuorumCorruptError: The metadata log is corrupt.
         """
         with contextlib.ExitStack() as resources:
             async with trio.open_nursery() as quorum:

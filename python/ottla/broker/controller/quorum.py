@@ -208,7 +208,7 @@ class QuorumRuntime:
         The task counts as started once everything known to be committed is delivered. A sole voter leads by then.
 
         Raises:
-            QuorumDamagedError: The log is corrupt, and the node must not serve.
+            QuorumCorruptError: The log is corrupt, and the node must not serve.
             OSError, QuorumFailedError: This process must not use the log any further.
         """
         quorum, writer = await self._open()
