@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from pathlib import Path
 
@@ -29,8 +30,18 @@ def name(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
+def length(path: Path, text: str) -> int:
+    """The lines of a file. Docstrings do not count, so that the cap never discourages documentation."""
+    lines = len(text.splitlines())
+    if lines > LINES_MAX and path.suffix in (".py", ".pyi"):
+        for node in ast.walk(ast.parse(text)):
+            if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant) and type(node.value.value) is str:
+                lines -= node.end_lineno - node.lineno + 1
+    return lines
+
+
 def test_files_are_cut_by_noun() -> None:
-    lengths = {name(path): len(text.splitlines()) for path in SOURCES if not is_generated(text := path.read_text())}
+    lengths = {name(path): length(path, text) for path in SOURCES if not is_generated(text := path.read_text())}
     too_long = {file: lines for file, lines in lengths.items() if lines > LONGER.get(file, LINES_MAX)}
     assert not too_long, f"longer than {LINES_MAX} lines; cut by noun: {too_long}"
     settled = {file for file in LONGER if lengths.get(file, 0) <= LINES_MAX}
