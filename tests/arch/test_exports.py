@@ -1,21 +1,58 @@
-"""The public modules of the client export what they promise."""
+"""The public modules export what they promise, and all of it is documented."""
 
 from __future__ import annotations
 
 import ast
 import inspect
 import re
+from importlib import import_module
 from types import ModuleType
 
 import pytest
 
 from ottla import client
-from ottla.client import lowlevel, serializers, sync
+from ottla.client import lowlevel
+
+PUBLIC_MODULES = [
+    "ottla",
+    "ottla.client",
+    "ottla.client.lowlevel",
+    "ottla.client.serializers",
+    "ottla.client.sync",
+    "ottla.connect.api",
+    "ottla.errors",
+    "ottla.streams",
+    "ottla.streams.stores",
+    "ottla.streams.timestamps",
+    "ottla.testing.broker",
+    "ottla.testing.cluster",
+    "ottla.testing.faults",
+    "ottla.testing.inspector",
+]
 
 
-@pytest.mark.parametrize("module", [client, lowlevel, serializers, sync])
-def test_every_export_exists(module: ModuleType) -> None:
-    assert [name for name in module.__all__ if not hasattr(module, name)] == []
+def exports(module: ModuleType) -> dict[str, object]:
+    """The names in `__all__`, or else the public classes and functions that the module defines."""
+    own = (n for n, v in vars(module).items() if n[0] != "_" and getattr(v, "__module__", None) == module.__name__)
+    return {name: getattr(module, name) for name in getattr(module, "__all__", own)}
+
+
+@pytest.mark.parametrize("module", PUBLIC_MODULES)
+def test_every_export_exists_and_has_a_docstring(module: str) -> None:
+    found = exports(import_module(module))
+    assert found
+    for name, cls in list(found.items()):
+        if inspect.isclass(cls):
+            found |= {f"{name}.{member}": getattr(cls, member) for member in dir(cls) if member[0] != "_"}
+    undocumented = [
+        name
+        for name, value in found.items()
+        for code in [value.fget if isinstance(value, property) else value]
+        if inspect.isclass(code) or inspect.isfunction(code)
+        if code.__module__.startswith("ottla.") and code.__module__ != "ottla._native"  # documented in its stubs
+        if not inspect.getdoc(value)
+    ]
+    assert undocumented == []
 
 
 @pytest.mark.parametrize("module", [client, lowlevel])

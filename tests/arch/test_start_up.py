@@ -46,7 +46,7 @@ def test_a_plain_command_imports_no_more_than_it_needs() -> None:
     modules = set(ran.stdout.split())
     packages = {name.split(".")[0] for name in modules} - set(sys.stdlib_module_names)
     # The last ones are there in every interpreter of a development environment.
-    assert packages <= {"anyio", "ottla", "typer"} | {
+    assert packages <= {"anyio", "msgspec", "ottla", "typer"} | {
         *("annotated_doc", "shellingham", "sniffio", "typing_extensions"),
         *("_distutils_hack", "sitecustomize", "usercustomize", "__main__"),
     }

@@ -94,5 +94,5 @@ def test_tokens_are_fetched_once_for_their_lifetime() -> None:
         with pytest.raises(KafkaError, match=r"returned no token: 401 Unauthorized .*invalid_client"):
             ClientCredentials(url, "ben", "secret", scope="kafka")()
         server.shutdown()
-    with pytest.raises(KafkaError, match=r"Cannot request a token from .*refused"):
+    with pytest.raises(KafkaError, match=r"cannot request a token from .*refused"):
         ClientCredentials(url, "ann", "secret")()

@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Struct, structs
 
+from ottla._protocol.schema import record_shape
 from ottla.broker.coordinator.core.record_schema import MalformedRecord, RecordCodec, RecordKind
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 from ottla.broker.groups.classic.core.subscription import subscribed_topics
@@ -127,7 +128,7 @@ def test_records_of_consumer_and_share_groups_are_kafkas_byte_for_byte(
 
 def comparable(entity: Any) -> list[Any]:
     """The values of an entity in the order of its fields, nested ones likewise; those that are left out at the end."""
-    found = []
+    found, tagged = [], {f.name for f in record_shape(type(entity), 0, True).fields if f.tag is not None}
     for f in structs.fields(entity):
         value = getattr(entity, f.name)
         if isinstance(value, tuple):
@@ -138,7 +139,7 @@ def comparable(entity: Any) -> list[Any]:
             value = base64.urlsafe_b64encode(value.bytes).decode().rstrip("=")
         elif isinstance(value, bytes):
             value = base64.b64encode(value).decode()
-        if "tag" not in f.metadata or value != f.default:
+        if f.name not in tagged or value != f.default:
             found.append(value)
     return found
 

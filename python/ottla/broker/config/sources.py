@@ -38,6 +38,7 @@ def load_settings(
         file: A Kafka `server.properties`.
         environment: OTTLA_ variables set keys (see `key_of_variable`). All are available to placeholders.
         assignments: `key=value`, from the command line.
+
     Raises:
         OSError: The file cannot be read.
         InvalidSetting: The file, an assignment or a placeholder is invalid.

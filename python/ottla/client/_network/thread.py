@@ -266,6 +266,7 @@ class Tasks:
         self._is_closed = False
 
     def start_soon(self, function: Callable[..., Coroutine[Any, Any, object]], *args: object) -> None:
+        """Run `function(*args)` in a new task, unless this set is closed. Call it on the client thread."""
         if not self._is_closed:
             task = asyncio.get_running_loop().create_task(function(*args), context=Context())
             self._running.add(task)

@@ -36,7 +36,7 @@ class Groups:
     def partition_for(self, group_id: str) -> int:
         return 0
 
-    async def ask(self, partition: int, decide: Callable[[Any, int, Any], Outcome]) -> object:
+    async def write(self, partition: int, decide: Callable[[Any, int, Any], Outcome]) -> object:
         outcome = decide(self, 5, None)
         (reply,) = [reply for write in outcome.writes for reply in write.replies]
         assert reply.token == 5

@@ -1,5 +1,6 @@
-"""Online migration (KIP-848): a classic group is upgraded when a member with the consumer protocol joins it, and
-downgraded when the last such member leaves.
+"""Online migration between the classic and the consumer protocol (KIP-848).
+
+A classic group is upgraded when a member with the consumer protocol joins, and downgraded when the last one leaves.
 
 Source: Kafka's `ConsumerGroup.fromClassicGroup`, `ClassicGroup.fromConsumerGroup` and their callers in
 `GroupMetadataManager`.
