@@ -19,6 +19,7 @@ from msgspec import Struct, structs
 from ottla._protocol.codec import encode_request
 from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, Probe, register_probe, versions
+from tests.golden.wire import fields_by_age
 
 AS_IT_IS: Final = "as it is"
 UNKNOWN_ID: Final = uuid.UUID(int=0x5A << 64)
@@ -54,10 +55,12 @@ def bends(
 
 
 def _bent_fields(value: Any) -> Iterator[Bending]:
-    for field in structs.fields(value):
+    for field in fields_by_age(type(value)):
         if field.name == "include_member_events":
             continue  # Ottla's own tagged field: Kafka has no response to compare
-        for what, odd in _odd(getattr(value, field.name), is_nullable="None" in str(field.type)):
+        for what, odd in _odd(
+            getattr(value, field.name), is_nullable="None" in type(value).__annotations__[field.name]
+        ):
             yield f"{field.name} {what}", partial(_with_field, value, field.name, odd)
 
 

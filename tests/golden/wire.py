@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import functools
 import re
 import uuid
 from typing import Any
 
 from msgspec import Struct, structs
 
+from ottla._protocol.schema import Wire
 from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.errors import ErrorCode
 from tests.golden.batch import summary_of_batches
@@ -70,9 +72,19 @@ def plain(value: Any, *, run: str, name: str = "") -> Any:
     assert isinstance(value, Struct), value
     return {
         f.name: plain(getattr(value, f.name), run=run, name=f.name)
-        for f in structs.fields(value)
+        for f in fields_by_age(type(value))
         if f.name not in _OMITTED and getattr(value, f.name) != f.default
     }
+
+
+@functools.cache
+def fields_by_age(cls: type[Struct]) -> list[structs.FieldInfo]:
+    """A message's fields in the order in which its versions introduced them. Recorded responses have that order."""
+
+    def since(field: structs.FieldInfo) -> int:
+        return min((note.since for note in getattr(field.type, "__metadata__", ()) if type(note) is Wire), default=0)
+
+    return sorted(structs.fields(cls), key=since)
 
 
 def _plain_number(value: int, name: str) -> int | str:

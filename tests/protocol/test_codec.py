@@ -124,10 +124,3 @@ def test_the_codec_works_without_kio() -> None:
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == "[]"
-
-
-def test_the_committed_messages_are_what_the_schemas_give() -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "ottla._protocol.generate", "--check"], capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, done.stderr

@@ -1,12 +1,8 @@
 """Wire layouts: the fields of a message or record, with their types and order.
 
-Protocol messages: each generated module in `ottla._protocol.messages` has a `SCHEMA` text next to its classes, both
-generated from kio's schemas. kio is not imported at run time, because its reader allocates whatever an array length
-announces, and because it takes longer to import than the whole broker. In a `SCHEMA` text, a line with a class name is
-followed by one line per field in wire order: `name type versions [tagN]`. A type in brackets is an array, a trailing
-question mark allows null, and a capitalized type is a nested class. A field whose type changes has several lines.
-
-Records of internal topics and of the metadata log declare their layout in their annotations: see `record_shape`.
+A class declares its layout in its annotations: see `record_shape`. The classes of records are written by hand, and
+those in `ottla._protocol.messages` are generated from kio's schemas. kio is not imported at run time, because its
+reader allocates whatever an array length announces, and because it takes longer to import than the whole broker.
 """
 
 from __future__ import annotations
@@ -20,6 +16,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, Union,
 from msgspec import NODEFAULT, Struct, structs
 
 from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 
 Side = Literal["request", "response"]
 
@@ -73,58 +70,22 @@ def message_shape(api: ApiKey, version: int, side: Side) -> StructShape:
     """The shape of a request or response in one version."""
     module = message_module(api)
     flexible_from = module.REQUEST_FLEXIBLE_FROM if side == "request" else module.RESPONSE_FLEXIBLE_FROM
-    classes = _parsed(api)
     is_flexible = flexible_from is not None and version >= flexible_from
-    return _shape_of(module, classes, message_name(api) + side.title(), version, is_flexible)
-
-
-@functools.cache
-def _parsed(api: ApiKey) -> dict[str, list[list[str]]]:
-    """The lines of each class of an API's `SCHEMA`, split into words."""
-    classes: dict[str, list[list[str]]] = {}
-    lines: list[list[str]] = []
-    for line in message_module(api).SCHEMA.split("\n"):
-        words = line.split()
-        if len(words) == 1:
-            lines = classes[words[0]] = []
-        elif words:
-            lines.append(words)
-    return classes
-
-
-def _shape_of(
-    module: ModuleType, classes: dict[str, list[list[str]]], name: str, version: int, is_flexible: bool
-) -> StructShape:
-    fields = []
-    for field_name, kind, versions, *rest in classes[name]:
-        low, _, high = versions.partition("-")
-        if not int(low) <= version <= int(high or low):
-            continue
-        nullable = kind.endswith("?")
-        kind = kind.removesuffix("?")
-        is_array = kind.startswith("[")
-        kind = kind.strip("[]")
-        is_struct = kind[0].isupper()
-        fields.append(
-            FieldShape(
-                name=field_name,
-                kind="struct" if is_struct else kind,
-                struct=_shape_of(module, classes, kind, version, is_flexible) if is_struct else None,
-                is_array=is_array,
-                nullable=nullable,
-                tag=int(rest[0].removeprefix("tag")) if rest else None,
-            )
-        )
-    return StructShape(target=getattr(module, name), fields=tuple(fields), is_flexible=is_flexible)
+    return record_shape(getattr(module, message_name(api) + side.title()), version, is_flexible)
 
 
 class Wire(NamedTuple):
-    """Annotation of a record's field that is tagged, or that some versions lack. Those decode to its default."""
+    """Annotation of a field that is tagged, or that some versions lack. Those versions decode to its default.
+
+    A field that became nullable has one `Wire` for each range of versions.
+    """
 
     tag: int | None = None
     """The number of a tagged field (KIP-482), which is omitted while it has its default."""
     since: int = 0
     until: int = 2**15
+    nullable: bool = True
+    """False if these versions do not allow null although the field's type does."""
 
 
 Int8: TypeAlias = Annotated[int, "int8"]
@@ -132,30 +93,48 @@ Int16: TypeAlias = Annotated[int, "int16"]
 Int32: TypeAlias = Annotated[int, "int32"]
 Int64: TypeAlias = Annotated[int, "int64"]
 UInt16: TypeAlias = Annotated[int, "uint16"]
-_KINDS: Final = {str: "string", bytes: "bytes", bool: "bool", float: "float64", uuid.UUID: "uuid"}
+Millis32: TypeAlias = Annotated[int, "timedelta_i32"]
+Millis64: TypeAlias = Annotated[int, "timedelta_i64"]
+Timestamp: TypeAlias = Annotated[int, "datetime_i64"]
+Records: TypeAlias = Annotated[bytes, "records"]
+_KINDS: Final = {
+    str: "string",
+    bytes: "bytes",
+    bool: "bool",
+    float: "float64",
+    uuid.UUID: "uuid",
+    ErrorCode: "error_code",
+}
 
 
 def record_shape(cls: type[Struct], version: int, is_flexible: bool) -> StructShape:
-    """Return the layout of one version of a record. Fields are serialized in declaration order.
+    """Return the layout of one version of a message or record. Fields are serialized in declaration order.
 
-    A field is a `str`, `bytes`, `bool`, `float`, `UUID`, sized integer such as `Int32`, nested record, or a tuple of
-    one of these. `| None` allows null.
+    A field is a `str`, `bytes`, `bool`, `float`, `UUID`, `ErrorCode`, one of the aliases above, a nested struct, or a
+    tuple of one of these. `| None` allows null, except that None stands for the all-zero UUID.
     """
     fields = []
+    for name, item, kind, is_array, nullable, wire in _declarations(cls):
+        if wire.since <= version <= wire.until:
+            struct = record_shape(item, version, is_flexible) if kind == "struct" else None
+            shape = FieldShape(name=name, kind=kind, struct=struct, is_array=is_array, nullable=nullable, tag=wire.tag)
+            fields.append(shape)
+    return StructShape(target=cls, fields=tuple(fields), is_flexible=is_flexible)
+
+
+@functools.cache
+def _declarations(cls: Any) -> list[tuple[str, Any, str, bool, bool, Wire]]:
+    """Return (name, item type, wire type, is array, is nullable, versions) for each encoding of each field."""
+    found = []
     for field in structs.fields(cls):
         item, nullable, notes = _unwrap(field.type)
-        wire = next((note for note in notes if isinstance(note, Wire)), Wire())
+        wires = [note for note in notes if isinstance(note, Wire)] or [Wire()]
+        nullable &= item is not uuid.UUID
         if is_array := get_origin(item) is tuple:
             item, _, notes = _unwrap(get_args(item)[0])
-        if wire.since <= version <= wire.until:
-            struct = record_shape(item, version, is_flexible) if issubclass(item, Struct) else None
-            kind = "struct" if struct else notes[0] if item is int else _KINDS[item]
-            fields.append(
-                FieldShape(
-                    name=field.name, kind=kind, struct=struct, is_array=is_array, nullable=nullable, tag=wire.tag
-                )
-            )
-    return StructShape(target=cls, fields=tuple(fields), is_flexible=is_flexible)
+        kind = notes[0] if notes and isinstance(notes[0], str) else _KINDS.get(item, "struct")
+        found += [(field.name, item, kind, is_array, nullable and w.nullable, w) for w in wires]
+    return found
 
 
 def _unwrap(annotation: Any) -> tuple[Any, bool, tuple[Any, ...]]:

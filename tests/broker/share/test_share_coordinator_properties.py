@@ -6,13 +6,12 @@ nothing, even from a fully pruned log.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
-from msgspec.structs import replace
 
 from ottla.broker.share.core.coordinator.config import ShareCoordinatorConfig
 from ottla.broker.share.core.coordinator.state import SharePartition

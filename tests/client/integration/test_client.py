@@ -311,7 +311,7 @@ async def test_bad_input_is_told_at_once(servers: str, topic: str) -> None:
     async with Producer(servers) as producer:
         with pytest.raises(TypeError, match="a value must be bytes or None, not str: encode it"):
             await producer.send(topic, "text")  # type: ignore[arg-type]
-        with pytest.raises(TypeError, match="a key is bytes"):
+        with pytest.raises(TypeError, match="a key must be bytes"):
             await producer.send(topic, b"", key=1)  # type: ignore[arg-type]
         with pytest.raises(TypeError, match="kee"):
             await producer.send_and_wait(topic, b"v", kee=b"k")  # type: ignore[call-arg]

@@ -30,7 +30,7 @@ def plain(value: Any) -> Any:
     Only the non-default configs of a new topic are kept; DescribeConfigs shows the rest.
     """
     if isinstance(value, Struct):
-        fields = {f.name: getattr(value, f.name) for f in structs.fields(value) if f.name not in _SENTENCES}
+        fields = {name: item for name, item in structs.asdict(value).items() if name not in _SENTENCES}
         return {
             name: [plain(entry) for entry in item] if name == "synonyms" else plain(item)
             for name, item in fields.items()

@@ -33,7 +33,7 @@ def substitute(value: Any, names: Mapping[str, Any]) -> Any:
     if isinstance(value, tuple):
         return tuple(substitute(v, names) for v in value)
     if isinstance(value, Struct):
-        changed = {f.name: substitute(getattr(value, f.name), names) for f in structs.fields(value)}
+        changed = {name: substitute(item, names) for name, item in structs.asdict(value).items()}
         return structs.replace(value, **changed)
     return value
 
@@ -54,7 +54,7 @@ def plain(value: Any, names: Mapping[str, Any]) -> Any:
     if isinstance(value, tuple | list):
         return [plain(v, names) for v in value]
     if isinstance(value, Struct):
-        found = {f.name: plain(getattr(value, f.name), names) for f in structs.fields(value)}
+        found = {name: plain(item, names) for name, item in structs.asdict(value).items()}
         if found.get("error_message") not in (None, "", "NONE"):
             found["error_message"] = "<text>"
         # Ottla's own tagged fields are not on the wire while they have their defaults.

@@ -4,30 +4,21 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int16, Int64, Millis32
 from ottla.errors import ErrorCode
 
 
 class AddOffsetsToTxnRequest(Struct, frozen=True, kw_only=True):
     transactional_id: str = ""
-    producer_id: int = 0
-    producer_epoch: int = 0
+    producer_id: Int64 = 0
+    producer_epoch: Int16 = 0
     group_id: str = ""
 
 
 class AddOffsetsToTxnResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
 REQUEST_FLEXIBLE_FROM = 3
 RESPONSE_FLEXIBLE_FROM = 3
-SCHEMA = """\
-AddOffsetsToTxnRequest
-  transactional_id string 0-4
-  producer_id int64 0-4
-  producer_epoch int16 0-4
-  group_id string 0-4
-AddOffsetsToTxnResponse
-  throttle_time_ms timedelta_i32 0-4
-  error_code error_code 0-4
-"""

@@ -2,34 +2,37 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int16, Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class AddPartitionsToTxnTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class AddPartitionsToTxnTransaction(Struct, frozen=True, kw_only=True):
     transactional_id: str = ""
-    producer_id: int = 0
-    producer_epoch: int = 0
+    producer_id: Int64 = 0
+    producer_epoch: Int16 = 0
     verify_only: bool = False
     topics: tuple[AddPartitionsToTxnTopic, ...] = ()
 
 
 class AddPartitionsToTxnRequest(Struct, frozen=True, kw_only=True):
-    v3_and_below_transactional_id: str = ""
-    v3_and_below_producer_id: int = 0
-    v3_and_below_producer_epoch: int = 0
-    v3_and_below_topics: tuple[AddPartitionsToTxnTopic, ...] = ()
-    transactions: tuple[AddPartitionsToTxnTransaction, ...] = ()
+    v3_and_below_transactional_id: Annotated[str, Wire(until=3)] = ""
+    transactions: Annotated[tuple[AddPartitionsToTxnTransaction, ...], Wire(since=4)] = ()
+    v3_and_below_producer_id: Annotated[Int64, Wire(until=3)] = 0
+    v3_and_below_producer_epoch: Annotated[Int16, Wire(until=3)] = 0
+    v3_and_below_topics: Annotated[tuple[AddPartitionsToTxnTopic, ...], Wire(until=3)] = ()
 
 
 class AddPartitionsToTxnPartitionResult(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     partition_error_code: ErrorCode = ErrorCode.NONE
 
 
@@ -44,42 +47,11 @@ class AddPartitionsToTxnResult(Struct, frozen=True, kw_only=True):
 
 
 class AddPartitionsToTxnResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
-    results_by_topic_v3_and_below: tuple[AddPartitionsToTxnTopicResult, ...] = ()
-    error_code: ErrorCode = ErrorCode.NONE
-    results_by_transaction: tuple[AddPartitionsToTxnResult, ...] = ()
+    throttle_time_ms: Millis32 = 0
+    results_by_topic_v3_and_below: Annotated[tuple[AddPartitionsToTxnTopicResult, ...], Wire(until=3)] = ()
+    error_code: Annotated[ErrorCode, Wire(since=4)] = ErrorCode.NONE
+    results_by_transaction: Annotated[tuple[AddPartitionsToTxnResult, ...], Wire(since=4)] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 3
 RESPONSE_FLEXIBLE_FROM = 3
-SCHEMA = """\
-AddPartitionsToTxnTopic
-  name string 0-5
-  partitions [int32] 0-5
-AddPartitionsToTxnTransaction
-  transactional_id string 4-5
-  producer_id int64 4-5
-  producer_epoch int16 4-5
-  verify_only bool 4-5
-  topics [AddPartitionsToTxnTopic] 4-5
-AddPartitionsToTxnRequest
-  v3_and_below_transactional_id string 0-3
-  transactions [AddPartitionsToTxnTransaction] 4-5
-  v3_and_below_producer_id int64 0-3
-  v3_and_below_producer_epoch int16 0-3
-  v3_and_below_topics [AddPartitionsToTxnTopic] 0-3
-AddPartitionsToTxnPartitionResult
-  partition_index int32 0-5
-  partition_error_code error_code 0-5
-AddPartitionsToTxnTopicResult
-  name string 0-5
-  results_by_partition [AddPartitionsToTxnPartitionResult] 0-5
-AddPartitionsToTxnResult
-  transactional_id string 4-5
-  topic_results [AddPartitionsToTxnTopicResult] 4-5
-AddPartitionsToTxnResponse
-  throttle_time_ms timedelta_i32 0-5
-  results_by_topic_v3_and_below [AddPartitionsToTxnTopicResult] 0-3
-  error_code error_code 4-5
-  results_by_transaction [AddPartitionsToTxnResult] 4-5
-"""

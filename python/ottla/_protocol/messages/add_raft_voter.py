@@ -3,49 +3,34 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32, UInt16, Wire
 from ottla.errors import ErrorCode
 
 
 class Listener(Struct, frozen=True, kw_only=True):
     name: str = ""
     host: str = ""
-    port: int = 0
+    port: UInt16 = 0
 
 
 class AddRaftVoterRequest(Struct, frozen=True, kw_only=True):
     cluster_id: str | None = None
-    timeout_ms: int = 0
-    voter_id: int = 0
+    timeout_ms: Millis32 = 0
+    voter_id: Int32 = 0
     voter_directory_id: uuid.UUID | None = None
     listeners: tuple[Listener, ...] = ()
-    ack_when_committed: bool = True
+    ack_when_committed: Annotated[bool, Wire(since=1)] = True
 
 
 class AddRaftVoterResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-Listener
-  name string 0-1
-  host string 0-1
-  port uint16 0-1
-AddRaftVoterRequest
-  cluster_id string? 0-1
-  timeout_ms timedelta_i32 0-1
-  voter_id int32 0-1
-  voter_directory_id uuid 0-1
-  listeners [Listener] 0-1
-  ack_when_committed bool 1
-AddRaftVoterResponse
-  throttle_time_ms timedelta_i32 0-1
-  error_code error_code 0-1
-  error_message string? 0-1
-"""

@@ -4,30 +4,21 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32
 from ottla.errors import ErrorCode
 
 
 class AllocateProducerIdsRequest(Struct, frozen=True, kw_only=True):
-    broker_id: int = 0
-    broker_epoch: int = -1
+    broker_id: Int32 = 0
+    broker_epoch: Int64 = -1
 
 
 class AllocateProducerIdsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
-    producer_id_start: int = 0
-    producer_id_len: int = 0
+    producer_id_start: Int64 = 0
+    producer_id_len: Int32 = 0
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-AllocateProducerIdsRequest
-  broker_id int32 0
-  broker_epoch int64 0
-AllocateProducerIdsResponse
-  throttle_time_ms timedelta_i32 0
-  error_code error_code 0
-  producer_id_start int64 0
-  producer_id_len int32 0
-"""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Millis32
 from ottla.errors import ErrorCode
 
 
@@ -13,7 +14,7 @@ class AlterableConfig(Struct, frozen=True, kw_only=True):
 
 
 class AlterConfigsResource(Struct, frozen=True, kw_only=True):
-    resource_type: int = 0
+    resource_type: Int8 = 0
     resource_name: str = ""
     configs: tuple[AlterableConfig, ...] = ()
 
@@ -26,34 +27,14 @@ class AlterConfigsRequest(Struct, frozen=True, kw_only=True):
 class AlterConfigsResourceResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    resource_type: int = 0
+    resource_type: Int8 = 0
     resource_name: str = ""
 
 
 class AlterConfigsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     responses: tuple[AlterConfigsResourceResponse, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-AlterableConfig
-  name string 0-2
-  value string? 0-2
-AlterConfigsResource
-  resource_type int8 0-2
-  resource_name string 0-2
-  configs [AlterableConfig] 0-2
-AlterConfigsRequest
-  resources [AlterConfigsResource] 0-2
-  validate_only bool 0-2
-AlterConfigsResourceResponse
-  error_code error_code 0-2
-  error_message string? 0-2
-  resource_type int8 0-2
-  resource_name string 0-2
-AlterConfigsResponse
-  throttle_time_ms timedelta_i32 0-2
-  responses [AlterConfigsResourceResponse] 0-2
-"""

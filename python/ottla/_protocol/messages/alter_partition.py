@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class BrokerState(Struct, frozen=True, kw_only=True):
-    broker_id: int = 0
-    broker_epoch: int = -1
+    broker_id: Int32 = 0
+    broker_epoch: Int64 = -1
 
 
 class AlterPartitionRequestPartitionData(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    leader_epoch: int = 0
-    new_isr: tuple[int, ...] = ()
-    leader_recovery_state: int = 0
-    partition_epoch: int = 0
-    new_isr_with_epochs: tuple[BrokerState, ...] = ()
+    partition_index: Int32 = 0
+    leader_epoch: Int32 = 0
+    new_isr: Annotated[tuple[Int32, ...], Wire(until=2)] = ()
+    new_isr_with_epochs: Annotated[tuple[BrokerState, ...], Wire(since=3)] = ()
+    leader_recovery_state: Int8 = 0
+    partition_epoch: Int32 = 0
 
 
 class AlterPartitionRequestTopicData(Struct, frozen=True, kw_only=True):
@@ -29,19 +31,19 @@ class AlterPartitionRequestTopicData(Struct, frozen=True, kw_only=True):
 
 
 class AlterPartitionRequest(Struct, frozen=True, kw_only=True):
-    broker_id: int = 0
-    broker_epoch: int = -1
+    broker_id: Int32 = 0
+    broker_epoch: Int64 = -1
     topics: tuple[AlterPartitionRequestTopicData, ...] = ()
 
 
 class AlterPartitionResponsePartitionData(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
-    leader_id: int = 0
-    leader_epoch: int = 0
-    isr: tuple[int, ...] = ()
-    leader_recovery_state: int = 0
-    partition_epoch: int = 0
+    leader_id: Int32 = 0
+    leader_epoch: Int32 = 0
+    isr: tuple[Int32, ...] = ()
+    leader_recovery_state: Int8 = 0
+    partition_epoch: Int32 = 0
 
 
 class AlterPartitionResponseTopicData(Struct, frozen=True, kw_only=True):
@@ -50,44 +52,10 @@ class AlterPartitionResponseTopicData(Struct, frozen=True, kw_only=True):
 
 
 class AlterPartitionResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     topics: tuple[AlterPartitionResponseTopicData, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-BrokerState
-  broker_id int32 3
-  broker_epoch int64 3
-AlterPartitionRequestPartitionData
-  partition_index int32 2-3
-  leader_epoch int32 2-3
-  new_isr [int32] 2
-  new_isr_with_epochs [BrokerState] 3
-  leader_recovery_state int8 2-3
-  partition_epoch int32 2-3
-AlterPartitionRequestTopicData
-  topic_id uuid 2-3
-  partitions [AlterPartitionRequestPartitionData] 2-3
-AlterPartitionRequest
-  broker_id int32 2-3
-  broker_epoch int64 2-3
-  topics [AlterPartitionRequestTopicData] 2-3
-AlterPartitionResponsePartitionData
-  partition_index int32 2-3
-  error_code error_code 2-3
-  leader_id int32 2-3
-  leader_epoch int32 2-3
-  isr [int32] 2-3
-  leader_recovery_state int8 2-3
-  partition_epoch int32 2-3
-AlterPartitionResponseTopicData
-  topic_id uuid 2-3
-  partitions [AlterPartitionResponsePartitionData] 2-3
-AlterPartitionResponse
-  throttle_time_ms timedelta_i32 2-3
-  error_code error_code 2-3
-  topics [AlterPartitionResponseTopicData] 2-3
-"""

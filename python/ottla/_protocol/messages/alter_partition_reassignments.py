@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class ReassignablePartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    replicas: tuple[int, ...] | None = None
+    partition_index: Int32 = 0
+    replicas: tuple[Int32, ...] | None = None
 
 
 class ReassignableTopic(Struct, frozen=True, kw_only=True):
@@ -18,13 +21,13 @@ class ReassignableTopic(Struct, frozen=True, kw_only=True):
 
 
 class AlterPartitionReassignmentsRequest(Struct, frozen=True, kw_only=True):
-    timeout_ms: int = 60000
+    timeout_ms: Millis32 = 60000
+    allow_replication_factor_change: Annotated[bool, Wire(since=1)] = True
     topics: tuple[ReassignableTopic, ...] = ()
-    allow_replication_factor_change: bool = True
 
 
 class ReassignablePartitionResponse(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
@@ -35,37 +38,12 @@ class ReassignableTopicResponse(Struct, frozen=True, kw_only=True):
 
 
 class AlterPartitionReassignmentsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
+    allow_replication_factor_change: Annotated[bool, Wire(since=1)] = True
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     responses: tuple[ReassignableTopicResponse, ...] = ()
-    allow_replication_factor_change: bool = True
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-ReassignablePartition
-  partition_index int32 0-1
-  replicas [int32]? 0-1
-ReassignableTopic
-  name string 0-1
-  partitions [ReassignablePartition] 0-1
-AlterPartitionReassignmentsRequest
-  timeout_ms timedelta_i32 0-1
-  allow_replication_factor_change bool 1
-  topics [ReassignableTopic] 0-1
-ReassignablePartitionResponse
-  partition_index int32 0-1
-  error_code error_code 0-1
-  error_message string? 0-1
-ReassignableTopicResponse
-  name string 0-1
-  partitions [ReassignablePartitionResponse] 0-1
-AlterPartitionReassignmentsResponse
-  throttle_time_ms timedelta_i32 0-1
-  allow_replication_factor_change bool 1
-  error_code error_code 0-1
-  error_message string? 0-1
-  responses [ReassignableTopicResponse] 0-1
-"""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32
 from ottla.errors import ErrorCode
 
 
 class AlterReplicaLogDirTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class AlterReplicaLogDir(Struct, frozen=True, kw_only=True):
@@ -22,7 +23,7 @@ class AlterReplicaLogDirsRequest(Struct, frozen=True, kw_only=True):
 
 
 class AlterReplicaLogDirPartitionResult(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
@@ -32,28 +33,9 @@ class AlterReplicaLogDirTopicResult(Struct, frozen=True, kw_only=True):
 
 
 class AlterReplicaLogDirsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     results: tuple[AlterReplicaLogDirTopicResult, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-AlterReplicaLogDirTopic
-  name string 1-2
-  partitions [int32] 1-2
-AlterReplicaLogDir
-  path string 1-2
-  topics [AlterReplicaLogDirTopic] 1-2
-AlterReplicaLogDirsRequest
-  dirs [AlterReplicaLogDir] 1-2
-AlterReplicaLogDirPartitionResult
-  partition_index int32 1-2
-  error_code error_code 1-2
-AlterReplicaLogDirTopicResult
-  topic_name string 1-2
-  partitions [AlterReplicaLogDirPartitionResult] 1-2
-AlterReplicaLogDirsResponse
-  throttle_time_ms timedelta_i32 1-2
-  results [AlterReplicaLogDirTopicResult] 1-2
-"""

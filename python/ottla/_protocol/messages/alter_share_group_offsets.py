@@ -6,12 +6,13 @@ import uuid
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32
 from ottla.errors import ErrorCode
 
 
 class AlterShareGroupOffsetsRequestPartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    start_offset: int = 0
+    partition_index: Int32 = 0
+    start_offset: Int64 = 0
 
 
 class AlterShareGroupOffsetsRequestTopic(Struct, frozen=True, kw_only=True):
@@ -25,7 +26,7 @@ class AlterShareGroupOffsetsRequest(Struct, frozen=True, kw_only=True):
 
 
 class AlterShareGroupOffsetsResponsePartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
@@ -37,7 +38,7 @@ class AlterShareGroupOffsetsResponseTopic(Struct, frozen=True, kw_only=True):
 
 
 class AlterShareGroupOffsetsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     responses: tuple[AlterShareGroupOffsetsResponseTopic, ...] = ()
@@ -45,27 +46,3 @@ class AlterShareGroupOffsetsResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-AlterShareGroupOffsetsRequestPartition
-  partition_index int32 0
-  start_offset int64 0
-AlterShareGroupOffsetsRequestTopic
-  topic_name string 0
-  partitions [AlterShareGroupOffsetsRequestPartition] 0
-AlterShareGroupOffsetsRequest
-  group_id string 0
-  topics [AlterShareGroupOffsetsRequestTopic] 0
-AlterShareGroupOffsetsResponsePartition
-  partition_index int32 0
-  error_code error_code 0
-  error_message string? 0
-AlterShareGroupOffsetsResponseTopic
-  topic_name string 0
-  topic_id uuid 0
-  partitions [AlterShareGroupOffsetsResponsePartition] 0
-AlterShareGroupOffsetsResponse
-  throttle_time_ms timedelta_i32 0
-  error_code error_code 0
-  error_message string? 0
-  responses [AlterShareGroupOffsetsResponseTopic] 0
-"""

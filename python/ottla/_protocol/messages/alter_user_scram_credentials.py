@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int32, Millis32
 from ottla.errors import ErrorCode
 
 
 class ScramCredentialDeletion(Struct, frozen=True, kw_only=True):
     name: str = ""
-    mechanism: int = 0
+    mechanism: Int8 = 0
 
 
 class ScramCredentialUpsertion(Struct, frozen=True, kw_only=True):
     name: str = ""
-    mechanism: int = 0
-    iterations: int = 0
+    mechanism: Int8 = 0
+    iterations: Int32 = 0
     salt: bytes = b""
     salted_password: bytes = b""
 
@@ -32,30 +33,9 @@ class AlterUserScramCredentialsResult(Struct, frozen=True, kw_only=True):
 
 
 class AlterUserScramCredentialsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     results: tuple[AlterUserScramCredentialsResult, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-ScramCredentialDeletion
-  name string 0
-  mechanism int8 0
-ScramCredentialUpsertion
-  name string 0
-  mechanism int8 0
-  iterations int32 0
-  salt bytes 0
-  salted_password bytes 0
-AlterUserScramCredentialsRequest
-  deletions [ScramCredentialDeletion] 0
-  upsertions [ScramCredentialUpsertion] 0
-AlterUserScramCredentialsResult
-  user string 0
-  error_code error_code 0
-  error_message string? 0
-AlterUserScramCredentialsResponse
-  throttle_time_ms timedelta_i32 0
-  results [AlterUserScramCredentialsResult] 0
-"""

@@ -2,72 +2,48 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int16, Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class ApiVersionsRequest(Struct, frozen=True, kw_only=True):
-    client_software_name: str = ""
-    client_software_version: str = ""
-    cluster_id: str | None = None
-    node_id: int = -1
+    client_software_name: Annotated[str, Wire(since=3)] = ""
+    client_software_version: Annotated[str, Wire(since=3)] = ""
+    cluster_id: Annotated[str | None, Wire(since=5)] = None
+    node_id: Annotated[Int32, Wire(since=5)] = -1
 
 
 class ApiVersion(Struct, frozen=True, kw_only=True):
-    api_key: int = 0
-    min_version: int = 0
-    max_version: int = 0
+    api_key: Int16 = 0
+    min_version: Int16 = 0
+    max_version: Int16 = 0
 
 
 class SupportedFeatureKey(Struct, frozen=True, kw_only=True):
     name: str = ""
-    min_version: int = 0
-    max_version: int = 0
+    min_version: Int16 = 0
+    max_version: Int16 = 0
 
 
 class FinalizedFeatureKey(Struct, frozen=True, kw_only=True):
     name: str = ""
-    max_version_level: int = 0
-    min_version_level: int = 0
+    max_version_level: Int16 = 0
+    min_version_level: Int16 = 0
 
 
 class ApiVersionsResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     api_keys: tuple[ApiVersion, ...] = ()
-    throttle_time_ms: int = 0
-    supported_features: tuple[SupportedFeatureKey, ...] = ()
-    finalized_features_epoch: int = -1
-    finalized_features: tuple[FinalizedFeatureKey, ...] = ()
-    zk_migration_ready: bool = False
+    throttle_time_ms: Annotated[Millis32, Wire(since=1)] = 0
+    supported_features: Annotated[tuple[SupportedFeatureKey, ...], Wire(tag=0, since=3)] = ()
+    finalized_features_epoch: Annotated[Int64, Wire(tag=1, since=3)] = -1
+    finalized_features: Annotated[tuple[FinalizedFeatureKey, ...], Wire(tag=2, since=3)] = ()
+    zk_migration_ready: Annotated[bool, Wire(tag=3, since=3)] = False
 
 
 REQUEST_FLEXIBLE_FROM = 3
 RESPONSE_FLEXIBLE_FROM = 3
-SCHEMA = """\
-ApiVersionsRequest
-  client_software_name string 3-5
-  client_software_version string 3-5
-  cluster_id string? 5
-  node_id int32 5
-ApiVersion
-  api_key int16 0-5
-  min_version int16 0-5
-  max_version int16 0-5
-SupportedFeatureKey
-  name string 3-5
-  min_version int16 3-5
-  max_version int16 3-5
-FinalizedFeatureKey
-  name string 3-5
-  max_version_level int16 3-5
-  min_version_level int16 3-5
-ApiVersionsResponse
-  error_code error_code 0-5
-  api_keys [ApiVersion] 0-5
-  throttle_time_ms timedelta_i32 1-5
-  supported_features [SupportedFeatureKey] 3-5 tag0
-  finalized_features_epoch int64 3-5 tag1
-  finalized_features [FinalizedFeatureKey] 3-5 tag2
-  zk_migration_ready bool 3-5 tag3
-"""

@@ -6,11 +6,12 @@ import uuid
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32
 from ottla.errors import ErrorCode
 
 
 class AssignReplicasToDirsRequestPartitionData(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
 
 
 class AssignReplicasToDirsRequestTopicData(Struct, frozen=True, kw_only=True):
@@ -24,13 +25,13 @@ class AssignReplicasToDirsRequestDirectoryData(Struct, frozen=True, kw_only=True
 
 
 class AssignReplicasToDirsRequest(Struct, frozen=True, kw_only=True):
-    broker_id: int = 0
-    broker_epoch: int = -1
+    broker_id: Int32 = 0
+    broker_epoch: Int64 = -1
     directories: tuple[AssignReplicasToDirsRequestDirectoryData, ...] = ()
 
 
 class AssignReplicasToDirsResponsePartitionData(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
@@ -45,37 +46,10 @@ class AssignReplicasToDirsResponseDirectoryData(Struct, frozen=True, kw_only=Tru
 
 
 class AssignReplicasToDirsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     directories: tuple[AssignReplicasToDirsResponseDirectoryData, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-AssignReplicasToDirsRequestPartitionData
-  partition_index int32 0
-AssignReplicasToDirsRequestTopicData
-  topic_id uuid 0
-  partitions [AssignReplicasToDirsRequestPartitionData] 0
-AssignReplicasToDirsRequestDirectoryData
-  id_ uuid 0
-  topics [AssignReplicasToDirsRequestTopicData] 0
-AssignReplicasToDirsRequest
-  broker_id int32 0
-  broker_epoch int64 0
-  directories [AssignReplicasToDirsRequestDirectoryData] 0
-AssignReplicasToDirsResponsePartitionData
-  partition_index int32 0
-  error_code error_code 0
-AssignReplicasToDirsResponseTopicData
-  topic_id uuid 0
-  partitions [AssignReplicasToDirsResponsePartitionData] 0
-AssignReplicasToDirsResponseDirectoryData
-  id_ uuid 0
-  topics [AssignReplicasToDirsResponseTopicData] 0
-AssignReplicasToDirsResponse
-  throttle_time_ms timedelta_i32 0
-  error_code error_code 0
-  directories [AssignReplicasToDirsResponseDirectoryData] 0
-"""

@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class BrokerHeartbeatRequest(Struct, frozen=True, kw_only=True):
-    broker_id: int = 0
-    broker_epoch: int = -1
-    current_metadata_offset: int = 0
+    broker_id: Int32 = 0
+    broker_epoch: Int64 = -1
+    current_metadata_offset: Int64 = 0
     want_fence: bool = False
     want_shut_down: bool = False
-    offline_log_dirs: tuple[uuid.UUID | None, ...] = ()
-    cordoned_log_dirs: tuple[uuid.UUID | None, ...] | None = None
+    offline_log_dirs: Annotated[tuple[uuid.UUID | None, ...], Wire(tag=0, since=1)] = ()
+    cordoned_log_dirs: Annotated[tuple[uuid.UUID | None, ...] | None, Wire(tag=1, since=2)] = None
 
 
 class BrokerHeartbeatResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     is_caught_up: bool = False
     is_fenced: bool = True
@@ -29,19 +31,3 @@ class BrokerHeartbeatResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-BrokerHeartbeatRequest
-  broker_id int32 0-2
-  broker_epoch int64 0-2
-  current_metadata_offset int64 0-2
-  want_fence bool 0-2
-  want_shut_down bool 0-2
-  offline_log_dirs [uuid] 1-2 tag0
-  cordoned_log_dirs [uuid]? 2 tag1
-BrokerHeartbeatResponse
-  throttle_time_ms timedelta_i32 0-2
-  error_code error_code 0-2
-  is_caught_up bool 0-2
-  is_fenced bool 0-2
-  should_shut_down bool 0-2
-"""

@@ -3,67 +3,44 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int16, Int32, Int64, Millis32, UInt16, Wire
 from ottla.errors import ErrorCode
 
 
 class Listener(Struct, frozen=True, kw_only=True):
     name: str = ""
     host: str = ""
-    port: int = 0
-    security_protocol: int = 0
+    port: UInt16 = 0
+    security_protocol: Int16 = 0
 
 
 class Feature(Struct, frozen=True, kw_only=True):
     name: str = ""
-    min_supported_version: int = 0
-    max_supported_version: int = 0
+    min_supported_version: Int16 = 0
+    max_supported_version: Int16 = 0
 
 
 class BrokerRegistrationRequest(Struct, frozen=True, kw_only=True):
-    broker_id: int = 0
+    broker_id: Int32 = 0
     cluster_id: str = ""
     incarnation_id: uuid.UUID | None = None
     listeners: tuple[Listener, ...] = ()
     features: tuple[Feature, ...] = ()
     rack: str | None = None
-    is_migrating_zk_broker: bool = False
-    log_dirs: tuple[uuid.UUID | None, ...] = ()
-    previous_broker_epoch: int = -1
+    is_migrating_zk_broker: Annotated[bool, Wire(since=1)] = False
+    log_dirs: Annotated[tuple[uuid.UUID | None, ...], Wire(since=2)] = ()
+    previous_broker_epoch: Annotated[Int64, Wire(since=3)] = -1
 
 
 class BrokerRegistrationResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
-    broker_epoch: int = -1
+    broker_epoch: Int64 = -1
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-Listener
-  name string 0-4
-  host string 0-4
-  port uint16 0-4
-  security_protocol int16 0-4
-Feature
-  name string 0-4
-  min_supported_version int16 0-4
-  max_supported_version int16 0-4
-BrokerRegistrationRequest
-  broker_id int32 0-4
-  cluster_id string 0-4
-  incarnation_id uuid 0-4
-  listeners [Listener] 0-4
-  features [Feature] 0-4
-  rack string? 0-4
-  is_migrating_zk_broker bool 1-4
-  log_dirs [uuid] 2-4
-  previous_broker_epoch int64 3-4
-BrokerRegistrationResponse
-  throttle_time_ms timedelta_i32 0-4
-  error_code error_code 0-4
-  broker_epoch int64 0-4
-"""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int32, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
@@ -17,7 +19,7 @@ class ConsumerGroupDescribeRequest(Struct, frozen=True, kw_only=True):
 class TopicPartitions(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     topic_name: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class Assignment(Struct, frozen=True, kw_only=True):
@@ -28,14 +30,14 @@ class Member(Struct, frozen=True, kw_only=True):
     member_id: str = ""
     instance_id: str | None = None
     rack_id: str | None = None
-    member_epoch: int = 0
+    member_epoch: Int32 = 0
     client_id: str = ""
     client_host: str = ""
     subscribed_topic_names: tuple[str, ...] = ()
     subscribed_topic_regex: str | None = None
     assignment: Assignment = Assignment()
     target_assignment: Assignment = Assignment()
-    member_type: int = -1
+    member_type: Annotated[Int8, Wire(since=1)] = -1
 
 
 class DescribedGroup(Struct, frozen=True, kw_only=True):
@@ -43,53 +45,17 @@ class DescribedGroup(Struct, frozen=True, kw_only=True):
     error_message: str | None = None
     group_id: str = ""
     group_state: str = ""
-    group_epoch: int = 0
-    assignment_epoch: int = 0
+    group_epoch: Int32 = 0
+    assignment_epoch: Int32 = 0
     assignor_name: str = ""
     members: tuple[Member, ...] = ()
-    authorized_operations: int = -2147483648
+    authorized_operations: Int32 = -2147483648
 
 
 class ConsumerGroupDescribeResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     groups: tuple[DescribedGroup, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-ConsumerGroupDescribeRequest
-  group_ids [string] 0-1
-  include_authorized_operations bool 0-1
-TopicPartitions
-  topic_id uuid 0-1
-  topic_name string 0-1
-  partitions [int32] 0-1
-Assignment
-  topic_partitions [TopicPartitions] 0-1
-Member
-  member_id string 0-1
-  instance_id string? 0-1
-  rack_id string? 0-1
-  member_epoch int32 0-1
-  client_id string 0-1
-  client_host string 0-1
-  subscribed_topic_names [string] 0-1
-  subscribed_topic_regex string? 0-1
-  assignment Assignment 0-1
-  target_assignment Assignment 0-1
-  member_type int8 1
-DescribedGroup
-  error_code error_code 0-1
-  error_message string? 0-1
-  group_id string 0-1
-  group_state string 0-1
-  group_epoch int32 0-1
-  assignment_epoch int32 0-1
-  assignor_name string 0-1
-  members [Member] 0-1
-  authorized_operations int32 0-1
-ConsumerGroupDescribeResponse
-  throttle_time_ms timedelta_i32 0-1
-  groups [DescribedGroup] 0-1
-"""

@@ -3,33 +3,35 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class ConsumerGroupHeartbeatRequestTopicPartitions(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class ConsumerGroupHeartbeatRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     member_id: str = ""
-    member_epoch: int = 0
+    member_epoch: Int32 = 0
     instance_id: str | None = None
     rack_id: str | None = None
-    rebalance_timeout_ms: int = -1
+    rebalance_timeout_ms: Millis32 = -1
     subscribed_topic_names: tuple[str, ...] | None = None
+    subscribed_topic_regex: Annotated[str | None, Wire(since=1)] = None
     server_assignor: str | None = None
     topic_partitions: tuple[ConsumerGroupHeartbeatRequestTopicPartitions, ...] | None = ()
-    subscribed_topic_regex: str | None = None
 
 
 class ConsumerGroupHeartbeatResponseTopicPartitions(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class Assignment(Struct, frozen=True, kw_only=True):
@@ -37,43 +39,14 @@ class Assignment(Struct, frozen=True, kw_only=True):
 
 
 class ConsumerGroupHeartbeatResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     member_id: str | None = None
-    member_epoch: int = 0
-    heartbeat_interval_ms: int = 0
+    member_epoch: Int32 = 0
+    heartbeat_interval_ms: Millis32 = 0
     assignment: Assignment | None = None
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-ConsumerGroupHeartbeatRequestTopicPartitions
-  topic_id uuid 0-1
-  partitions [int32] 0-1
-ConsumerGroupHeartbeatRequest
-  group_id string 0-1
-  member_id string 0-1
-  member_epoch int32 0-1
-  instance_id string? 0-1
-  rack_id string? 0-1
-  rebalance_timeout_ms timedelta_i32 0-1
-  subscribed_topic_names [string]? 0-1
-  subscribed_topic_regex string? 1
-  server_assignor string? 0-1
-  topic_partitions [ConsumerGroupHeartbeatRequestTopicPartitions]? 0-1
-ConsumerGroupHeartbeatResponseTopicPartitions
-  topic_id uuid 0-1
-  partitions [int32] 0-1
-Assignment
-  topic_partitions [ConsumerGroupHeartbeatResponseTopicPartitions] 0-1
-ConsumerGroupHeartbeatResponse
-  throttle_time_ms timedelta_i32 0-1
-  error_code error_code 0-1
-  error_message string? 0-1
-  member_id string? 0-1
-  member_epoch int32 0-1
-  heartbeat_interval_ms timedelta_i32 0-1
-  assignment Assignment? 0-1
-"""

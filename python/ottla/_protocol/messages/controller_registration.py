@@ -6,24 +6,25 @@ import uuid
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int16, Int32, Millis32, UInt16
 from ottla.errors import ErrorCode
 
 
 class Listener(Struct, frozen=True, kw_only=True):
     name: str = ""
     host: str = ""
-    port: int = 0
-    security_protocol: int = 0
+    port: UInt16 = 0
+    security_protocol: Int16 = 0
 
 
 class Feature(Struct, frozen=True, kw_only=True):
     name: str = ""
-    min_supported_version: int = 0
-    max_supported_version: int = 0
+    min_supported_version: Int16 = 0
+    max_supported_version: Int16 = 0
 
 
 class ControllerRegistrationRequest(Struct, frozen=True, kw_only=True):
-    controller_id: int = 0
+    controller_id: Int32 = 0
     incarnation_id: uuid.UUID | None = None
     zk_migration_ready: bool = False
     listeners: tuple[Listener, ...] = ()
@@ -31,31 +32,10 @@ class ControllerRegistrationRequest(Struct, frozen=True, kw_only=True):
 
 
 class ControllerRegistrationResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-Listener
-  name string 0
-  host string 0
-  port uint16 0
-  security_protocol int16 0
-Feature
-  name string 0
-  min_supported_version int16 0
-  max_supported_version int16 0
-ControllerRegistrationRequest
-  controller_id int32 0
-  incarnation_id uuid 0
-  zk_migration_ready bool 0
-  listeners [Listener] 0
-  features [Feature] 0
-ControllerRegistrationResponse
-  throttle_time_ms timedelta_i32 0
-  error_code error_code 0
-  error_message string? 0
-"""

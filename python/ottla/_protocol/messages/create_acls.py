@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Millis32
 from ottla.errors import ErrorCode
 
 
 class AclCreation(Struct, frozen=True, kw_only=True):
-    resource_type: int = 0
+    resource_type: Int8 = 0
     resource_name: str = ""
-    resource_pattern_type: int = 3
+    resource_pattern_type: Int8 = 3
     principal: str = ""
     host: str = ""
-    operation: int = 0
-    permission_type: int = 0
+    operation: Int8 = 0
+    permission_type: Int8 = 0
 
 
 class CreateAclsRequest(Struct, frozen=True, kw_only=True):
@@ -27,27 +28,9 @@ class AclCreationResult(Struct, frozen=True, kw_only=True):
 
 
 class CreateAclsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     results: tuple[AclCreationResult, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-AclCreation
-  resource_type int8 1-3
-  resource_name string 1-3
-  resource_pattern_type int8 1-3
-  principal string 1-3
-  host string 1-3
-  operation int8 1-3
-  permission_type int8 1-3
-CreateAclsRequest
-  creations [AclCreation] 1-3
-AclCreationResult
-  error_code error_code 1-3
-  error_message string? 1-3
-CreateAclsResponse
-  throttle_time_ms timedelta_i32 1-3
-  results [AclCreationResult] 1-3
-"""

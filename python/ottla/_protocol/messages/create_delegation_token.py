@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Millis32, Millis64, Timestamp, Wire
 from ottla.errors import ErrorCode
 
 
@@ -13,47 +16,25 @@ class CreatableRenewers(Struct, frozen=True, kw_only=True):
 
 
 class CreateDelegationTokenRequest(Struct, frozen=True, kw_only=True):
+    owner_principal_type: Annotated[str | None, Wire(since=3)] = None
+    owner_principal_name: Annotated[str | None, Wire(since=3)] = None
     renewers: tuple[CreatableRenewers, ...] = ()
-    max_lifetime_ms: int = 0
-    owner_principal_type: str | None = None
-    owner_principal_name: str | None = None
+    max_lifetime_ms: Millis64 = 0
 
 
 class CreateDelegationTokenResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     principal_type: str = ""
     principal_name: str = ""
-    issue_timestamp_ms: int = -1
-    expiry_timestamp_ms: int = -1
-    max_timestamp_ms: int = -1
+    token_requester_principal_type: Annotated[str, Wire(since=3)] = ""
+    token_requester_principal_name: Annotated[str, Wire(since=3)] = ""
+    issue_timestamp_ms: Timestamp = -1
+    expiry_timestamp_ms: Timestamp = -1
+    max_timestamp_ms: Timestamp = -1
     token_id: str = ""
     hmac: bytes = b""
-    throttle_time_ms: int = 0
-    token_requester_principal_type: str = ""
-    token_requester_principal_name: str = ""
+    throttle_time_ms: Millis32 = 0
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-CreatableRenewers
-  principal_type string 1-3
-  principal_name string 1-3
-CreateDelegationTokenRequest
-  owner_principal_type string? 3
-  owner_principal_name string? 3
-  renewers [CreatableRenewers] 1-3
-  max_lifetime_ms timedelta_i64 1-3
-CreateDelegationTokenResponse
-  error_code error_code 1-3
-  principal_type string 1-3
-  principal_name string 1-3
-  token_requester_principal_type string 3
-  token_requester_principal_name string 3
-  issue_timestamp_ms datetime_i64 1-3
-  expiry_timestamp_ms datetime_i64 1-3
-  max_timestamp_ms datetime_i64 1-3
-  token_id string 1-3
-  hmac bytes 1-3
-  throttle_time_ms timedelta_i32 1-3
-"""

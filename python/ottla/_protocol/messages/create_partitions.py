@@ -4,22 +4,23 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32
 from ottla.errors import ErrorCode
 
 
 class CreatePartitionsAssignment(Struct, frozen=True, kw_only=True):
-    broker_ids: tuple[int, ...] = ()
+    broker_ids: tuple[Int32, ...] = ()
 
 
 class CreatePartitionsTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
-    count: int = 0
+    count: Int32 = 0
     assignments: tuple[CreatePartitionsAssignment, ...] | None = ()
 
 
 class CreatePartitionsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[CreatePartitionsTopic, ...] = ()
-    timeout_ms: int = 0
+    timeout_ms: Millis32 = 0
     validate_only: bool = False
 
 
@@ -30,28 +31,9 @@ class CreatePartitionsTopicResult(Struct, frozen=True, kw_only=True):
 
 
 class CreatePartitionsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     results: tuple[CreatePartitionsTopicResult, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-CreatePartitionsAssignment
-  broker_ids [int32] 0-3
-CreatePartitionsTopic
-  name string 0-3
-  count int32 0-3
-  assignments [CreatePartitionsAssignment]? 0-3
-CreatePartitionsRequest
-  topics [CreatePartitionsTopic] 0-3
-  timeout_ms timedelta_i32 0-3
-  validate_only bool 0-3
-CreatePartitionsTopicResult
-  name string 0-3
-  error_code error_code 0-3
-  error_message string? 0-3
-CreatePartitionsResponse
-  throttle_time_ms timedelta_i32 0-3
-  results [CreatePartitionsTopicResult] 0-3
-"""

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int16, Int32, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class CreatableReplicaAssignment(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    broker_ids: tuple[int, ...] = ()
+    partition_index: Int32 = 0
+    broker_ids: tuple[Int32, ...] = ()
 
 
 class CreatableTopicConfig(Struct, frozen=True, kw_only=True):
@@ -21,15 +23,15 @@ class CreatableTopicConfig(Struct, frozen=True, kw_only=True):
 
 class CreatableTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
-    num_partitions: int = 0
-    replication_factor: int = 0
+    num_partitions: Int32 = 0
+    replication_factor: Int16 = 0
     assignments: tuple[CreatableReplicaAssignment, ...] = ()
     configs: tuple[CreatableTopicConfig, ...] = ()
 
 
 class CreateTopicsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[CreatableTopic, ...] = ()
-    timeout_ms: int = 60000
+    timeout_ms: Millis32 = 60000
     validate_only: bool = False
 
 
@@ -37,61 +39,25 @@ class CreatableTopicConfigs(Struct, frozen=True, kw_only=True):
     name: str = ""
     value: str | None = None
     read_only: bool = False
-    config_source: int = -1
+    config_source: Int8 = -1
     is_sensitive: bool = False
 
 
 class CreatableTopicResult(Struct, frozen=True, kw_only=True):
     name: str = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=7)] = None
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    topic_config_error_code: int = 0
-    num_partitions: int = -1
-    replication_factor: int = -1
-    configs: tuple[CreatableTopicConfigs, ...] | None = ()
-    topic_id: uuid.UUID | None = None
+    topic_config_error_code: Annotated[Int16, Wire(tag=0, since=5)] = 0
+    num_partitions: Annotated[Int32, Wire(since=5)] = -1
+    replication_factor: Annotated[Int16, Wire(since=5)] = -1
+    configs: Annotated[tuple[CreatableTopicConfigs, ...] | None, Wire(since=5)] = ()
 
 
 class CreateTopicsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     topics: tuple[CreatableTopicResult, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 5
 RESPONSE_FLEXIBLE_FROM = 5
-SCHEMA = """\
-CreatableReplicaAssignment
-  partition_index int32 2-7
-  broker_ids [int32] 2-7
-CreatableTopicConfig
-  name string 2-7
-  value string? 2-7
-CreatableTopic
-  name string 2-7
-  num_partitions int32 2-7
-  replication_factor int16 2-7
-  assignments [CreatableReplicaAssignment] 2-7
-  configs [CreatableTopicConfig] 2-7
-CreateTopicsRequest
-  topics [CreatableTopic] 2-7
-  timeout_ms timedelta_i32 2-7
-  validate_only bool 2-7
-CreatableTopicConfigs
-  name string 5-7
-  value string? 5-7
-  read_only bool 5-7
-  config_source int8 5-7
-  is_sensitive bool 5-7
-CreatableTopicResult
-  name string 2-7
-  topic_id uuid 7
-  error_code error_code 2-7
-  error_message string? 2-7
-  topic_config_error_code int16 5-7 tag0
-  num_partitions int32 5-7
-  replication_factor int16 5-7
-  configs [CreatableTopicConfigs]? 5-7
-CreateTopicsResponse
-  throttle_time_ms timedelta_i32 2-7
-  topics [CreatableTopicResult] 2-7
-"""

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Millis32
 from ottla.errors import ErrorCode
 
 
 class DeleteAclsFilter(Struct, frozen=True, kw_only=True):
-    resource_type_filter: int = 0
+    resource_type_filter: Int8 = 0
     resource_name_filter: str | None = None
-    pattern_type_filter: int = 3
+    pattern_type_filter: Int8 = 3
     principal_filter: str | None = None
     host_filter: str | None = None
-    operation: int = 0
-    permission_type: int = 0
+    operation: Int8 = 0
+    permission_type: Int8 = 0
 
 
 class DeleteAclsRequest(Struct, frozen=True, kw_only=True):
@@ -24,13 +25,13 @@ class DeleteAclsRequest(Struct, frozen=True, kw_only=True):
 class DeleteAclsMatchingAcl(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    resource_type: int = 0
+    resource_type: Int8 = 0
     resource_name: str = ""
-    pattern_type: int = 3
+    pattern_type: Int8 = 3
     principal: str = ""
     host: str = ""
-    operation: int = 0
-    permission_type: int = 0
+    operation: Int8 = 0
+    permission_type: Int8 = 0
 
 
 class DeleteAclsFilterResult(Struct, frozen=True, kw_only=True):
@@ -40,38 +41,9 @@ class DeleteAclsFilterResult(Struct, frozen=True, kw_only=True):
 
 
 class DeleteAclsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     filter_results: tuple[DeleteAclsFilterResult, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-DeleteAclsFilter
-  resource_type_filter int8 1-3
-  resource_name_filter string? 1-3
-  pattern_type_filter int8 1-3
-  principal_filter string? 1-3
-  host_filter string? 1-3
-  operation int8 1-3
-  permission_type int8 1-3
-DeleteAclsRequest
-  filters [DeleteAclsFilter] 1-3
-DeleteAclsMatchingAcl
-  error_code error_code 1-3
-  error_message string? 1-3
-  resource_type int8 1-3
-  resource_name string 1-3
-  pattern_type int8 1-3
-  principal string 1-3
-  host string 1-3
-  operation int8 1-3
-  permission_type int8 1-3
-DeleteAclsFilterResult
-  error_code error_code 1-3
-  error_message string? 1-3
-  matching_acls [DeleteAclsMatchingAcl] 1-3
-DeleteAclsResponse
-  throttle_time_ms timedelta_i32 1-3
-  filter_results [DeleteAclsFilterResult] 1-3
-"""

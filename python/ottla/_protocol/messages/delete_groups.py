@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Millis32, Wire
 from ottla.errors import ErrorCode
 
 
@@ -14,24 +17,13 @@ class DeleteGroupsRequest(Struct, frozen=True, kw_only=True):
 class DeletableGroupResult(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     error_code: ErrorCode = ErrorCode.NONE
-    error_message: str | None = None
+    error_message: Annotated[str | None, Wire(since=3)] = None
 
 
 class DeleteGroupsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     results: tuple[DeletableGroupResult, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-DeleteGroupsRequest
-  groups_names [string] 0-3
-DeletableGroupResult
-  group_id string 0-3
-  error_code error_code 0-3
-  error_message string? 3
-DeleteGroupsResponse
-  throttle_time_ms timedelta_i32 0-3
-  results [DeletableGroupResult] 0-3
-"""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32
 from ottla.errors import ErrorCode
 
 
 class DeleteRecordsPartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    offset: int = 0
+    partition_index: Int32 = 0
+    offset: Int64 = 0
 
 
 class DeleteRecordsTopic(Struct, frozen=True, kw_only=True):
@@ -19,12 +20,12 @@ class DeleteRecordsTopic(Struct, frozen=True, kw_only=True):
 
 class DeleteRecordsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[DeleteRecordsTopic, ...] = ()
-    timeout_ms: int = 0
+    timeout_ms: Millis32 = 0
 
 
 class DeleteRecordsPartitionResult(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    low_watermark: int = 0
+    partition_index: Int32 = 0
+    low_watermark: Int64 = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
@@ -34,30 +35,9 @@ class DeleteRecordsTopicResult(Struct, frozen=True, kw_only=True):
 
 
 class DeleteRecordsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     topics: tuple[DeleteRecordsTopicResult, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-DeleteRecordsPartition
-  partition_index int32 0-2
-  offset int64 0-2
-DeleteRecordsTopic
-  name string 0-2
-  partitions [DeleteRecordsPartition] 0-2
-DeleteRecordsRequest
-  topics [DeleteRecordsTopic] 0-2
-  timeout_ms timedelta_i32 0-2
-DeleteRecordsPartitionResult
-  partition_index int32 0-2
-  low_watermark int64 0-2
-  error_code error_code 0-2
-DeleteRecordsTopicResult
-  name string 0-2
-  partitions [DeleteRecordsPartitionResult] 0-2
-DeleteRecordsResponse
-  throttle_time_ms timedelta_i32 0-2
-  topics [DeleteRecordsTopicResult] 0-2
-"""

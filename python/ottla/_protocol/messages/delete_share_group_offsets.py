@@ -6,6 +6,7 @@ import uuid
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Millis32
 from ottla.errors import ErrorCode
 
 
@@ -26,7 +27,7 @@ class DeleteShareGroupOffsetsResponseTopic(Struct, frozen=True, kw_only=True):
 
 
 class DeleteShareGroupOffsetsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     responses: tuple[DeleteShareGroupOffsetsResponseTopic, ...] = ()
@@ -34,20 +35,3 @@ class DeleteShareGroupOffsetsResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-DeleteShareGroupOffsetsRequestTopic
-  topic_name string 0
-DeleteShareGroupOffsetsRequest
-  group_id string 0
-  topics [DeleteShareGroupOffsetsRequestTopic] 0
-DeleteShareGroupOffsetsResponseTopic
-  topic_name string 0
-  topic_id uuid 0
-  error_code error_code 0
-  error_message string? 0
-DeleteShareGroupOffsetsResponse
-  throttle_time_ms timedelta_i32 0
-  error_code error_code 0
-  error_message string? 0
-  responses [DeleteShareGroupOffsetsResponseTopic] 0
-"""

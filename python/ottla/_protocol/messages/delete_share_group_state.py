@@ -6,11 +6,12 @@ import uuid
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32
 from ottla.errors import ErrorCode
 
 
 class PartitionData(Struct, frozen=True, kw_only=True):
-    partition: int = 0
+    partition: Int32 = 0
 
 
 class DeleteStateData(Struct, frozen=True, kw_only=True):
@@ -24,7 +25,7 @@ class DeleteShareGroupStateRequest(Struct, frozen=True, kw_only=True):
 
 
 class PartitionResult(Struct, frozen=True, kw_only=True):
-    partition: int = 0
+    partition: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
@@ -40,22 +41,3 @@ class DeleteShareGroupStateResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-PartitionData
-  partition int32 0
-DeleteStateData
-  topic_id uuid 0
-  partitions [PartitionData] 0
-DeleteShareGroupStateRequest
-  group_id string 0
-  topics [DeleteStateData] 0
-PartitionResult
-  partition int32 0
-  error_code error_code 0
-  error_message string? 0
-DeleteStateResult
-  topic_id uuid 0
-  partitions [PartitionResult] 0
-DeleteShareGroupStateResponse
-  results [DeleteStateResult] 0
-"""

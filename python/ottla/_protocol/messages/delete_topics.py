@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Millis32, Wire
 from ottla.errors import ErrorCode
 
 
@@ -15,40 +17,22 @@ class DeleteTopicState(Struct, frozen=True, kw_only=True):
 
 
 class DeleteTopicsRequest(Struct, frozen=True, kw_only=True):
-    topic_names: tuple[str, ...] = ()
-    timeout_ms: int = 0
-    topics: tuple[DeleteTopicState, ...] = ()
+    topic_names: Annotated[tuple[str, ...], Wire(until=5)] = ()
+    topics: Annotated[tuple[DeleteTopicState, ...], Wire(since=6)] = ()
+    timeout_ms: Millis32 = 0
 
 
 class DeletableTopicResult(Struct, frozen=True, kw_only=True):
-    name: str | None = None
+    name: Annotated[str | None, Wire(until=5, nullable=False), Wire(since=6)] = None
+    topic_id: Annotated[uuid.UUID | None, Wire(since=6)] = None
     error_code: ErrorCode = ErrorCode.NONE
-    error_message: str | None = None
-    topic_id: uuid.UUID | None = None
+    error_message: Annotated[str | None, Wire(since=5)] = None
 
 
 class DeleteTopicsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     responses: tuple[DeletableTopicResult, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 4
 RESPONSE_FLEXIBLE_FROM = 4
-SCHEMA = """\
-DeleteTopicState
-  name string? 6
-  topic_id uuid 6
-DeleteTopicsRequest
-  topic_names [string] 1-5
-  topics [DeleteTopicState] 6
-  timeout_ms timedelta_i32 1-6
-DeletableTopicResult
-  name string 1-5
-  name string? 6
-  topic_id uuid 6
-  error_code error_code 1-6
-  error_message string? 5-6
-DeleteTopicsResponse
-  throttle_time_ms timedelta_i32 1-6
-  responses [DeletableTopicResult] 1-6
-"""

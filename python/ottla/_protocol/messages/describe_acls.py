@@ -4,35 +4,36 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Millis32
 from ottla.errors import ErrorCode
 
 
 class DescribeAclsRequest(Struct, frozen=True, kw_only=True):
-    resource_type_filter: int = 0
+    resource_type_filter: Int8 = 0
     resource_name_filter: str | None = None
-    pattern_type_filter: int = 3
+    pattern_type_filter: Int8 = 3
     principal_filter: str | None = None
     host_filter: str | None = None
-    operation: int = 0
-    permission_type: int = 0
+    operation: Int8 = 0
+    permission_type: Int8 = 0
 
 
 class AclDescription(Struct, frozen=True, kw_only=True):
     principal: str = ""
     host: str = ""
-    operation: int = 0
-    permission_type: int = 0
+    operation: Int8 = 0
+    permission_type: Int8 = 0
 
 
 class DescribeAclsResource(Struct, frozen=True, kw_only=True):
-    resource_type: int = 0
+    resource_type: Int8 = 0
     resource_name: str = ""
-    pattern_type: int = 3
+    pattern_type: Int8 = 3
     acls: tuple[AclDescription, ...] = ()
 
 
 class DescribeAclsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     resources: tuple[DescribeAclsResource, ...] = ()
@@ -40,28 +41,3 @@ class DescribeAclsResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-DescribeAclsRequest
-  resource_type_filter int8 1-3
-  resource_name_filter string? 1-3
-  pattern_type_filter int8 1-3
-  principal_filter string? 1-3
-  host_filter string? 1-3
-  operation int8 1-3
-  permission_type int8 1-3
-AclDescription
-  principal string 1-3
-  host string 1-3
-  operation int8 1-3
-  permission_type int8 1-3
-DescribeAclsResource
-  resource_type int8 1-3
-  resource_name string 1-3
-  pattern_type int8 1-3
-  acls [AclDescription] 1-3
-DescribeAclsResponse
-  throttle_time_ms timedelta_i32 1-3
-  error_code error_code 1-3
-  error_message string? 1-3
-  resources [DescribeAclsResource] 1-3
-"""

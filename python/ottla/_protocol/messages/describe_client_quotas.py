@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Millis32
 from ottla.errors import ErrorCode
 
 
 class ComponentData(Struct, frozen=True, kw_only=True):
     entity_type: str = ""
-    match_type: int = 0
+    match_type: Int8 = 0
     match: str | None = None
 
 
@@ -34,7 +35,7 @@ class EntryData(Struct, frozen=True, kw_only=True):
 
 
 class DescribeClientQuotasResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     entries: tuple[EntryData, ...] | None = ()
@@ -42,26 +43,3 @@ class DescribeClientQuotasResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 1
 RESPONSE_FLEXIBLE_FROM = 1
-SCHEMA = """\
-ComponentData
-  entity_type string 0-1
-  match_type int8 0-1
-  match string? 0-1
-DescribeClientQuotasRequest
-  components [ComponentData] 0-1
-  strict bool 0-1
-EntityData
-  entity_type string 0-1
-  entity_name string? 0-1
-ValueData
-  key string 0-1
-  value float64 0-1
-EntryData
-  entity [EntityData] 0-1
-  values [ValueData] 0-1
-DescribeClientQuotasResponse
-  throttle_time_ms timedelta_i32 0-1
-  error_code error_code 0-1
-  error_message string? 0-1
-  entries [EntryData]? 0-1
-"""

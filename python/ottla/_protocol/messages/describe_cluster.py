@@ -2,56 +2,38 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int32, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class DescribeClusterRequest(Struct, frozen=True, kw_only=True):
     include_cluster_authorized_operations: bool = False
-    endpoint_type: int = 1
-    include_fenced_brokers: bool = False
+    endpoint_type: Annotated[Int8, Wire(since=1)] = 1
+    include_fenced_brokers: Annotated[bool, Wire(since=2)] = False
 
 
 class DescribeClusterBroker(Struct, frozen=True, kw_only=True):
-    broker_id: int = 0
+    broker_id: Int32 = 0
     host: str = ""
-    port: int = 0
+    port: Int32 = 0
     rack: str | None = None
-    is_fenced: bool = False
+    is_fenced: Annotated[bool, Wire(since=2)] = False
 
 
 class DescribeClusterResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
+    endpoint_type: Annotated[Int8, Wire(since=1)] = 1
     cluster_id: str = ""
-    controller_id: int = -1
+    controller_id: Int32 = -1
     brokers: tuple[DescribeClusterBroker, ...] = ()
-    cluster_authorized_operations: int = -2147483648
-    endpoint_type: int = 1
+    cluster_authorized_operations: Int32 = -2147483648
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-DescribeClusterRequest
-  include_cluster_authorized_operations bool 0-2
-  endpoint_type int8 1-2
-  include_fenced_brokers bool 2
-DescribeClusterBroker
-  broker_id int32 0-2
-  host string 0-2
-  port int32 0-2
-  rack string? 0-2
-  is_fenced bool 2
-DescribeClusterResponse
-  throttle_time_ms timedelta_i32 0-2
-  error_code error_code 0-2
-  error_message string? 0-2
-  endpoint_type int8 1-2
-  cluster_id string 0-2
-  controller_id int32 0-2
-  brokers [DescribeClusterBroker] 0-2
-  cluster_authorized_operations int32 0-2
-"""

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class DescribeConfigsResource(Struct, frozen=True, kw_only=True):
-    resource_type: int = 0
+    resource_type: Int8 = 0
     resource_name: str = ""
     configuration_keys: tuple[str, ...] | None = ()
 
@@ -16,70 +19,38 @@ class DescribeConfigsResource(Struct, frozen=True, kw_only=True):
 class DescribeConfigsRequest(Struct, frozen=True, kw_only=True):
     resources: tuple[DescribeConfigsResource, ...] = ()
     include_synonyms: bool = False
-    include_documentation: bool = False
+    include_documentation: Annotated[bool, Wire(since=3)] = False
 
 
 class DescribeConfigsSynonym(Struct, frozen=True, kw_only=True):
     name: str = ""
     value: str | None = None
-    source: int = 0
+    source: Int8 = 0
 
 
 class DescribeConfigsResourceResult(Struct, frozen=True, kw_only=True):
     name: str = ""
     value: str | None = None
     read_only: bool = False
-    config_source: int = -1
+    config_source: Int8 = -1
     is_sensitive: bool = False
     synonyms: tuple[DescribeConfigsSynonym, ...] = ()
-    config_type: int = 0
-    documentation: str | None = None
+    config_type: Annotated[Int8, Wire(since=3)] = 0
+    documentation: Annotated[str | None, Wire(since=3)] = None
 
 
 class DescribeConfigsResult(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    resource_type: int = 0
+    resource_type: Int8 = 0
     resource_name: str = ""
     configs: tuple[DescribeConfigsResourceResult, ...] = ()
 
 
 class DescribeConfigsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     results: tuple[DescribeConfigsResult, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 4
 RESPONSE_FLEXIBLE_FROM = 4
-SCHEMA = """\
-DescribeConfigsResource
-  resource_type int8 1-4
-  resource_name string 1-4
-  configuration_keys [string]? 1-4
-DescribeConfigsRequest
-  resources [DescribeConfigsResource] 1-4
-  include_synonyms bool 1-4
-  include_documentation bool 3-4
-DescribeConfigsSynonym
-  name string 1-4
-  value string? 1-4
-  source int8 1-4
-DescribeConfigsResourceResult
-  name string 1-4
-  value string? 1-4
-  read_only bool 1-4
-  config_source int8 1-4
-  is_sensitive bool 1-4
-  synonyms [DescribeConfigsSynonym] 1-4
-  config_type int8 3-4
-  documentation string? 3-4
-DescribeConfigsResult
-  error_code error_code 1-4
-  error_message string? 1-4
-  resource_type int8 1-4
-  resource_name string 1-4
-  configs [DescribeConfigsResourceResult] 1-4
-DescribeConfigsResponse
-  throttle_time_ms timedelta_i32 1-4
-  results [DescribeConfigsResult] 1-4
-"""

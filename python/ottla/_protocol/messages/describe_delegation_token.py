@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
@@ -24,46 +27,21 @@ class DescribedDelegationTokenRenewer(Struct, frozen=True, kw_only=True):
 class DescribedDelegationToken(Struct, frozen=True, kw_only=True):
     principal_type: str = ""
     principal_name: str = ""
-    issue_timestamp: int = 0
-    expiry_timestamp: int = 0
-    max_timestamp: int = 0
+    token_requester_principal_type: Annotated[str, Wire(since=3)] = ""
+    token_requester_principal_name: Annotated[str, Wire(since=3)] = ""
+    issue_timestamp: Int64 = 0
+    expiry_timestamp: Int64 = 0
+    max_timestamp: Int64 = 0
     token_id: str = ""
     hmac: bytes = b""
     renewers: tuple[DescribedDelegationTokenRenewer, ...] = ()
-    token_requester_principal_type: str = ""
-    token_requester_principal_name: str = ""
 
 
 class DescribeDelegationTokenResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     tokens: tuple[DescribedDelegationToken, ...] = ()
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-DescribeDelegationTokenOwner
-  principal_type string 1-3
-  principal_name string 1-3
-DescribeDelegationTokenRequest
-  owners [DescribeDelegationTokenOwner]? 1-3
-DescribedDelegationTokenRenewer
-  principal_type string 1-3
-  principal_name string 1-3
-DescribedDelegationToken
-  principal_type string 1-3
-  principal_name string 1-3
-  token_requester_principal_type string 3
-  token_requester_principal_name string 3
-  issue_timestamp int64 1-3
-  expiry_timestamp int64 1-3
-  max_timestamp int64 1-3
-  token_id string 1-3
-  hmac bytes 1-3
-  renewers [DescribedDelegationTokenRenewer] 1-3
-DescribeDelegationTokenResponse
-  error_code error_code 1-3
-  tokens [DescribedDelegationToken] 1-3
-  throttle_time_ms timedelta_i32 1-3
-"""

@@ -2,88 +2,56 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class DescribeGroupsRequest(Struct, frozen=True, kw_only=True):
     groups: tuple[str, ...] = ()
-    include_authorized_operations: bool = False
-    include_member_events: bool = False
+    include_authorized_operations: Annotated[bool, Wire(since=3)] = False
+    include_member_events: Annotated[bool, Wire(tag=20000, since=6)] = False
 
 
 class DescribedGroupMember(Struct, frozen=True, kw_only=True):
     member_id: str = ""
+    group_instance_id: Annotated[str | None, Wire(since=4)] = None
     client_id: str = ""
     client_host: str = ""
     member_metadata: bytes = b""
     member_assignment: bytes = b""
-    group_instance_id: str | None = None
 
 
 class MemberEvent(Struct, frozen=True, kw_only=True):
-    time_ms: int = 0
+    time_ms: Int64 = 0
     change: str = ""
     member_id: str = ""
     client_id: str = ""
     client_host: str = ""
-    waited_ms: int = 0
+    waited_ms: Int32 = 0
     reason: str = ""
 
 
 class DescribedGroup(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
+    error_message: Annotated[str | None, Wire(since=6)] = None
     group_id: str = ""
     group_state: str = ""
     protocol_type: str = ""
     protocol_data: str = ""
     members: tuple[DescribedGroupMember, ...] = ()
-    authorized_operations: int = -2147483648
-    error_message: str | None = None
-    has_member_events: bool = False
-    member_events: tuple[MemberEvent, ...] = ()
+    authorized_operations: Annotated[Int32, Wire(since=3)] = -2147483648
+    has_member_events: Annotated[bool, Wire(tag=20000, since=6)] = False
+    member_events: Annotated[tuple[MemberEvent, ...], Wire(tag=20001, since=6)] = ()
 
 
 class DescribeGroupsResponse(Struct, frozen=True, kw_only=True):
+    throttle_time_ms: Annotated[Millis32, Wire(since=1)] = 0
     groups: tuple[DescribedGroup, ...] = ()
-    throttle_time_ms: int = 0
 
 
 REQUEST_FLEXIBLE_FROM = 5
 RESPONSE_FLEXIBLE_FROM = 5
-SCHEMA = """\
-DescribeGroupsRequest
-  groups [string] 0-6
-  include_authorized_operations bool 3-6
-  include_member_events bool 6 tag20000
-DescribedGroupMember
-  member_id string 0-6
-  group_instance_id string? 4-6
-  client_id string 0-6
-  client_host string 0-6
-  member_metadata bytes 0-6
-  member_assignment bytes 0-6
-MemberEvent
-  time_ms int64 6
-  change string 6
-  member_id string 6
-  client_id string 6
-  client_host string 6
-  waited_ms int32 6
-  reason string 6
-DescribedGroup
-  error_code error_code 0-6
-  error_message string? 6
-  group_id string 0-6
-  group_state string 0-6
-  protocol_type string 0-6
-  protocol_data string 0-6
-  members [DescribedGroupMember] 0-6
-  authorized_operations int32 3-6
-  has_member_events bool 6 tag20000
-  member_events [MemberEvent] 6 tag20001
-DescribeGroupsResponse
-  throttle_time_ms timedelta_i32 1-6
-  groups [DescribedGroup] 0-6
-"""

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class DescribableLogDirTopic(Struct, frozen=True, kw_only=True):
     topic: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class DescribeLogDirsRequest(Struct, frozen=True, kw_only=True):
@@ -17,9 +20,9 @@ class DescribeLogDirsRequest(Struct, frozen=True, kw_only=True):
 
 
 class DescribeLogDirsPartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    partition_size: int = 0
-    offset_lag: int = 0
+    partition_index: Int32 = 0
+    partition_size: Int64 = 0
+    offset_lag: Int64 = 0
     is_future_key: bool = False
 
 
@@ -32,42 +35,16 @@ class DescribeLogDirsResult(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     log_dir: str = ""
     topics: tuple[DescribeLogDirsTopic, ...] = ()
-    total_bytes: int = -1
-    usable_bytes: int = -1
-    is_cordoned: bool = False
+    total_bytes: Annotated[Int64, Wire(since=4)] = -1
+    usable_bytes: Annotated[Int64, Wire(since=4)] = -1
+    is_cordoned: Annotated[bool, Wire(since=5)] = False
 
 
 class DescribeLogDirsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
+    error_code: Annotated[ErrorCode, Wire(since=3)] = ErrorCode.NONE
     results: tuple[DescribeLogDirsResult, ...] = ()
-    error_code: ErrorCode = ErrorCode.NONE
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-DescribableLogDirTopic
-  topic string 1-5
-  partitions [int32] 1-5
-DescribeLogDirsRequest
-  topics [DescribableLogDirTopic]? 1-5
-DescribeLogDirsPartition
-  partition_index int32 1-5
-  partition_size int64 1-5
-  offset_lag int64 1-5
-  is_future_key bool 1-5
-DescribeLogDirsTopic
-  name string 1-5
-  partitions [DescribeLogDirsPartition] 1-5
-DescribeLogDirsResult
-  error_code error_code 1-5
-  log_dir string 1-5
-  topics [DescribeLogDirsTopic] 1-5
-  total_bytes int64 4-5
-  usable_bytes int64 4-5
-  is_cordoned bool 5
-DescribeLogDirsResponse
-  throttle_time_ms timedelta_i32 1-5
-  error_code error_code 3-5
-  results [DescribeLogDirsResult] 1-5
-"""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32
 from ottla.errors import ErrorCode
 
 
 class TopicRequest(Struct, frozen=True, kw_only=True):
     name: str = ""
-    partition_indexes: tuple[int, ...] = ()
+    partition_indexes: tuple[Int32, ...] = ()
 
 
 class DescribeProducersRequest(Struct, frozen=True, kw_only=True):
@@ -17,16 +18,16 @@ class DescribeProducersRequest(Struct, frozen=True, kw_only=True):
 
 
 class ProducerState(Struct, frozen=True, kw_only=True):
-    producer_id: int = 0
-    producer_epoch: int = 0
-    last_sequence: int = -1
-    last_timestamp: int = -1
-    coordinator_epoch: int = 0
-    current_txn_start_offset: int = -1
+    producer_id: Int64 = 0
+    producer_epoch: Int32 = 0
+    last_sequence: Int32 = -1
+    last_timestamp: Int64 = -1
+    coordinator_epoch: Int32 = 0
+    current_txn_start_offset: Int64 = -1
 
 
 class PartitionResponse(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     active_producers: tuple[ProducerState, ...] = ()
@@ -38,34 +39,9 @@ class TopicResponse(Struct, frozen=True, kw_only=True):
 
 
 class DescribeProducersResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     topics: tuple[TopicResponse, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-TopicRequest
-  name string 0
-  partition_indexes [int32] 0
-DescribeProducersRequest
-  topics [TopicRequest] 0
-ProducerState
-  producer_id int64 0
-  producer_epoch int32 0
-  last_sequence int32 0
-  last_timestamp int64 0
-  coordinator_epoch int32 0
-  current_txn_start_offset int64 0
-PartitionResponse
-  partition_index int32 0
-  error_code error_code 0
-  error_message string? 0
-  active_producers [ProducerState] 0
-TopicResponse
-  name string 0
-  partitions [PartitionResponse] 0
-DescribeProducersResponse
-  throttle_time_ms timedelta_i32 0
-  topics [TopicResponse] 0
-"""

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, UInt16, Wire
 from ottla.errors import ErrorCode
 
 
 class DescribeQuorumRequestPartitionData(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
 
 
 class DescribeQuorumRequestTopicData(Struct, frozen=True, kw_only=True):
@@ -23,22 +25,22 @@ class DescribeQuorumRequest(Struct, frozen=True, kw_only=True):
 
 
 class ReplicaState(Struct, frozen=True, kw_only=True):
-    replica_id: int = 0
-    log_end_offset: int = 0
-    last_fetch_timestamp: int = -1
-    last_caught_up_timestamp: int = -1
-    replica_directory_id: uuid.UUID | None = None
+    replica_id: Int32 = 0
+    replica_directory_id: Annotated[uuid.UUID | None, Wire(since=2)] = None
+    log_end_offset: Int64 = 0
+    last_fetch_timestamp: Annotated[Int64, Wire(since=1)] = -1
+    last_caught_up_timestamp: Annotated[Int64, Wire(since=1)] = -1
 
 
 class DescribeQuorumResponsePartitionData(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
-    leader_id: int = 0
-    leader_epoch: int = 0
-    high_watermark: int = 0
+    error_message: Annotated[str | None, Wire(since=2)] = None
+    leader_id: Int32 = 0
+    leader_epoch: Int32 = 0
+    high_watermark: Int64 = 0
     current_voters: tuple[ReplicaState, ...] = ()
     observers: tuple[ReplicaState, ...] = ()
-    error_message: str | None = None
 
 
 class DescribeQuorumResponseTopicData(Struct, frozen=True, kw_only=True):
@@ -49,59 +51,20 @@ class DescribeQuorumResponseTopicData(Struct, frozen=True, kw_only=True):
 class Listener(Struct, frozen=True, kw_only=True):
     name: str = ""
     host: str = ""
-    port: int = 0
+    port: UInt16 = 0
 
 
 class Node(Struct, frozen=True, kw_only=True):
-    node_id: int = 0
+    node_id: Int32 = 0
     listeners: tuple[Listener, ...] = ()
 
 
 class DescribeQuorumResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
+    error_message: Annotated[str | None, Wire(since=2)] = None
     topics: tuple[DescribeQuorumResponseTopicData, ...] = ()
-    error_message: str | None = None
-    nodes: tuple[Node, ...] = ()
+    nodes: Annotated[tuple[Node, ...], Wire(since=2)] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-DescribeQuorumRequestPartitionData
-  partition_index int32 0-2
-DescribeQuorumRequestTopicData
-  topic_name string 0-2
-  partitions [DescribeQuorumRequestPartitionData] 0-2
-DescribeQuorumRequest
-  topics [DescribeQuorumRequestTopicData] 0-2
-ReplicaState
-  replica_id int32 0-2
-  replica_directory_id uuid 2
-  log_end_offset int64 0-2
-  last_fetch_timestamp int64 1-2
-  last_caught_up_timestamp int64 1-2
-DescribeQuorumResponsePartitionData
-  partition_index int32 0-2
-  error_code error_code 0-2
-  error_message string? 2
-  leader_id int32 0-2
-  leader_epoch int32 0-2
-  high_watermark int64 0-2
-  current_voters [ReplicaState] 0-2
-  observers [ReplicaState] 0-2
-DescribeQuorumResponseTopicData
-  topic_name string 0-2
-  partitions [DescribeQuorumResponsePartitionData] 0-2
-Listener
-  name string 2
-  host string 2
-  port uint16 2
-Node
-  node_id int32 2
-  listeners [Listener] 2
-DescribeQuorumResponse
-  error_code error_code 0-2
-  error_message string? 2
-  topics [DescribeQuorumResponseTopicData] 0-2
-  nodes [Node] 2
-"""

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class DescribeShareGroupOffsetsRequestTopic(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class DescribeShareGroupOffsetsRequestGroup(Struct, frozen=True, kw_only=True):
@@ -24,12 +26,12 @@ class DescribeShareGroupOffsetsRequest(Struct, frozen=True, kw_only=True):
 
 
 class DescribeShareGroupOffsetsResponsePartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    start_offset: int = 0
-    leader_epoch: int = 0
+    partition_index: Int32 = 0
+    start_offset: Int64 = 0
+    leader_epoch: Int32 = 0
+    lag: Annotated[Int64, Wire(since=1)] = -1
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    lag: int = -1
 
 
 class DescribeShareGroupOffsetsResponseTopic(Struct, frozen=True, kw_only=True):
@@ -46,38 +48,9 @@ class DescribeShareGroupOffsetsResponseGroup(Struct, frozen=True, kw_only=True):
 
 
 class DescribeShareGroupOffsetsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     groups: tuple[DescribeShareGroupOffsetsResponseGroup, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-DescribeShareGroupOffsetsRequestTopic
-  topic_name string 0-1
-  partitions [int32] 0-1
-DescribeShareGroupOffsetsRequestGroup
-  group_id string 0-1
-  topics [DescribeShareGroupOffsetsRequestTopic]? 0-1
-DescribeShareGroupOffsetsRequest
-  groups [DescribeShareGroupOffsetsRequestGroup] 0-1
-DescribeShareGroupOffsetsResponsePartition
-  partition_index int32 0-1
-  start_offset int64 0-1
-  leader_epoch int32 0-1
-  lag int64 1
-  error_code error_code 0-1
-  error_message string? 0-1
-DescribeShareGroupOffsetsResponseTopic
-  topic_name string 0-1
-  topic_id uuid 0-1
-  partitions [DescribeShareGroupOffsetsResponsePartition] 0-1
-DescribeShareGroupOffsetsResponseGroup
-  group_id string 0-1
-  topics [DescribeShareGroupOffsetsResponseTopic] 0-1
-  error_code error_code 0-1
-  error_message string? 0-1
-DescribeShareGroupOffsetsResponse
-  throttle_time_ms timedelta_i32 0-1
-  groups [DescribeShareGroupOffsetsResponseGroup] 0-1
-"""

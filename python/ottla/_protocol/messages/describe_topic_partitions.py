@@ -6,6 +6,7 @@ import uuid
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32
 from ottla.errors import ErrorCode
 
 
@@ -15,25 +16,25 @@ class TopicRequest(Struct, frozen=True, kw_only=True):
 
 class DescribeTopicPartitionsRequestCursor(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
-    partition_index: int = 0
+    partition_index: Int32 = 0
 
 
 class DescribeTopicPartitionsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[TopicRequest, ...] = ()
-    response_partition_limit: int = 2000
+    response_partition_limit: Int32 = 2000
     cursor: DescribeTopicPartitionsRequestCursor | None = None
 
 
 class DescribeTopicPartitionsResponsePartition(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
-    partition_index: int = 0
-    leader_id: int = 0
-    leader_epoch: int = -1
-    replica_nodes: tuple[int, ...] = ()
-    isr_nodes: tuple[int, ...] = ()
-    eligible_leader_replicas: tuple[int, ...] | None = None
-    last_known_elr: tuple[int, ...] | None = None
-    offline_replicas: tuple[int, ...] = ()
+    partition_index: Int32 = 0
+    leader_id: Int32 = 0
+    leader_epoch: Int32 = -1
+    replica_nodes: tuple[Int32, ...] = ()
+    isr_nodes: tuple[Int32, ...] = ()
+    eligible_leader_replicas: tuple[Int32, ...] | None = None
+    last_known_elr: tuple[Int32, ...] | None = None
+    offline_replicas: tuple[Int32, ...] = ()
 
 
 class DescribeTopicPartitionsResponseTopic(Struct, frozen=True, kw_only=True):
@@ -42,54 +43,19 @@ class DescribeTopicPartitionsResponseTopic(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     is_internal: bool = False
     partitions: tuple[DescribeTopicPartitionsResponsePartition, ...] = ()
-    topic_authorized_operations: int = -2147483648
+    topic_authorized_operations: Int32 = -2147483648
 
 
 class DescribeTopicPartitionsResponseCursor(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
-    partition_index: int = 0
+    partition_index: Int32 = 0
 
 
 class DescribeTopicPartitionsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     topics: tuple[DescribeTopicPartitionsResponseTopic, ...] = ()
     next_cursor: DescribeTopicPartitionsResponseCursor | None = None
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-TopicRequest
-  name string 0
-DescribeTopicPartitionsRequestCursor
-  topic_name string 0
-  partition_index int32 0
-DescribeTopicPartitionsRequest
-  topics [TopicRequest] 0
-  response_partition_limit int32 0
-  cursor DescribeTopicPartitionsRequestCursor? 0
-DescribeTopicPartitionsResponsePartition
-  error_code error_code 0
-  partition_index int32 0
-  leader_id int32 0
-  leader_epoch int32 0
-  replica_nodes [int32] 0
-  isr_nodes [int32] 0
-  eligible_leader_replicas [int32]? 0
-  last_known_elr [int32]? 0
-  offline_replicas [int32] 0
-DescribeTopicPartitionsResponseTopic
-  error_code error_code 0
-  name string? 0
-  topic_id uuid 0
-  is_internal bool 0
-  partitions [DescribeTopicPartitionsResponsePartition] 0
-  topic_authorized_operations int32 0
-DescribeTopicPartitionsResponseCursor
-  topic_name string 0
-  partition_index int32 0
-DescribeTopicPartitionsResponse
-  throttle_time_ms timedelta_i32 0
-  topics [DescribeTopicPartitionsResponseTopic] 0
-  next_cursor DescribeTopicPartitionsResponseCursor? 0
-"""

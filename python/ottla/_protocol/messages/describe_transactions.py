@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int16, Int32, Int64, Millis32, Timestamp
 from ottla.errors import ErrorCode
 
 
@@ -13,43 +14,24 @@ class DescribeTransactionsRequest(Struct, frozen=True, kw_only=True):
 
 class TopicData(Struct, frozen=True, kw_only=True):
     topic: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class TransactionState(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     transactional_id: str = ""
     transaction_state: str = ""
-    transaction_timeout_ms: int = 0
-    transaction_start_time_ms: int = -1
-    producer_id: int = 0
-    producer_epoch: int = 0
+    transaction_timeout_ms: Millis32 = 0
+    transaction_start_time_ms: Timestamp = -1
+    producer_id: Int64 = 0
+    producer_epoch: Int16 = 0
     topics: tuple[TopicData, ...] = ()
 
 
 class DescribeTransactionsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     transaction_states: tuple[TransactionState, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-DescribeTransactionsRequest
-  transactional_ids [string] 0
-TopicData
-  topic string 0
-  partitions [int32] 0
-TransactionState
-  error_code error_code 0
-  transactional_id string 0
-  transaction_state string 0
-  transaction_timeout_ms timedelta_i32 0
-  transaction_start_time_ms datetime_i64 0
-  producer_id int64 0
-  producer_epoch int16 0
-  topics [TopicData] 0
-DescribeTransactionsResponse
-  throttle_time_ms timedelta_i32 0
-  transaction_states [TransactionState] 0
-"""

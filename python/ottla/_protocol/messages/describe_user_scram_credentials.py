@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int32, Millis32
 from ottla.errors import ErrorCode
 
 
@@ -16,8 +17,8 @@ class DescribeUserScramCredentialsRequest(Struct, frozen=True, kw_only=True):
 
 
 class CredentialInfo(Struct, frozen=True, kw_only=True):
-    mechanism: int = 0
-    iterations: int = 0
+    mechanism: Int8 = 0
+    iterations: Int32 = 0
 
 
 class DescribeUserScramCredentialsResult(Struct, frozen=True, kw_only=True):
@@ -28,7 +29,7 @@ class DescribeUserScramCredentialsResult(Struct, frozen=True, kw_only=True):
 
 
 class DescribeUserScramCredentialsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     results: tuple[DescribeUserScramCredentialsResult, ...] = ()
@@ -36,22 +37,3 @@ class DescribeUserScramCredentialsResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-UserName
-  name string 0
-DescribeUserScramCredentialsRequest
-  users [UserName]? 0
-CredentialInfo
-  mechanism int8 0
-  iterations int32 0
-DescribeUserScramCredentialsResult
-  user string 0
-  error_code error_code 0
-  error_message string? 0
-  credential_infos [CredentialInfo] 0
-DescribeUserScramCredentialsResponse
-  throttle_time_ms timedelta_i32 0
-  error_code error_code 0
-  error_message string? 0
-  results [DescribeUserScramCredentialsResult] 0
-"""

@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int32, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class TopicPartitions(Struct, frozen=True, kw_only=True):
     topic: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class ElectLeadersRequest(Struct, frozen=True, kw_only=True):
+    election_type: Annotated[Int8, Wire(since=1)] = 0
     topic_partitions: tuple[TopicPartitions, ...] | None = ()
-    timeout_ms: int = 60000
-    election_type: int = 0
+    timeout_ms: Millis32 = 60000
 
 
 class PartitionResult(Struct, frozen=True, kw_only=True):
-    partition_id: int = 0
+    partition_id: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
@@ -30,30 +33,10 @@ class ReplicaElectionResult(Struct, frozen=True, kw_only=True):
 
 
 class ElectLeadersResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
+    error_code: Annotated[ErrorCode, Wire(since=1)] = ErrorCode.NONE
     replica_election_results: tuple[ReplicaElectionResult, ...] = ()
-    error_code: ErrorCode = ErrorCode.NONE
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-TopicPartitions
-  topic string 0-2
-  partitions [int32] 0-2
-ElectLeadersRequest
-  election_type int8 1-2
-  topic_partitions [TopicPartitions]? 0-2
-  timeout_ms timedelta_i32 0-2
-PartitionResult
-  partition_id int32 0-2
-  error_code error_code 0-2
-  error_message string? 0-2
-ReplicaElectionResult
-  topic string 0-2
-  partition_result [PartitionResult] 0-2
-ElectLeadersResponse
-  throttle_time_ms timedelta_i32 0-2
-  error_code error_code 1-2
-  replica_election_results [ReplicaElectionResult] 0-2
-"""

@@ -2,36 +2,27 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int16, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class EndTxnRequest(Struct, frozen=True, kw_only=True):
     transactional_id: str = ""
-    producer_id: int = 0
-    producer_epoch: int = 0
+    producer_id: Int64 = 0
+    producer_epoch: Int16 = 0
     committed: bool = False
 
 
 class EndTxnResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
-    producer_id: int = -1
-    producer_epoch: int = -1
+    producer_id: Annotated[Int64, Wire(since=5)] = -1
+    producer_epoch: Annotated[Int16, Wire(since=5)] = -1
 
 
 REQUEST_FLEXIBLE_FROM = 3
 RESPONSE_FLEXIBLE_FROM = 3
-SCHEMA = """\
-EndTxnRequest
-  transactional_id string 0-5
-  producer_id int64 0-5
-  producer_epoch int16 0-5
-  committed bool 0-5
-EndTxnResponse
-  throttle_time_ms timedelta_i32 0-5
-  error_code error_code 0-5
-  producer_id int64 5
-  producer_epoch int16 5
-"""

@@ -20,12 +20,3 @@ class EnvelopeResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-EnvelopeRequest
-  request_data bytes 0
-  request_principal bytes? 0
-  client_host_address bytes 0
-EnvelopeResponse
-  response_data bytes? 0
-  error_code error_code 0
-"""

@@ -3,183 +3,111 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int32, Int64, Millis32, Records, Wire
 from ottla.errors import ErrorCode
 
 
 class ReplicaState(Struct, frozen=True, kw_only=True):
-    replica_id: int = -1
-    replica_epoch: int = -1
+    replica_id: Int32 = -1
+    replica_epoch: Int64 = -1
 
 
 class FetchPartition(Struct, frozen=True, kw_only=True):
-    partition: int = 0
-    fetch_offset: int = 0
-    partition_max_bytes: int = 0
-    log_start_offset: int = -1
-    current_leader_epoch: int = -1
-    last_fetched_epoch: int = -1
-    replica_directory_id: uuid.UUID | None = None
-    high_watermark: int = 9223372036854775807
+    partition: Int32 = 0
+    current_leader_epoch: Annotated[Int32, Wire(since=9)] = -1
+    fetch_offset: Int64 = 0
+    last_fetched_epoch: Annotated[Int32, Wire(since=12)] = -1
+    log_start_offset: Annotated[Int64, Wire(since=5)] = -1
+    partition_max_bytes: Int32 = 0
+    replica_directory_id: Annotated[uuid.UUID | None, Wire(tag=0, since=17)] = None
+    high_watermark: Annotated[Int64, Wire(tag=1, since=18)] = 9223372036854775807
 
 
 class FetchTopic(Struct, frozen=True, kw_only=True):
-    topic: str = ""
+    topic: Annotated[str, Wire(until=12)] = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=13)] = None
     partitions: tuple[FetchPartition, ...] = ()
-    topic_id: uuid.UUID | None = None
 
 
 class ForgottenTopic(Struct, frozen=True, kw_only=True):
-    topic: str = ""
-    partitions: tuple[int, ...] = ()
-    topic_id: uuid.UUID | None = None
+    topic: Annotated[str, Wire(until=12)] = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=13)] = None
+    partitions: tuple[Int32, ...] = ()
 
 
 class FetchRequest(Struct, frozen=True, kw_only=True):
-    replica_id: int = -1
-    max_wait_ms: int = 0
-    min_bytes: int = 0
-    max_bytes: int = 2147483647
-    isolation_level: int = 0
+    cluster_id: Annotated[str | None, Wire(tag=0, since=12)] = None
+    replica_id: Annotated[Int32, Wire(until=14)] = -1
+    replica_state: Annotated[ReplicaState, Wire(tag=1, since=15)] = ReplicaState()
+    max_wait_ms: Millis32 = 0
+    min_bytes: Int32 = 0
+    max_bytes: Int32 = 2147483647
+    isolation_level: Int8 = 0
+    session_id: Annotated[Int32, Wire(since=7)] = 0
+    session_epoch: Annotated[Int32, Wire(since=7)] = -1
     topics: tuple[FetchTopic, ...] = ()
-    session_id: int = 0
-    session_epoch: int = -1
-    forgotten_topics_data: tuple[ForgottenTopic, ...] = ()
-    rack_id: str = ""
-    cluster_id: str | None = None
-    replica_state: ReplicaState = ReplicaState()
+    forgotten_topics_data: Annotated[tuple[ForgottenTopic, ...], Wire(since=7)] = ()
+    rack_id: Annotated[str, Wire(since=11)] = ""
 
 
 class EpochEndOffset(Struct, frozen=True, kw_only=True):
-    epoch: int = -1
-    end_offset: int = -1
+    epoch: Int32 = -1
+    end_offset: Int64 = -1
 
 
 class LeaderIdAndEpoch(Struct, frozen=True, kw_only=True):
-    leader_id: int = -1
-    leader_epoch: int = -1
+    leader_id: Int32 = -1
+    leader_epoch: Int32 = -1
 
 
 class SnapshotId(Struct, frozen=True, kw_only=True):
-    end_offset: int = -1
-    epoch: int = -1
+    end_offset: Int64 = -1
+    epoch: Int32 = -1
 
 
 class AbortedTransaction(Struct, frozen=True, kw_only=True):
-    producer_id: int = 0
-    first_offset: int = 0
+    producer_id: Int64 = 0
+    first_offset: Int64 = 0
 
 
 class PartitionData(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
-    high_watermark: int = 0
-    last_stable_offset: int = -1
+    high_watermark: Int64 = 0
+    last_stable_offset: Int64 = -1
+    log_start_offset: Annotated[Int64, Wire(since=5)] = -1
+    diverging_epoch: Annotated[EpochEndOffset, Wire(tag=0, since=12)] = EpochEndOffset()
+    current_leader: Annotated[LeaderIdAndEpoch, Wire(tag=1, since=12)] = LeaderIdAndEpoch()
+    snapshot_id: Annotated[SnapshotId, Wire(tag=2, since=12)] = SnapshotId()
     aborted_transactions: tuple[AbortedTransaction, ...] | None = ()
-    records: bytes | None = None
-    log_start_offset: int = -1
-    preferred_read_replica: int = -1
-    diverging_epoch: EpochEndOffset = EpochEndOffset()
-    current_leader: LeaderIdAndEpoch = LeaderIdAndEpoch()
-    snapshot_id: SnapshotId = SnapshotId()
+    preferred_read_replica: Annotated[Int32, Wire(since=11)] = -1
+    records: Records | None = None
 
 
 class FetchableTopicResponse(Struct, frozen=True, kw_only=True):
-    topic: str = ""
+    topic: Annotated[str, Wire(until=12)] = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=13)] = None
     partitions: tuple[PartitionData, ...] = ()
-    topic_id: uuid.UUID | None = None
 
 
 class NodeEndpoint(Struct, frozen=True, kw_only=True):
-    node_id: int = 0
+    node_id: Int32 = 0
     host: str = ""
-    port: int = 0
+    port: Int32 = 0
     rack: str | None = None
 
 
 class FetchResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
+    error_code: Annotated[ErrorCode, Wire(since=7)] = ErrorCode.NONE
+    session_id: Annotated[Int32, Wire(since=7)] = 0
     responses: tuple[FetchableTopicResponse, ...] = ()
-    error_code: ErrorCode = ErrorCode.NONE
-    session_id: int = 0
-    node_endpoints: tuple[NodeEndpoint, ...] = ()
+    node_endpoints: Annotated[tuple[NodeEndpoint, ...], Wire(tag=0, since=16)] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 12
 RESPONSE_FLEXIBLE_FROM = 12
-SCHEMA = """\
-ReplicaState
-  replica_id int32 15-18
-  replica_epoch int64 15-18
-FetchPartition
-  partition int32 4-18
-  current_leader_epoch int32 9-18
-  fetch_offset int64 4-18
-  last_fetched_epoch int32 12-18
-  log_start_offset int64 5-18
-  partition_max_bytes int32 4-18
-  replica_directory_id uuid 17-18 tag0
-  high_watermark int64 18 tag1
-FetchTopic
-  topic string 4-12
-  topic_id uuid 13-18
-  partitions [FetchPartition] 4-18
-ForgottenTopic
-  topic string 7-12
-  topic_id uuid 13-18
-  partitions [int32] 7-18
-FetchRequest
-  cluster_id string? 12-18 tag0
-  replica_id int32 4-14
-  replica_state ReplicaState 15-18 tag1
-  max_wait_ms timedelta_i32 4-18
-  min_bytes int32 4-18
-  max_bytes int32 4-18
-  isolation_level int8 4-18
-  session_id int32 7-18
-  session_epoch int32 7-18
-  topics [FetchTopic] 4-18
-  forgotten_topics_data [ForgottenTopic] 7-18
-  rack_id string 11-18
-EpochEndOffset
-  epoch int32 12-18
-  end_offset int64 12-18
-LeaderIdAndEpoch
-  leader_id int32 12-18
-  leader_epoch int32 12-18
-SnapshotId
-  end_offset int64 12-18
-  epoch int32 12-18
-AbortedTransaction
-  producer_id int64 4-18
-  first_offset int64 4-18
-PartitionData
-  partition_index int32 4-18
-  error_code error_code 4-18
-  high_watermark int64 4-18
-  last_stable_offset int64 4-18
-  log_start_offset int64 5-18
-  diverging_epoch EpochEndOffset 12-18 tag0
-  current_leader LeaderIdAndEpoch 12-18 tag1
-  snapshot_id SnapshotId 12-18 tag2
-  aborted_transactions [AbortedTransaction]? 4-18
-  preferred_read_replica int32 11-18
-  records records? 4-18
-FetchableTopicResponse
-  topic string 4-12
-  topic_id uuid 13-18
-  partitions [PartitionData] 4-18
-NodeEndpoint
-  node_id int32 16-18
-  host string 16-18
-  port int32 16-18
-  rack string? 16-18
-FetchResponse
-  throttle_time_ms timedelta_i32 4-18
-  error_code error_code 7-18
-  session_id int32 7-18
-  responses [FetchableTopicResponse] 4-18
-  node_endpoints [NodeEndpoint] 16-18 tag0
-"""

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32, Records, UInt16, Wire
 from ottla.errors import ErrorCode
 
 
 class FetchSnapshotRequestSnapshotId(Struct, frozen=True, kw_only=True):
-    end_offset: int = 0
-    epoch: int = 0
+    end_offset: Int64 = 0
+    epoch: Int32 = 0
 
 
 class FetchSnapshotRequestPartitionSnapshot(Struct, frozen=True, kw_only=True):
-    partition: int = 0
-    current_leader_epoch: int = 0
+    partition: Int32 = 0
+    current_leader_epoch: Int32 = 0
     snapshot_id: FetchSnapshotRequestSnapshotId = FetchSnapshotRequestSnapshotId()
-    position: int = 0
-    replica_directory_id: uuid.UUID | None = None
+    position: Int64 = 0
+    replica_directory_id: Annotated[uuid.UUID | None, Wire(tag=0, since=1)] = None
 
 
 class FetchSnapshotRequestTopicSnapshot(Struct, frozen=True, kw_only=True):
@@ -28,30 +30,30 @@ class FetchSnapshotRequestTopicSnapshot(Struct, frozen=True, kw_only=True):
 
 
 class FetchSnapshotRequest(Struct, frozen=True, kw_only=True):
-    cluster_id: str | None = None
-    replica_id: int = -1
-    max_bytes: int = 2147483647
+    cluster_id: Annotated[str | None, Wire(tag=0)] = None
+    replica_id: Int32 = -1
+    max_bytes: Int32 = 2147483647
     topics: tuple[FetchSnapshotRequestTopicSnapshot, ...] = ()
 
 
 class FetchSnapshotResponseSnapshotId(Struct, frozen=True, kw_only=True):
-    end_offset: int = 0
-    epoch: int = 0
+    end_offset: Int64 = 0
+    epoch: Int32 = 0
 
 
 class LeaderIdAndEpoch(Struct, frozen=True, kw_only=True):
-    leader_id: int = 0
-    leader_epoch: int = 0
+    leader_id: Int32 = 0
+    leader_epoch: Int32 = 0
 
 
 class FetchSnapshotResponsePartitionSnapshot(Struct, frozen=True, kw_only=True):
-    index: int = 0
+    index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     snapshot_id: FetchSnapshotResponseSnapshotId = FetchSnapshotResponseSnapshotId()
-    current_leader: LeaderIdAndEpoch = LeaderIdAndEpoch()
-    size: int = 0
-    position: int = 0
-    unaligned_records: bytes = b""
+    current_leader: Annotated[LeaderIdAndEpoch, Wire(tag=0)] = LeaderIdAndEpoch()
+    size: Int64 = 0
+    position: Int64 = 0
+    unaligned_records: Records = b""
 
 
 class FetchSnapshotResponseTopicSnapshot(Struct, frozen=True, kw_only=True):
@@ -60,62 +62,17 @@ class FetchSnapshotResponseTopicSnapshot(Struct, frozen=True, kw_only=True):
 
 
 class NodeEndpoint(Struct, frozen=True, kw_only=True):
-    node_id: int = 0
+    node_id: Int32 = 0
     host: str = ""
-    port: int = 0
+    port: UInt16 = 0
 
 
 class FetchSnapshotResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     topics: tuple[FetchSnapshotResponseTopicSnapshot, ...] = ()
-    node_endpoints: tuple[NodeEndpoint, ...] = ()
+    node_endpoints: Annotated[tuple[NodeEndpoint, ...], Wire(tag=0, since=1)] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-FetchSnapshotRequestSnapshotId
-  end_offset int64 0-1
-  epoch int32 0-1
-FetchSnapshotRequestPartitionSnapshot
-  partition int32 0-1
-  current_leader_epoch int32 0-1
-  snapshot_id FetchSnapshotRequestSnapshotId 0-1
-  position int64 0-1
-  replica_directory_id uuid 1 tag0
-FetchSnapshotRequestTopicSnapshot
-  name string 0-1
-  partitions [FetchSnapshotRequestPartitionSnapshot] 0-1
-FetchSnapshotRequest
-  cluster_id string? 0-1 tag0
-  replica_id int32 0-1
-  max_bytes int32 0-1
-  topics [FetchSnapshotRequestTopicSnapshot] 0-1
-FetchSnapshotResponseSnapshotId
-  end_offset int64 0-1
-  epoch int32 0-1
-LeaderIdAndEpoch
-  leader_id int32 0-1
-  leader_epoch int32 0-1
-FetchSnapshotResponsePartitionSnapshot
-  index int32 0-1
-  error_code error_code 0-1
-  snapshot_id FetchSnapshotResponseSnapshotId 0-1
-  current_leader LeaderIdAndEpoch 0-1 tag0
-  size int64 0-1
-  position int64 0-1
-  unaligned_records records 0-1
-FetchSnapshotResponseTopicSnapshot
-  name string 0-1
-  partitions [FetchSnapshotResponsePartitionSnapshot] 0-1
-NodeEndpoint
-  node_id int32 1
-  host string 1
-  port uint16 1
-FetchSnapshotResponse
-  throttle_time_ms timedelta_i32 0-1
-  error_code error_code 0-1
-  topics [FetchSnapshotResponseTopicSnapshot] 0-1
-  node_endpoints [NodeEndpoint] 1 tag0
-"""

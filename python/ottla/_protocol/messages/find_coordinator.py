@@ -2,56 +2,38 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int32, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class FindCoordinatorRequest(Struct, frozen=True, kw_only=True):
-    key: str = ""
-    key_type: int = 0
-    coordinator_keys: tuple[str, ...] = ()
+    key: Annotated[str, Wire(until=3)] = ""
+    key_type: Annotated[Int8, Wire(since=1)] = 0
+    coordinator_keys: Annotated[tuple[str, ...], Wire(since=4)] = ()
 
 
 class Coordinator(Struct, frozen=True, kw_only=True):
     key: str = ""
-    node_id: int = 0
+    node_id: Int32 = 0
     host: str = ""
-    port: int = 0
+    port: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
 class FindCoordinatorResponse(Struct, frozen=True, kw_only=True):
-    error_code: ErrorCode = ErrorCode.NONE
-    node_id: int = 0
-    host: str = ""
-    port: int = 0
-    throttle_time_ms: int = 0
-    error_message: str | None = None
-    coordinators: tuple[Coordinator, ...] = ()
+    throttle_time_ms: Annotated[Millis32, Wire(since=1)] = 0
+    error_code: Annotated[ErrorCode, Wire(until=3)] = ErrorCode.NONE
+    coordinators: Annotated[tuple[Coordinator, ...], Wire(since=4)] = ()
+    error_message: Annotated[str | None, Wire(since=1, until=3)] = None
+    node_id: Annotated[Int32, Wire(until=3)] = 0
+    host: Annotated[str, Wire(until=3)] = ""
+    port: Annotated[Int32, Wire(until=3)] = 0
 
 
 REQUEST_FLEXIBLE_FROM = 3
 RESPONSE_FLEXIBLE_FROM = 3
-SCHEMA = """\
-FindCoordinatorRequest
-  key string 0-3
-  key_type int8 1-6
-  coordinator_keys [string] 4-6
-Coordinator
-  key string 4-6
-  node_id int32 4-6
-  host string 4-6
-  port int32 4-6
-  error_code error_code 4-6
-  error_message string? 4-6
-FindCoordinatorResponse
-  throttle_time_ms timedelta_i32 1-6
-  error_code error_code 0-3
-  coordinators [Coordinator] 4-6
-  error_message string? 1-3
-  node_id int32 0-3
-  host string 0-3
-  port int32 0-3
-"""

@@ -2,32 +2,25 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class HeartbeatRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
-    generation_id: int = 0
+    generation_id: Int32 = 0
     member_id: str = ""
-    group_instance_id: str | None = None
+    group_instance_id: Annotated[str | None, Wire(since=3)] = None
 
 
 class HeartbeatResponse(Struct, frozen=True, kw_only=True):
+    throttle_time_ms: Annotated[Millis32, Wire(since=1)] = 0
     error_code: ErrorCode = ErrorCode.NONE
-    throttle_time_ms: int = 0
 
 
 REQUEST_FLEXIBLE_FROM = 4
 RESPONSE_FLEXIBLE_FROM = 4
-SCHEMA = """\
-HeartbeatRequest
-  group_id string 0-4
-  generation_id int32 0-4
-  member_id string 0-4
-  group_instance_id string? 3-4
-HeartbeatResponse
-  throttle_time_ms timedelta_i32 1-4
-  error_code error_code 0-4
-"""

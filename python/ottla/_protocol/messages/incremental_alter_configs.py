@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Millis32
 from ottla.errors import ErrorCode
 
 
 class AlterableConfig(Struct, frozen=True, kw_only=True):
     name: str = ""
-    config_operation: int = 0
+    config_operation: Int8 = 0
     value: str | None = None
 
 
 class AlterConfigsResource(Struct, frozen=True, kw_only=True):
-    resource_type: int = 0
+    resource_type: Int8 = 0
     resource_name: str = ""
     configs: tuple[AlterableConfig, ...] = ()
 
@@ -27,35 +28,14 @@ class IncrementalAlterConfigsRequest(Struct, frozen=True, kw_only=True):
 class AlterConfigsResourceResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    resource_type: int = 0
+    resource_type: Int8 = 0
     resource_name: str = ""
 
 
 class IncrementalAlterConfigsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     responses: tuple[AlterConfigsResourceResponse, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 1
 RESPONSE_FLEXIBLE_FROM = 1
-SCHEMA = """\
-AlterableConfig
-  name string 0-1
-  config_operation int8 0-1
-  value string? 0-1
-AlterConfigsResource
-  resource_type int8 0-1
-  resource_name string 0-1
-  configs [AlterableConfig] 0-1
-IncrementalAlterConfigsRequest
-  resources [AlterConfigsResource] 0-1
-  validate_only bool 0-1
-AlterConfigsResourceResponse
-  error_code error_code 0-1
-  error_message string? 0-1
-  resource_type int8 0-1
-  resource_name string 0-1
-IncrementalAlterConfigsResponse
-  throttle_time_ms timedelta_i32 0-1
-  responses [AlterConfigsResourceResponse] 0-1
-"""

@@ -2,36 +2,27 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int16, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class InitProducerIdRequest(Struct, frozen=True, kw_only=True):
     transactional_id: str | None = None
-    transaction_timeout_ms: int = 0
-    producer_id: int = -1
-    producer_epoch: int = -1
+    transaction_timeout_ms: Millis32 = 0
+    producer_id: Annotated[Int64, Wire(since=3)] = -1
+    producer_epoch: Annotated[Int16, Wire(since=3)] = -1
 
 
 class InitProducerIdResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
-    producer_id: int = -1
-    producer_epoch: int = 0
+    producer_id: Int64 = -1
+    producer_epoch: Int16 = 0
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-InitProducerIdRequest
-  transactional_id string? 0-5
-  transaction_timeout_ms timedelta_i32 0-5
-  producer_id int64 3-5
-  producer_epoch int16 3-5
-InitProducerIdResponse
-  throttle_time_ms timedelta_i32 0-5
-  error_code error_code 0-5
-  producer_id int64 0-5
-  producer_epoch int16 0-5
-"""

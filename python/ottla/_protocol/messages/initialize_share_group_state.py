@@ -6,13 +6,14 @@ import uuid
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64
 from ottla.errors import ErrorCode
 
 
 class PartitionData(Struct, frozen=True, kw_only=True):
-    partition: int = 0
-    state_epoch: int = 0
-    start_offset: int = 0
+    partition: Int32 = 0
+    state_epoch: Int32 = 0
+    start_offset: Int64 = 0
 
 
 class InitializeStateData(Struct, frozen=True, kw_only=True):
@@ -26,7 +27,7 @@ class InitializeShareGroupStateRequest(Struct, frozen=True, kw_only=True):
 
 
 class PartitionResult(Struct, frozen=True, kw_only=True):
-    partition: int = 0
+    partition: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
@@ -42,24 +43,3 @@ class InitializeShareGroupStateResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-PartitionData
-  partition int32 0
-  state_epoch int32 0
-  start_offset int64 0
-InitializeStateData
-  topic_id uuid 0
-  partitions [PartitionData] 0
-InitializeShareGroupStateRequest
-  group_id string 0
-  topics [InitializeStateData] 0
-PartitionResult
-  partition int32 0
-  error_code error_code 0
-  error_message string? 0
-InitializeStateResult
-  topic_id uuid 0
-  partitions [PartitionResult] 0
-InitializeShareGroupStateResponse
-  results [InitializeStateResult] 0
-"""

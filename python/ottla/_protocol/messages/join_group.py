@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
@@ -14,61 +17,32 @@ class JoinGroupRequestProtocol(Struct, frozen=True, kw_only=True):
 
 class JoinGroupRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
-    session_timeout_ms: int = 0
+    session_timeout_ms: Millis32 = 0
+    rebalance_timeout_ms: Annotated[Millis32, Wire(since=1)] = -1
     member_id: str = ""
+    group_instance_id: Annotated[str | None, Wire(since=5)] = None
     protocol_type: str = ""
     protocols: tuple[JoinGroupRequestProtocol, ...] = ()
-    rebalance_timeout_ms: int = -1
-    group_instance_id: str | None = None
-    reason: str | None = None
+    reason: Annotated[str | None, Wire(since=8)] = None
 
 
 class JoinGroupResponseMember(Struct, frozen=True, kw_only=True):
     member_id: str = ""
+    group_instance_id: Annotated[str | None, Wire(since=5)] = None
     metadata: bytes = b""
-    group_instance_id: str | None = None
 
 
 class JoinGroupResponse(Struct, frozen=True, kw_only=True):
+    throttle_time_ms: Annotated[Millis32, Wire(since=2)] = 0
     error_code: ErrorCode = ErrorCode.NONE
-    generation_id: int = -1
-    protocol_name: str | None = None
+    generation_id: Int32 = -1
+    protocol_type: Annotated[str | None, Wire(since=7)] = None
+    protocol_name: Annotated[str | None, Wire(until=6, nullable=False), Wire(since=7)] = None
     leader: str = ""
+    skip_assignment: Annotated[bool, Wire(since=9)] = False
     member_id: str = ""
     members: tuple[JoinGroupResponseMember, ...] = ()
-    throttle_time_ms: int = 0
-    protocol_type: str | None = None
-    skip_assignment: bool = False
 
 
 REQUEST_FLEXIBLE_FROM = 6
 RESPONSE_FLEXIBLE_FROM = 6
-SCHEMA = """\
-JoinGroupRequestProtocol
-  name string 0-9
-  metadata bytes 0-9
-JoinGroupRequest
-  group_id string 0-9
-  session_timeout_ms timedelta_i32 0-9
-  rebalance_timeout_ms timedelta_i32 1-9
-  member_id string 0-9
-  group_instance_id string? 5-9
-  protocol_type string 0-9
-  protocols [JoinGroupRequestProtocol] 0-9
-  reason string? 8-9
-JoinGroupResponseMember
-  member_id string 0-9
-  group_instance_id string? 5-9
-  metadata bytes 0-9
-JoinGroupResponse
-  throttle_time_ms timedelta_i32 2-9
-  error_code error_code 0-9
-  generation_id int32 0-9
-  protocol_name string 0-6
-  protocol_type string? 7-9
-  protocol_name string? 7-9
-  leader string 0-9
-  skip_assignment bool 9
-  member_id string 0-9
-  members [JoinGroupResponseMember] 0-9
-"""

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class MemberIdentity(Struct, frozen=True, kw_only=True):
     member_id: str = ""
     group_instance_id: str | None = None
-    reason: str | None = None
+    reason: Annotated[str | None, Wire(since=5)] = None
 
 
 class LeaveGroupRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
-    member_id: str = ""
-    members: tuple[MemberIdentity, ...] = ()
+    member_id: Annotated[str, Wire(until=2)] = ""
+    members: Annotated[tuple[MemberIdentity, ...], Wire(since=3)] = ()
 
 
 class MemberResponse(Struct, frozen=True, kw_only=True):
@@ -26,28 +29,10 @@ class MemberResponse(Struct, frozen=True, kw_only=True):
 
 
 class LeaveGroupResponse(Struct, frozen=True, kw_only=True):
+    throttle_time_ms: Annotated[Millis32, Wire(since=1)] = 0
     error_code: ErrorCode = ErrorCode.NONE
-    throttle_time_ms: int = 0
-    members: tuple[MemberResponse, ...] = ()
+    members: Annotated[tuple[MemberResponse, ...], Wire(since=3)] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 4
 RESPONSE_FLEXIBLE_FROM = 4
-SCHEMA = """\
-MemberIdentity
-  member_id string 3-5
-  group_instance_id string? 3-5
-  reason string? 5
-LeaveGroupRequest
-  group_id string 0-5
-  member_id string 0-2
-  members [MemberIdentity] 3-5
-MemberResponse
-  member_id string 3-5
-  group_instance_id string? 3-5
-  error_code error_code 3-5
-LeaveGroupResponse
-  throttle_time_ms timedelta_i32 1-5
-  error_code error_code 0-5
-  members [MemberResponse] 3-5
-"""

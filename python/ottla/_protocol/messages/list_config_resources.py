@@ -2,36 +2,28 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class ListConfigResourcesRequest(Struct, frozen=True, kw_only=True):
-    resource_types: tuple[int, ...] = ()
+    resource_types: Annotated[tuple[Int8, ...], Wire(since=1)] = ()
 
 
 class ConfigResource(Struct, frozen=True, kw_only=True):
     resource_name: str = ""
-    resource_type: int = 16
+    resource_type: Annotated[Int8, Wire(since=1)] = 16
 
 
 class ListConfigResourcesResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     config_resources: tuple[ConfigResource, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-ListConfigResourcesRequest
-  resource_types [int8] 1
-ConfigResource
-  resource_name string 0-1
-  resource_type int8 1
-ListConfigResourcesResponse
-  throttle_time_ms timedelta_i32 0-1
-  error_code error_code 0-1
-  config_resources [ConfigResource] 0-1
-"""

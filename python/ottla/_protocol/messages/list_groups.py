@@ -2,42 +2,31 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class ListGroupsRequest(Struct, frozen=True, kw_only=True):
-    states_filter: tuple[str, ...] = ()
-    types_filter: tuple[str, ...] = ()
+    states_filter: Annotated[tuple[str, ...], Wire(since=4)] = ()
+    types_filter: Annotated[tuple[str, ...], Wire(since=5)] = ()
 
 
 class ListedGroup(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     protocol_type: str = ""
-    group_state: str = ""
-    group_type: str = ""
+    group_state: Annotated[str, Wire(since=4)] = ""
+    group_type: Annotated[str, Wire(since=5)] = ""
 
 
 class ListGroupsResponse(Struct, frozen=True, kw_only=True):
+    throttle_time_ms: Annotated[Millis32, Wire(since=1)] = 0
     error_code: ErrorCode = ErrorCode.NONE
     groups: tuple[ListedGroup, ...] = ()
-    throttle_time_ms: int = 0
 
 
 REQUEST_FLEXIBLE_FROM = 3
 RESPONSE_FLEXIBLE_FROM = 3
-SCHEMA = """\
-ListGroupsRequest
-  states_filter [string] 4-5
-  types_filter [string] 5
-ListedGroup
-  group_id string 0-5
-  protocol_type string 0-5
-  group_state string 4-5
-  group_type string 5
-ListGroupsResponse
-  throttle_time_ms timedelta_i32 1-5
-  error_code error_code 0-5
-  groups [ListedGroup] 0-5
-"""

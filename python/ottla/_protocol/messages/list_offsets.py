@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class ListOffsetsPartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    timestamp: int = 0
-    current_leader_epoch: int = -1
+    partition_index: Int32 = 0
+    current_leader_epoch: Annotated[Int32, Wire(since=4)] = -1
+    timestamp: Int64 = 0
 
 
 class ListOffsetsTopic(Struct, frozen=True, kw_only=True):
@@ -19,18 +22,18 @@ class ListOffsetsTopic(Struct, frozen=True, kw_only=True):
 
 
 class ListOffsetsRequest(Struct, frozen=True, kw_only=True):
-    replica_id: int = 0
+    replica_id: Int32 = 0
+    isolation_level: Annotated[Int8, Wire(since=2)] = 0
     topics: tuple[ListOffsetsTopic, ...] = ()
-    isolation_level: int = 0
-    timeout_ms: int = 0
+    timeout_ms: Annotated[Millis32, Wire(since=10)] = 0
 
 
 class ListOffsetsPartitionResponse(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
-    timestamp: int = -1
-    offset: int = -1
-    leader_epoch: int = -1
+    timestamp: Int64 = -1
+    offset: Int64 = -1
+    leader_epoch: Annotated[Int32, Wire(since=4)] = -1
 
 
 class ListOffsetsTopicResponse(Struct, frozen=True, kw_only=True):
@@ -39,35 +42,9 @@ class ListOffsetsTopicResponse(Struct, frozen=True, kw_only=True):
 
 
 class ListOffsetsResponse(Struct, frozen=True, kw_only=True):
+    throttle_time_ms: Annotated[Millis32, Wire(since=2)] = 0
     topics: tuple[ListOffsetsTopicResponse, ...] = ()
-    throttle_time_ms: int = 0
 
 
 REQUEST_FLEXIBLE_FROM = 6
 RESPONSE_FLEXIBLE_FROM = 6
-SCHEMA = """\
-ListOffsetsPartition
-  partition_index int32 1-11
-  current_leader_epoch int32 4-11
-  timestamp int64 1-11
-ListOffsetsTopic
-  name string 1-11
-  partitions [ListOffsetsPartition] 1-11
-ListOffsetsRequest
-  replica_id int32 1-11
-  isolation_level int8 2-11
-  topics [ListOffsetsTopic] 1-11
-  timeout_ms timedelta_i32 10-11
-ListOffsetsPartitionResponse
-  partition_index int32 1-11
-  error_code error_code 1-11
-  timestamp int64 1-11
-  offset int64 1-11
-  leader_epoch int32 4-11
-ListOffsetsTopicResponse
-  name string 1-11
-  partitions [ListOffsetsPartitionResponse] 1-11
-ListOffsetsResponse
-  throttle_time_ms timedelta_i32 2-11
-  topics [ListOffsetsTopicResponse] 1-11
-"""

@@ -4,24 +4,25 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32
 from ottla.errors import ErrorCode
 
 
 class ListPartitionReassignmentsTopics(Struct, frozen=True, kw_only=True):
     name: str = ""
-    partition_indexes: tuple[int, ...] = ()
+    partition_indexes: tuple[Int32, ...] = ()
 
 
 class ListPartitionReassignmentsRequest(Struct, frozen=True, kw_only=True):
-    timeout_ms: int = 60000
+    timeout_ms: Millis32 = 60000
     topics: tuple[ListPartitionReassignmentsTopics, ...] | None = ()
 
 
 class OngoingPartitionReassignment(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    replicas: tuple[int, ...] = ()
-    adding_replicas: tuple[int, ...] = ()
-    removing_replicas: tuple[int, ...] = ()
+    partition_index: Int32 = 0
+    replicas: tuple[Int32, ...] = ()
+    adding_replicas: tuple[Int32, ...] = ()
+    removing_replicas: tuple[Int32, ...] = ()
 
 
 class OngoingTopicReassignment(Struct, frozen=True, kw_only=True):
@@ -30,7 +31,7 @@ class OngoingTopicReassignment(Struct, frozen=True, kw_only=True):
 
 
 class ListPartitionReassignmentsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     topics: tuple[OngoingTopicReassignment, ...] = ()
@@ -38,24 +39,3 @@ class ListPartitionReassignmentsResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-ListPartitionReassignmentsTopics
-  name string 0
-  partition_indexes [int32] 0
-ListPartitionReassignmentsRequest
-  timeout_ms timedelta_i32 0
-  topics [ListPartitionReassignmentsTopics]? 0
-OngoingPartitionReassignment
-  partition_index int32 0
-  replicas [int32] 0
-  adding_replicas [int32] 0
-  removing_replicas [int32] 0
-OngoingTopicReassignment
-  name string 0
-  partitions [OngoingPartitionReassignment] 0
-ListPartitionReassignmentsResponse
-  throttle_time_ms timedelta_i32 0
-  error_code error_code 0
-  error_message string? 0
-  topics [OngoingTopicReassignment] 0
-"""

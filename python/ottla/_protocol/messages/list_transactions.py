@@ -2,26 +2,29 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class ListTransactionsRequest(Struct, frozen=True, kw_only=True):
     state_filters: tuple[str, ...] = ()
-    producer_id_filters: tuple[int, ...] = ()
-    duration_filter: int = -1
-    transactional_id_pattern: str | None = None
+    producer_id_filters: tuple[Int64, ...] = ()
+    duration_filter: Annotated[Int64, Wire(since=1)] = -1
+    transactional_id_pattern: Annotated[str | None, Wire(since=2)] = None
 
 
 class TransactionState(Struct, frozen=True, kw_only=True):
     transactional_id: str = ""
-    producer_id: int = 0
+    producer_id: Int64 = 0
     transaction_state: str = ""
 
 
 class ListTransactionsResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     unknown_state_filters: tuple[str, ...] = ()
     transaction_states: tuple[TransactionState, ...] = ()
@@ -29,19 +32,3 @@ class ListTransactionsResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-ListTransactionsRequest
-  state_filters [string] 0-2
-  producer_id_filters [int64] 0-2
-  duration_filter int64 1-2
-  transactional_id_pattern string? 2
-TransactionState
-  transactional_id string 0-2
-  producer_id int64 0-2
-  transaction_state string 0-2
-ListTransactionsResponse
-  throttle_time_ms timedelta_i32 0-2
-  error_code error_code 0-2
-  unknown_state_filters [string] 0-2
-  transaction_states [TransactionState] 0-2
-"""

@@ -3,100 +3,61 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class MetadataRequestTopic(Struct, frozen=True, kw_only=True):
-    name: str | None = None
-    topic_id: uuid.UUID | None = None
+    topic_id: Annotated[uuid.UUID | None, Wire(since=10)] = None
+    name: Annotated[str | None, Wire(until=9, nullable=False), Wire(since=10)] = None
 
 
 class MetadataRequest(Struct, frozen=True, kw_only=True):
-    topics: tuple[MetadataRequestTopic, ...] | None = ()
-    allow_auto_topic_creation: bool = True
-    include_cluster_authorized_operations: bool = False
-    include_topic_authorized_operations: bool = False
+    topics: Annotated[tuple[MetadataRequestTopic, ...] | None, Wire(until=0, nullable=False), Wire(since=1)] = ()
+    allow_auto_topic_creation: Annotated[bool, Wire(since=4)] = True
+    include_cluster_authorized_operations: Annotated[bool, Wire(since=8, until=10)] = False
+    include_topic_authorized_operations: Annotated[bool, Wire(since=8)] = False
 
 
 class MetadataResponseBroker(Struct, frozen=True, kw_only=True):
-    node_id: int = 0
+    node_id: Int32 = 0
     host: str = ""
-    port: int = 0
-    rack: str | None = None
+    port: Int32 = 0
+    rack: Annotated[str | None, Wire(since=1)] = None
 
 
 class MetadataResponsePartition(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
-    partition_index: int = 0
-    leader_id: int = 0
-    replica_nodes: tuple[int, ...] = ()
-    isr_nodes: tuple[int, ...] = ()
-    offline_replicas: tuple[int, ...] = ()
-    leader_epoch: int = -1
+    partition_index: Int32 = 0
+    leader_id: Int32 = 0
+    leader_epoch: Annotated[Int32, Wire(since=7)] = -1
+    replica_nodes: tuple[Int32, ...] = ()
+    isr_nodes: tuple[Int32, ...] = ()
+    offline_replicas: Annotated[tuple[Int32, ...], Wire(since=5)] = ()
 
 
 class MetadataResponseTopic(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
-    name: str | None = None
+    name: Annotated[str | None, Wire(until=11, nullable=False), Wire(since=12)] = None
+    topic_id: Annotated[uuid.UUID | None, Wire(since=10)] = None
+    is_internal: Annotated[bool, Wire(since=1)] = False
     partitions: tuple[MetadataResponsePartition, ...] = ()
-    is_internal: bool = False
-    topic_authorized_operations: int = -2147483648
-    topic_id: uuid.UUID | None = None
+    topic_authorized_operations: Annotated[Int32, Wire(since=8)] = -2147483648
 
 
 class MetadataResponse(Struct, frozen=True, kw_only=True):
+    throttle_time_ms: Annotated[Millis32, Wire(since=3)] = 0
     brokers: tuple[MetadataResponseBroker, ...] = ()
+    cluster_id: Annotated[str | None, Wire(since=2)] = None
+    controller_id: Annotated[Int32, Wire(since=1)] = -1
     topics: tuple[MetadataResponseTopic, ...] = ()
-    controller_id: int = -1
-    cluster_id: str | None = None
-    throttle_time_ms: int = 0
-    cluster_authorized_operations: int = -2147483648
-    error_code: ErrorCode = ErrorCode.NONE
+    cluster_authorized_operations: Annotated[Int32, Wire(since=8, until=10)] = -2147483648
+    error_code: Annotated[ErrorCode, Wire(since=13)] = ErrorCode.NONE
 
 
 REQUEST_FLEXIBLE_FROM = 9
 RESPONSE_FLEXIBLE_FROM = 9
-SCHEMA = """\
-MetadataRequestTopic
-  name string 0-9
-  topic_id uuid 10-13
-  name string? 10-13
-MetadataRequest
-  topics [MetadataRequestTopic] 0
-  topics [MetadataRequestTopic]? 1-13
-  allow_auto_topic_creation bool 4-13
-  include_cluster_authorized_operations bool 8-10
-  include_topic_authorized_operations bool 8-13
-MetadataResponseBroker
-  node_id int32 0-13
-  host string 0-13
-  port int32 0-13
-  rack string? 1-13
-MetadataResponsePartition
-  error_code error_code 0-13
-  partition_index int32 0-13
-  leader_id int32 0-13
-  leader_epoch int32 7-13
-  replica_nodes [int32] 0-13
-  isr_nodes [int32] 0-13
-  offline_replicas [int32] 5-13
-MetadataResponseTopic
-  error_code error_code 0-13
-  name string 0-11
-  name string? 12-13
-  topic_id uuid 10-13
-  is_internal bool 1-13
-  partitions [MetadataResponsePartition] 0-13
-  topic_authorized_operations int32 8-13
-MetadataResponse
-  throttle_time_ms timedelta_i32 3-13
-  brokers [MetadataResponseBroker] 0-13
-  cluster_id string? 2-13
-  controller_id int32 1-13
-  topics [MetadataResponseTopic] 0-13
-  cluster_authorized_operations int32 8-10
-  error_code error_code 13
-"""

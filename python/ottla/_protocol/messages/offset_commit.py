@@ -3,77 +3,51 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32, Millis64, Wire
 from ottla.errors import ErrorCode
 
 
 class OffsetCommitRequestPartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    committed_offset: int = 0
+    partition_index: Int32 = 0
+    committed_offset: Int64 = 0
+    committed_leader_epoch: Annotated[Int32, Wire(since=6)] = -1
     committed_metadata: str | None = None
-    committed_leader_epoch: int = -1
 
 
 class OffsetCommitRequestTopic(Struct, frozen=True, kw_only=True):
-    name: str = ""
+    name: Annotated[str, Wire(until=9)] = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=10)] = None
     partitions: tuple[OffsetCommitRequestPartition, ...] = ()
-    topic_id: uuid.UUID | None = None
 
 
 class OffsetCommitRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
-    generation_id_or_member_epoch: int = -1
+    generation_id_or_member_epoch: Int32 = -1
     member_id: str = ""
-    retention_time_ms: int = -1
+    retention_time_ms: Annotated[Millis64, Wire(until=4)] = -1
+    group_instance_id: Annotated[str | None, Wire(since=7)] = None
     topics: tuple[OffsetCommitRequestTopic, ...] = ()
-    group_instance_id: str | None = None
 
 
 class OffsetCommitResponsePartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
 class OffsetCommitResponseTopic(Struct, frozen=True, kw_only=True):
-    name: str = ""
+    name: Annotated[str, Wire(until=9)] = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=10)] = None
     partitions: tuple[OffsetCommitResponsePartition, ...] = ()
-    topic_id: uuid.UUID | None = None
 
 
 class OffsetCommitResponse(Struct, frozen=True, kw_only=True):
+    throttle_time_ms: Annotated[Millis32, Wire(since=3)] = 0
     topics: tuple[OffsetCommitResponseTopic, ...] = ()
-    throttle_time_ms: int = 0
 
 
 REQUEST_FLEXIBLE_FROM = 8
 RESPONSE_FLEXIBLE_FROM = 8
-SCHEMA = """\
-OffsetCommitRequestPartition
-  partition_index int32 2-10
-  committed_offset int64 2-10
-  committed_leader_epoch int32 6-10
-  committed_metadata string? 2-10
-OffsetCommitRequestTopic
-  name string 2-9
-  topic_id uuid 10
-  partitions [OffsetCommitRequestPartition] 2-10
-OffsetCommitRequest
-  group_id string 2-10
-  generation_id_or_member_epoch int32 2-10
-  member_id string 2-10
-  retention_time_ms timedelta_i64 2-4
-  group_instance_id string? 7-10
-  topics [OffsetCommitRequestTopic] 2-10
-OffsetCommitResponsePartition
-  partition_index int32 2-10
-  error_code error_code 2-10
-OffsetCommitResponseTopic
-  name string 2-9
-  topic_id uuid 10
-  partitions [OffsetCommitResponsePartition] 2-10
-OffsetCommitResponse
-  throttle_time_ms timedelta_i32 3-10
-  topics [OffsetCommitResponseTopic] 2-10
-"""

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32
 from ottla.errors import ErrorCode
 
 
 class OffsetDeleteRequestPartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
 
 
 class OffsetDeleteRequestTopic(Struct, frozen=True, kw_only=True):
@@ -22,7 +23,7 @@ class OffsetDeleteRequest(Struct, frozen=True, kw_only=True):
 
 
 class OffsetDeleteResponsePartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
@@ -33,29 +34,9 @@ class OffsetDeleteResponseTopic(Struct, frozen=True, kw_only=True):
 
 class OffsetDeleteResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     topics: tuple[OffsetDeleteResponseTopic, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = None
 RESPONSE_FLEXIBLE_FROM = None
-SCHEMA = """\
-OffsetDeleteRequestPartition
-  partition_index int32 0
-OffsetDeleteRequestTopic
-  name string 0
-  partitions [OffsetDeleteRequestPartition] 0
-OffsetDeleteRequest
-  group_id string 0
-  topics [OffsetDeleteRequestTopic] 0
-OffsetDeleteResponsePartition
-  partition_index int32 0
-  error_code error_code 0
-OffsetDeleteResponseTopic
-  name string 0
-  partitions [OffsetDeleteResponsePartition] 0
-OffsetDeleteResponse
-  error_code error_code 0
-  throttle_time_ms timedelta_i32 0
-  topics [OffsetDeleteResponseTopic] 0
-"""

@@ -3,43 +3,47 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class OffsetFetchRequestTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
-    partition_indexes: tuple[int, ...] = ()
+    partition_indexes: tuple[Int32, ...] = ()
 
 
 class OffsetFetchRequestTopics(Struct, frozen=True, kw_only=True):
-    name: str = ""
-    partition_indexes: tuple[int, ...] = ()
-    topic_id: uuid.UUID | None = None
+    name: Annotated[str, Wire(until=9)] = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=10)] = None
+    partition_indexes: tuple[Int32, ...] = ()
 
 
 class OffsetFetchRequestGroup(Struct, frozen=True, kw_only=True):
     group_id: str = ""
+    member_id: Annotated[str | None, Wire(since=9)] = None
+    member_epoch: Annotated[Int32, Wire(since=9)] = -1
     topics: tuple[OffsetFetchRequestTopics, ...] | None = ()
-    member_id: str | None = None
-    member_epoch: int = -1
 
 
 class OffsetFetchRequest(Struct, frozen=True, kw_only=True):
-    group_id: str = ""
-    topics: tuple[OffsetFetchRequestTopic, ...] | None = ()
-    require_stable: bool = False
-    groups: tuple[OffsetFetchRequestGroup, ...] = ()
+    group_id: Annotated[str, Wire(until=7)] = ""
+    groups: Annotated[tuple[OffsetFetchRequestGroup, ...], Wire(since=8)] = ()
+    topics: Annotated[
+        tuple[OffsetFetchRequestTopic, ...] | None, Wire(until=1, nullable=False), Wire(since=2, until=7)
+    ] = ()
+    require_stable: Annotated[bool, Wire(since=7)] = False
 
 
 class OffsetFetchResponsePartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    committed_offset: int = 0
+    partition_index: Int32 = 0
+    committed_offset: Int64 = 0
+    committed_leader_epoch: Annotated[Int32, Wire(since=5)] = -1
     metadata: str | None = None
     error_code: ErrorCode = ErrorCode.NONE
-    committed_leader_epoch: int = -1
 
 
 class OffsetFetchResponseTopic(Struct, frozen=True, kw_only=True):
@@ -48,17 +52,17 @@ class OffsetFetchResponseTopic(Struct, frozen=True, kw_only=True):
 
 
 class OffsetFetchResponsePartitions(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    committed_offset: int = 0
-    committed_leader_epoch: int = -1
+    partition_index: Int32 = 0
+    committed_offset: Int64 = 0
+    committed_leader_epoch: Int32 = -1
     metadata: str | None = None
     error_code: ErrorCode = ErrorCode.NONE
 
 
 class OffsetFetchResponseTopics(Struct, frozen=True, kw_only=True):
-    name: str = ""
+    name: Annotated[str, Wire(until=9)] = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=10)] = None
     partitions: tuple[OffsetFetchResponsePartitions, ...] = ()
-    topic_id: uuid.UUID | None = None
 
 
 class OffsetFetchResponseGroup(Struct, frozen=True, kw_only=True):
@@ -68,59 +72,11 @@ class OffsetFetchResponseGroup(Struct, frozen=True, kw_only=True):
 
 
 class OffsetFetchResponse(Struct, frozen=True, kw_only=True):
-    topics: tuple[OffsetFetchResponseTopic, ...] = ()
-    error_code: ErrorCode = ErrorCode.NONE
-    throttle_time_ms: int = 0
-    groups: tuple[OffsetFetchResponseGroup, ...] = ()
+    throttle_time_ms: Annotated[Millis32, Wire(since=3)] = 0
+    topics: Annotated[tuple[OffsetFetchResponseTopic, ...], Wire(until=7)] = ()
+    groups: Annotated[tuple[OffsetFetchResponseGroup, ...], Wire(since=8)] = ()
+    error_code: Annotated[ErrorCode, Wire(since=2, until=7)] = ErrorCode.NONE
 
 
 REQUEST_FLEXIBLE_FROM = 6
 RESPONSE_FLEXIBLE_FROM = 6
-SCHEMA = """\
-OffsetFetchRequestTopic
-  name string 1-7
-  partition_indexes [int32] 1-7
-OffsetFetchRequestTopics
-  name string 8-9
-  topic_id uuid 10
-  partition_indexes [int32] 8-10
-OffsetFetchRequestGroup
-  group_id string 8-10
-  member_id string? 9-10
-  member_epoch int32 9-10
-  topics [OffsetFetchRequestTopics]? 8-10
-OffsetFetchRequest
-  group_id string 1-7
-  groups [OffsetFetchRequestGroup] 8-10
-  topics [OffsetFetchRequestTopic] 1
-  topics [OffsetFetchRequestTopic]? 2-7
-  require_stable bool 7-10
-OffsetFetchResponsePartition
-  partition_index int32 1-7
-  committed_offset int64 1-7
-  committed_leader_epoch int32 5-7
-  metadata string? 1-7
-  error_code error_code 1-7
-OffsetFetchResponseTopic
-  name string 1-7
-  partitions [OffsetFetchResponsePartition] 1-7
-OffsetFetchResponsePartitions
-  partition_index int32 8-10
-  committed_offset int64 8-10
-  committed_leader_epoch int32 8-10
-  metadata string? 8-10
-  error_code error_code 8-10
-OffsetFetchResponseTopics
-  name string 8-9
-  topic_id uuid 10
-  partitions [OffsetFetchResponsePartitions] 8-10
-OffsetFetchResponseGroup
-  group_id string 8-10
-  topics [OffsetFetchResponseTopics] 8-10
-  error_code error_code 8-10
-OffsetFetchResponse
-  throttle_time_ms timedelta_i32 3-10
-  topics [OffsetFetchResponseTopic] 1-7
-  groups [OffsetFetchResponseGroup] 8-10
-  error_code error_code 2-7
-"""

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class OffsetForLeaderPartition(Struct, frozen=True, kw_only=True):
-    partition: int = 0
-    current_leader_epoch: int = -1
-    leader_epoch: int = 0
+    partition: Int32 = 0
+    current_leader_epoch: Int32 = -1
+    leader_epoch: Int32 = 0
 
 
 class OffsetForLeaderTopic(Struct, frozen=True, kw_only=True):
@@ -19,15 +22,15 @@ class OffsetForLeaderTopic(Struct, frozen=True, kw_only=True):
 
 
 class OffsetForLeaderEpochRequest(Struct, frozen=True, kw_only=True):
+    replica_id: Annotated[Int32, Wire(since=3)] = -2
     topics: tuple[OffsetForLeaderTopic, ...] = ()
-    replica_id: int = -2
 
 
 class EpochEndOffset(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
-    partition: int = 0
-    leader_epoch: int = -1
-    end_offset: int = -1
+    partition: Int32 = 0
+    leader_epoch: Int32 = -1
+    end_offset: Int64 = -1
 
 
 class OffsetForLeaderTopicResult(Struct, frozen=True, kw_only=True):
@@ -36,32 +39,9 @@ class OffsetForLeaderTopicResult(Struct, frozen=True, kw_only=True):
 
 
 class OffsetForLeaderEpochResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     topics: tuple[OffsetForLeaderTopicResult, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 4
 RESPONSE_FLEXIBLE_FROM = 4
-SCHEMA = """\
-OffsetForLeaderPartition
-  partition int32 2-4
-  current_leader_epoch int32 2-4
-  leader_epoch int32 2-4
-OffsetForLeaderTopic
-  topic string 2-4
-  partitions [OffsetForLeaderPartition] 2-4
-OffsetForLeaderEpochRequest
-  replica_id int32 3-4
-  topics [OffsetForLeaderTopic] 2-4
-EpochEndOffset
-  error_code error_code 2-4
-  partition int32 2-4
-  leader_epoch int32 2-4
-  end_offset int64 2-4
-OffsetForLeaderTopicResult
-  topic string 2-4
-  partitions [EpochEndOffset] 2-4
-OffsetForLeaderEpochResponse
-  throttle_time_ms timedelta_i32 2-4
-  topics [OffsetForLeaderTopicResult] 2-4
-"""

@@ -3,111 +3,71 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int16, Int32, Int64, Millis32, Records, Timestamp, Wire
 from ottla.errors import ErrorCode
 
 
 class PartitionProduceData(Struct, frozen=True, kw_only=True):
-    index: int = 0
-    records: bytes | None = None
+    index: Int32 = 0
+    records: Records | None = None
 
 
 class TopicProduceData(Struct, frozen=True, kw_only=True):
-    name: str = ""
+    name: Annotated[str, Wire(until=12)] = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=13)] = None
     partition_data: tuple[PartitionProduceData, ...] = ()
-    topic_id: uuid.UUID | None = None
 
 
 class ProduceRequest(Struct, frozen=True, kw_only=True):
     transactional_id: str | None = None
-    acks: int = 0
-    timeout_ms: int = 0
+    acks: Int16 = 0
+    timeout_ms: Millis32 = 0
     topic_data: tuple[TopicProduceData, ...] = ()
 
 
 class BatchIndexAndErrorMessage(Struct, frozen=True, kw_only=True):
-    batch_index: int = 0
+    batch_index: Int32 = 0
     batch_index_error_message: str | None = None
 
 
 class LeaderIdAndEpoch(Struct, frozen=True, kw_only=True):
-    leader_id: int = -1
-    leader_epoch: int = -1
+    leader_id: Int32 = -1
+    leader_epoch: Int32 = -1
 
 
 class PartitionProduceResponse(Struct, frozen=True, kw_only=True):
-    index: int = 0
+    index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
-    base_offset: int = 0
-    log_append_time_ms: int = -1
-    log_start_offset: int = -1
-    record_errors: tuple[BatchIndexAndErrorMessage, ...] = ()
-    error_message: str | None = None
-    current_leader: LeaderIdAndEpoch = LeaderIdAndEpoch()
+    base_offset: Int64 = 0
+    log_append_time_ms: Timestamp = -1
+    log_start_offset: Annotated[Int64, Wire(since=5)] = -1
+    record_errors: Annotated[tuple[BatchIndexAndErrorMessage, ...], Wire(since=8)] = ()
+    error_message: Annotated[str | None, Wire(since=8)] = None
+    current_leader: Annotated[LeaderIdAndEpoch, Wire(tag=0, since=10)] = LeaderIdAndEpoch()
 
 
 class TopicProduceResponse(Struct, frozen=True, kw_only=True):
-    name: str = ""
+    name: Annotated[str, Wire(until=12)] = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=13)] = None
     partition_responses: tuple[PartitionProduceResponse, ...] = ()
-    topic_id: uuid.UUID | None = None
 
 
 class NodeEndpoint(Struct, frozen=True, kw_only=True):
-    node_id: int = 0
+    node_id: Int32 = 0
     host: str = ""
-    port: int = 0
+    port: Int32 = 0
     rack: str | None = None
 
 
 class ProduceResponse(Struct, frozen=True, kw_only=True):
     responses: tuple[TopicProduceResponse, ...] = ()
-    throttle_time_ms: int = 0
-    node_endpoints: tuple[NodeEndpoint, ...] = ()
+    throttle_time_ms: Millis32 = 0
+    node_endpoints: Annotated[tuple[NodeEndpoint, ...], Wire(tag=0, since=10)] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 9
 RESPONSE_FLEXIBLE_FROM = 9
-SCHEMA = """\
-PartitionProduceData
-  index int32 3-13
-  records records? 3-13
-TopicProduceData
-  name string 3-12
-  topic_id uuid 13
-  partition_data [PartitionProduceData] 3-13
-ProduceRequest
-  transactional_id string? 3-13
-  acks int16 3-13
-  timeout_ms timedelta_i32 3-13
-  topic_data [TopicProduceData] 3-13
-BatchIndexAndErrorMessage
-  batch_index int32 8-13
-  batch_index_error_message string? 8-13
-LeaderIdAndEpoch
-  leader_id int32 10-13
-  leader_epoch int32 10-13
-PartitionProduceResponse
-  index int32 3-13
-  error_code error_code 3-13
-  base_offset int64 3-13
-  log_append_time_ms datetime_i64 3-13
-  log_start_offset int64 5-13
-  record_errors [BatchIndexAndErrorMessage] 8-13
-  error_message string? 8-13
-  current_leader LeaderIdAndEpoch 10-13 tag0
-TopicProduceResponse
-  name string 3-12
-  topic_id uuid 13
-  partition_responses [PartitionProduceResponse] 3-13
-NodeEndpoint
-  node_id int32 10-13
-  host string 10-13
-  port int32 10-13
-  rack string? 10-13
-ProduceResponse
-  responses [TopicProduceResponse] 3-13
-  throttle_time_ms timedelta_i32 3-13
-  node_endpoints [NodeEndpoint] 10-13 tag0
-"""

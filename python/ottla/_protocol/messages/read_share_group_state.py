@@ -6,12 +6,13 @@ import uuid
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int16, Int32, Int64
 from ottla.errors import ErrorCode
 
 
 class PartitionData(Struct, frozen=True, kw_only=True):
-    partition: int = 0
-    leader_epoch: int = 0
+    partition: Int32 = 0
+    leader_epoch: Int32 = 0
 
 
 class ReadStateData(Struct, frozen=True, kw_only=True):
@@ -25,18 +26,18 @@ class ReadShareGroupStateRequest(Struct, frozen=True, kw_only=True):
 
 
 class StateBatch(Struct, frozen=True, kw_only=True):
-    first_offset: int = 0
-    last_offset: int = 0
-    delivery_state: int = 0
-    delivery_count: int = 0
+    first_offset: Int64 = 0
+    last_offset: Int64 = 0
+    delivery_state: Int8 = 0
+    delivery_count: Int16 = 0
 
 
 class PartitionResult(Struct, frozen=True, kw_only=True):
-    partition: int = 0
+    partition: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    state_epoch: int = 0
-    start_offset: int = 0
+    state_epoch: Int32 = 0
+    start_offset: Int64 = 0
     state_batches: tuple[StateBatch, ...] = ()
 
 
@@ -51,31 +52,3 @@ class ReadShareGroupStateResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-PartitionData
-  partition int32 0
-  leader_epoch int32 0
-ReadStateData
-  topic_id uuid 0
-  partitions [PartitionData] 0
-ReadShareGroupStateRequest
-  group_id string 0
-  topics [ReadStateData] 0
-StateBatch
-  first_offset int64 0
-  last_offset int64 0
-  delivery_state int8 0
-  delivery_count int16 0
-PartitionResult
-  partition int32 0
-  error_code error_code 0
-  error_message string? 0
-  state_epoch int32 0
-  start_offset int64 0
-  state_batches [StateBatch] 0
-ReadStateResult
-  topic_id uuid 0
-  partitions [PartitionResult] 0
-ReadShareGroupStateResponse
-  results [ReadStateResult] 0
-"""

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Int64, Wire
 from ottla.errors import ErrorCode
 
 
 class PartitionData(Struct, frozen=True, kw_only=True):
-    partition: int = 0
-    leader_epoch: int = 0
+    partition: Int32 = 0
+    leader_epoch: Int32 = 0
 
 
 class ReadStateSummaryData(Struct, frozen=True, kw_only=True):
@@ -25,13 +27,13 @@ class ReadShareGroupStateSummaryRequest(Struct, frozen=True, kw_only=True):
 
 
 class PartitionResult(Struct, frozen=True, kw_only=True):
-    partition: int = 0
+    partition: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    state_epoch: int = 0
-    leader_epoch: int = 0
-    start_offset: int = 0
-    delivery_complete_count: int = -1
+    state_epoch: Int32 = 0
+    leader_epoch: Int32 = 0
+    start_offset: Int64 = 0
+    delivery_complete_count: Annotated[Int32, Wire(since=1)] = -1
 
 
 class ReadStateSummaryResult(Struct, frozen=True, kw_only=True):
@@ -45,27 +47,3 @@ class ReadShareGroupStateSummaryResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-PartitionData
-  partition int32 0-1
-  leader_epoch int32 0-1
-ReadStateSummaryData
-  topic_id uuid 0-1
-  partitions [PartitionData] 0-1
-ReadShareGroupStateSummaryRequest
-  group_id string 0-1
-  topics [ReadStateSummaryData] 0-1
-PartitionResult
-  partition int32 0-1
-  error_code error_code 0-1
-  error_message string? 0-1
-  state_epoch int32 0-1
-  leader_epoch int32 0-1
-  start_offset int64 0-1
-  delivery_complete_count int32 1
-ReadStateSummaryResult
-  topic_id uuid 0-1
-  partitions [PartitionResult] 0-1
-ReadShareGroupStateSummaryResponse
-  results [ReadStateSummaryResult] 0-1
-"""

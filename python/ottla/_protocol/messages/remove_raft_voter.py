@@ -6,30 +6,21 @@ import uuid
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32
 from ottla.errors import ErrorCode
 
 
 class RemoveRaftVoterRequest(Struct, frozen=True, kw_only=True):
     cluster_id: str | None = None
-    voter_id: int = 0
+    voter_id: Int32 = 0
     voter_directory_id: uuid.UUID | None = None
 
 
 class RemoveRaftVoterResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-RemoveRaftVoterRequest
-  cluster_id string? 0
-  voter_id int32 0
-  voter_directory_id uuid 0
-RemoveRaftVoterResponse
-  throttle_time_ms timedelta_i32 0
-  error_code error_code 0
-  error_message string? 0
-"""

@@ -4,28 +4,20 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Millis32, Millis64, Timestamp
 from ottla.errors import ErrorCode
 
 
 class RenewDelegationTokenRequest(Struct, frozen=True, kw_only=True):
     hmac: bytes = b""
-    renew_period_ms: int = 0
+    renew_period_ms: Millis64 = 0
 
 
 class RenewDelegationTokenResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
-    expiry_timestamp_ms: int = -1
-    throttle_time_ms: int = 0
+    expiry_timestamp_ms: Timestamp = -1
+    throttle_time_ms: Millis32 = 0
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-RenewDelegationTokenRequest
-  hmac bytes 1-2
-  renew_period_ms timedelta_i64 1-2
-RenewDelegationTokenResponse
-  error_code error_code 1-2
-  expiry_timestamp_ms datetime_i64 1-2
-  throttle_time_ms timedelta_i32 1-2
-"""

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Millis64, Wire
 from ottla.errors import ErrorCode
 
 
@@ -15,17 +18,8 @@ class SaslAuthenticateResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     auth_bytes: bytes = b""
-    session_lifetime_ms: int = 0
+    session_lifetime_ms: Annotated[Millis64, Wire(since=1)] = 0
 
 
 REQUEST_FLEXIBLE_FROM = 2
 RESPONSE_FLEXIBLE_FROM = 2
-SCHEMA = """\
-SaslAuthenticateRequest
-  auth_bytes bytes 0-2
-SaslAuthenticateResponse
-  error_code error_code 0-2
-  error_message string? 0-2
-  auth_bytes bytes 0-2
-  session_lifetime_ms timedelta_i64 1-2
-"""

@@ -18,10 +18,3 @@ class SaslHandshakeResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = None
 RESPONSE_FLEXIBLE_FROM = None
-SCHEMA = """\
-SaslHandshakeRequest
-  mechanism string 0-1
-SaslHandshakeResponse
-  error_code error_code 0-1
-  mechanisms [string] 0-1
-"""

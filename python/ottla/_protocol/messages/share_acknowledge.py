@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class AcknowledgementBatch(Struct, frozen=True, kw_only=True):
-    first_offset: int = 0
-    last_offset: int = 0
-    acknowledge_types: tuple[int, ...] = ()
+    first_offset: Int64 = 0
+    last_offset: Int64 = 0
+    acknowledge_types: tuple[Int8, ...] = ()
 
 
 class AcknowledgePartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     acknowledgement_batches: tuple[AcknowledgementBatch, ...] = ()
 
 
@@ -28,18 +30,18 @@ class AcknowledgeTopic(Struct, frozen=True, kw_only=True):
 class ShareAcknowledgeRequest(Struct, frozen=True, kw_only=True):
     group_id: str | None = None
     member_id: str | None = None
-    share_session_epoch: int = 0
+    share_session_epoch: Int32 = 0
+    is_renew_ack: Annotated[bool, Wire(since=2)] = False
     topics: tuple[AcknowledgeTopic, ...] = ()
-    is_renew_ack: bool = False
 
 
 class LeaderIdAndEpoch(Struct, frozen=True, kw_only=True):
-    leader_id: int = 0
-    leader_epoch: int = 0
+    leader_id: Int32 = 0
+    leader_epoch: Int32 = 0
 
 
 class PartitionData(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     current_leader: LeaderIdAndEpoch = LeaderIdAndEpoch()
@@ -51,61 +53,20 @@ class ShareAcknowledgeTopicResponse(Struct, frozen=True, kw_only=True):
 
 
 class NodeEndpoint(Struct, frozen=True, kw_only=True):
-    node_id: int = 0
+    node_id: Int32 = 0
     host: str = ""
-    port: int = 0
+    port: Int32 = 0
     rack: str | None = None
 
 
 class ShareAcknowledgeResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
+    acquisition_lock_timeout_ms: Annotated[Millis32, Wire(since=2)] = 0
     responses: tuple[ShareAcknowledgeTopicResponse, ...] = ()
     node_endpoints: tuple[NodeEndpoint, ...] = ()
-    acquisition_lock_timeout_ms: int = 0
 
 
 REQUEST_FLEXIBLE_FROM = 1
 RESPONSE_FLEXIBLE_FROM = 1
-SCHEMA = """\
-AcknowledgementBatch
-  first_offset int64 1-2
-  last_offset int64 1-2
-  acknowledge_types [int8] 1-2
-AcknowledgePartition
-  partition_index int32 1-2
-  acknowledgement_batches [AcknowledgementBatch] 1-2
-AcknowledgeTopic
-  topic_id uuid 1-2
-  partitions [AcknowledgePartition] 1-2
-ShareAcknowledgeRequest
-  group_id string? 1-2
-  member_id string? 1-2
-  share_session_epoch int32 1-2
-  is_renew_ack bool 2
-  topics [AcknowledgeTopic] 1-2
-LeaderIdAndEpoch
-  leader_id int32 1-2
-  leader_epoch int32 1-2
-PartitionData
-  partition_index int32 1-2
-  error_code error_code 1-2
-  error_message string? 1-2
-  current_leader LeaderIdAndEpoch 1-2
-ShareAcknowledgeTopicResponse
-  topic_id uuid 1-2
-  partitions [PartitionData] 1-2
-NodeEndpoint
-  node_id int32 1-2
-  host string 1-2
-  port int32 1-2
-  rack string? 1-2
-ShareAcknowledgeResponse
-  throttle_time_ms timedelta_i32 1-2
-  error_code error_code 1-2
-  error_message string? 1-2
-  acquisition_lock_timeout_ms timedelta_i32 2
-  responses [ShareAcknowledgeTopicResponse] 1-2
-  node_endpoints [NodeEndpoint] 1-2
-"""

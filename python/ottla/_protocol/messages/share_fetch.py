@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int16, Int32, Int64, Millis32, Records, Wire
 from ottla.errors import ErrorCode
 
 
 class AcknowledgementBatch(Struct, frozen=True, kw_only=True):
-    first_offset: int = 0
-    last_offset: int = 0
-    acknowledge_types: tuple[int, ...] = ()
+    first_offset: Int64 = 0
+    last_offset: Int64 = 0
+    acknowledge_types: tuple[Int8, ...] = ()
 
 
 class FetchPartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     acknowledgement_batches: tuple[AcknowledgementBatch, ...] = ()
 
 
@@ -27,43 +29,43 @@ class FetchTopic(Struct, frozen=True, kw_only=True):
 
 class ForgottenTopic(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class ShareFetchRequest(Struct, frozen=True, kw_only=True):
     group_id: str | None = None
     member_id: str | None = None
-    share_session_epoch: int = 0
-    max_wait_ms: int = 0
-    min_bytes: int = 0
-    max_bytes: int = 2147483647
-    max_records: int = 0
-    batch_size: int = 0
+    share_session_epoch: Int32 = 0
+    max_wait_ms: Millis32 = 0
+    min_bytes: Int32 = 0
+    max_bytes: Int32 = 2147483647
+    max_records: Int32 = 0
+    batch_size: Int32 = 0
+    share_acquire_mode: Annotated[Int8, Wire(since=2)] = 0
+    is_renew_ack: Annotated[bool, Wire(since=2)] = False
     topics: tuple[FetchTopic, ...] = ()
     forgotten_topics_data: tuple[ForgottenTopic, ...] = ()
-    share_acquire_mode: int = 0
-    is_renew_ack: bool = False
 
 
 class LeaderIdAndEpoch(Struct, frozen=True, kw_only=True):
-    leader_id: int = 0
-    leader_epoch: int = 0
+    leader_id: Int32 = 0
+    leader_epoch: Int32 = 0
 
 
 class AcquiredRecords(Struct, frozen=True, kw_only=True):
-    first_offset: int = 0
-    last_offset: int = 0
-    delivery_count: int = 0
+    first_offset: Int64 = 0
+    last_offset: Int64 = 0
+    delivery_count: Int16 = 0
 
 
 class PartitionData(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    acknowledge_error_code: int = 0
+    acknowledge_error_code: Int16 = 0
     acknowledge_error_message: str | None = None
     current_leader: LeaderIdAndEpoch = LeaderIdAndEpoch()
-    records: bytes = b""
+    records: Records = b""
     acquired_records: tuple[AcquiredRecords, ...] = ()
 
 
@@ -73,79 +75,20 @@ class ShareFetchableTopicResponse(Struct, frozen=True, kw_only=True):
 
 
 class NodeEndpoint(Struct, frozen=True, kw_only=True):
-    node_id: int = 0
+    node_id: Int32 = 0
     host: str = ""
-    port: int = 0
+    port: Int32 = 0
     rack: str | None = None
 
 
 class ShareFetchResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    acquisition_lock_timeout_ms: int = 0
+    acquisition_lock_timeout_ms: Millis32 = 0
     responses: tuple[ShareFetchableTopicResponse, ...] = ()
     node_endpoints: tuple[NodeEndpoint, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 1
 RESPONSE_FLEXIBLE_FROM = 1
-SCHEMA = """\
-AcknowledgementBatch
-  first_offset int64 1-2
-  last_offset int64 1-2
-  acknowledge_types [int8] 1-2
-FetchPartition
-  partition_index int32 1-2
-  acknowledgement_batches [AcknowledgementBatch] 1-2
-FetchTopic
-  topic_id uuid 1-2
-  partitions [FetchPartition] 1-2
-ForgottenTopic
-  topic_id uuid 1-2
-  partitions [int32] 1-2
-ShareFetchRequest
-  group_id string? 1-2
-  member_id string? 1-2
-  share_session_epoch int32 1-2
-  max_wait_ms timedelta_i32 1-2
-  min_bytes int32 1-2
-  max_bytes int32 1-2
-  max_records int32 1-2
-  batch_size int32 1-2
-  share_acquire_mode int8 2
-  is_renew_ack bool 2
-  topics [FetchTopic] 1-2
-  forgotten_topics_data [ForgottenTopic] 1-2
-LeaderIdAndEpoch
-  leader_id int32 1-2
-  leader_epoch int32 1-2
-AcquiredRecords
-  first_offset int64 1-2
-  last_offset int64 1-2
-  delivery_count int16 1-2
-PartitionData
-  partition_index int32 1-2
-  error_code error_code 1-2
-  error_message string? 1-2
-  acknowledge_error_code int16 1-2
-  acknowledge_error_message string? 1-2
-  current_leader LeaderIdAndEpoch 1-2
-  records records 1-2
-  acquired_records [AcquiredRecords] 1-2
-ShareFetchableTopicResponse
-  topic_id uuid 1-2
-  partitions [PartitionData] 1-2
-NodeEndpoint
-  node_id int32 1-2
-  host string 1-2
-  port int32 1-2
-  rack string? 1-2
-ShareFetchResponse
-  throttle_time_ms timedelta_i32 1-2
-  error_code error_code 1-2
-  error_message string? 1-2
-  acquisition_lock_timeout_ms timedelta_i32 1-2
-  responses [ShareFetchableTopicResponse] 1-2
-  node_endpoints [NodeEndpoint] 1-2
-"""

@@ -6,6 +6,7 @@ import uuid
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32
 from ottla.errors import ErrorCode
 
 
@@ -17,7 +18,7 @@ class ShareGroupDescribeRequest(Struct, frozen=True, kw_only=True):
 class TopicPartitions(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     topic_name: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class Assignment(Struct, frozen=True, kw_only=True):
@@ -27,7 +28,7 @@ class Assignment(Struct, frozen=True, kw_only=True):
 class Member(Struct, frozen=True, kw_only=True):
     member_id: str = ""
     rack_id: str | None = None
-    member_epoch: int = 0
+    member_epoch: Int32 = 0
     client_id: str = ""
     client_host: str = ""
     subscribed_topic_names: tuple[str, ...] = ()
@@ -39,49 +40,17 @@ class DescribedGroup(Struct, frozen=True, kw_only=True):
     error_message: str | None = None
     group_id: str = ""
     group_state: str = ""
-    group_epoch: int = 0
-    assignment_epoch: int = 0
+    group_epoch: Int32 = 0
+    assignment_epoch: Int32 = 0
     assignor_name: str = ""
     members: tuple[Member, ...] = ()
-    authorized_operations: int = -2147483648
+    authorized_operations: Int32 = -2147483648
 
 
 class ShareGroupDescribeResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     groups: tuple[DescribedGroup, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 1
 RESPONSE_FLEXIBLE_FROM = 1
-SCHEMA = """\
-ShareGroupDescribeRequest
-  group_ids [string] 1
-  include_authorized_operations bool 1
-TopicPartitions
-  topic_id uuid 1
-  topic_name string 1
-  partitions [int32] 1
-Assignment
-  topic_partitions [TopicPartitions] 1
-Member
-  member_id string 1
-  rack_id string? 1
-  member_epoch int32 1
-  client_id string 1
-  client_host string 1
-  subscribed_topic_names [string] 1
-  assignment Assignment 1
-DescribedGroup
-  error_code error_code 1
-  error_message string? 1
-  group_id string 1
-  group_state string 1
-  group_epoch int32 1
-  assignment_epoch int32 1
-  assignor_name string 1
-  members [Member] 1
-  authorized_operations int32 1
-ShareGroupDescribeResponse
-  throttle_time_ms timedelta_i32 1
-  groups [DescribedGroup] 1
-"""

@@ -6,20 +6,21 @@ import uuid
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32
 from ottla.errors import ErrorCode
 
 
 class ShareGroupHeartbeatRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     member_id: str = ""
-    member_epoch: int = 0
+    member_epoch: Int32 = 0
     rack_id: str | None = None
     subscribed_topic_names: tuple[str, ...] | None = None
 
 
 class TopicPartitions(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class Assignment(Struct, frozen=True, kw_only=True):
@@ -27,35 +28,14 @@ class Assignment(Struct, frozen=True, kw_only=True):
 
 
 class ShareGroupHeartbeatResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     member_id: str | None = None
-    member_epoch: int = 0
-    heartbeat_interval_ms: int = 0
+    member_epoch: Int32 = 0
+    heartbeat_interval_ms: Millis32 = 0
     assignment: Assignment | None = None
 
 
 REQUEST_FLEXIBLE_FROM = 1
 RESPONSE_FLEXIBLE_FROM = 1
-SCHEMA = """\
-ShareGroupHeartbeatRequest
-  group_id string 1
-  member_id string 1
-  member_epoch int32 1
-  rack_id string? 1
-  subscribed_topic_names [string]? 1
-TopicPartitions
-  topic_id uuid 1
-  partitions [int32] 1
-Assignment
-  topic_partitions [TopicPartitions] 1
-ShareGroupHeartbeatResponse
-  throttle_time_ms timedelta_i32 1
-  error_code error_code 1
-  error_message string? 1
-  member_id string? 1
-  member_epoch int32 1
-  heartbeat_interval_ms timedelta_i32 1
-  assignment Assignment? 1
-"""

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int16, Int32, Int64, Millis32, UInt16, Wire
 from ottla.errors import ErrorCode
 
 
 class StreamsGroupDescribeRequest(Struct, frozen=True, kw_only=True):
     group_ids: tuple[str, ...] = ()
     include_authorized_operations: bool = False
-    include_topology_description: bool = False
+    include_topology_description: Annotated[bool, Wire(since=1)] = False
 
 
 class TopicInfo(Struct, frozen=True, kw_only=True):
     name: str = ""
-    partitions: int = 0
-    replication_factor: int = 0
+    partitions: Int32 = 0
+    replication_factor: Int16 = 0
     topic_configs: tuple[KeyValue, ...] = ()
 
 
@@ -29,13 +32,13 @@ class Subtopology(Struct, frozen=True, kw_only=True):
 
 
 class Topology(Struct, frozen=True, kw_only=True):
-    epoch: int = 0
+    epoch: Int32 = 0
     subtopologies: tuple[Subtopology, ...] | None = ()
 
 
 class Endpoint(Struct, frozen=True, kw_only=True):
     host: str = ""
-    port: int = 0
+    port: UInt16 = 0
 
 
 class KeyValue(Struct, frozen=True, kw_only=True):
@@ -45,13 +48,13 @@ class KeyValue(Struct, frozen=True, kw_only=True):
 
 class TaskOffset(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
-    partition: int = 0
-    offset: int = 0
+    partition: Int32 = 0
+    offset: Int64 = 0
 
 
 class TaskIds(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class Assignment(Struct, frozen=True, kw_only=True):
@@ -62,12 +65,12 @@ class Assignment(Struct, frozen=True, kw_only=True):
 
 class Member(Struct, frozen=True, kw_only=True):
     member_id: str = ""
-    member_epoch: int = 0
+    member_epoch: Int32 = 0
     instance_id: str | None = None
     rack_id: str | None = None
     client_id: str = ""
     client_host: str = ""
-    topology_epoch: int = 0
+    topology_epoch: Int32 = 0
     process_id: str = ""
     user_endpoint: Endpoint | None = None
     client_tags: tuple[KeyValue, ...] = ()
@@ -85,7 +88,7 @@ class TopologyDescriptionSubtopology(Struct, frozen=True, kw_only=True):
 
 class TopologyDescriptionNode(Struct, frozen=True, kw_only=True):
     name: str = ""
-    node_type: int = 0
+    node_type: Int8 = 0
     source_topics: tuple[str, ...] = ()
     sink_topic: str | None = None
     stores: tuple[str, ...] = ()
@@ -107,105 +110,20 @@ class DescribedGroup(Struct, frozen=True, kw_only=True):
     error_message: str | None = None
     group_id: str = ""
     group_state: str = ""
-    group_epoch: int = 0
-    assignment_epoch: int = 0
+    group_epoch: Int32 = 0
+    assignment_epoch: Int32 = 0
     topology: Topology | None = None
     members: tuple[Member, ...] = ()
-    authorized_operations: int = -2147483648
-    topology_description: TopologyDescription | None = None
-    topology_description_status: int = 0
-    assignor_name: str | None = None
+    authorized_operations: Int32 = -2147483648
+    topology_description: Annotated[TopologyDescription | None, Wire(since=1)] = None
+    topology_description_status: Annotated[Int8, Wire(since=1)] = 0
+    assignor_name: Annotated[str | None, Wire(since=1)] = None
 
 
 class StreamsGroupDescribeResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     groups: tuple[DescribedGroup, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-StreamsGroupDescribeRequest
-  group_ids [string] 0-1
-  include_authorized_operations bool 0-1
-  include_topology_description bool 1
-TopicInfo
-  name string 0-1
-  partitions int32 0-1
-  replication_factor int16 0-1
-  topic_configs [KeyValue] 0-1
-Subtopology
-  subtopology_id string 0-1
-  source_topics [string] 0-1
-  repartition_sink_topics [string] 0-1
-  state_changelog_topics [TopicInfo] 0-1
-  repartition_source_topics [TopicInfo] 0-1
-Topology
-  epoch int32 0-1
-  subtopologies [Subtopology]? 0-1
-Endpoint
-  host string 0-1
-  port uint16 0-1
-KeyValue
-  key string 0-1
-  value string 0-1
-TaskOffset
-  subtopology_id string 0-1
-  partition int32 0-1
-  offset int64 0-1
-TaskIds
-  subtopology_id string 0-1
-  partitions [int32] 0-1
-Assignment
-  active_tasks [TaskIds] 0-1
-  standby_tasks [TaskIds] 0-1
-  warmup_tasks [TaskIds] 0-1
-Member
-  member_id string 0-1
-  member_epoch int32 0-1
-  instance_id string? 0-1
-  rack_id string? 0-1
-  client_id string 0-1
-  client_host string 0-1
-  topology_epoch int32 0-1
-  process_id string 0-1
-  user_endpoint Endpoint? 0-1
-  client_tags [KeyValue] 0-1
-  task_offsets [TaskOffset] 0-1
-  task_end_offsets [TaskOffset] 0-1
-  assignment Assignment 0-1
-  target_assignment Assignment 0-1
-  is_classic bool 0-1
-TopologyDescriptionSubtopology
-  subtopology_id string 1
-  nodes [TopologyDescriptionNode] 1
-TopologyDescriptionNode
-  name string 1
-  node_type int8 1
-  source_topics [string] 1
-  sink_topic string? 1
-  stores [string] 1
-  successors [string] 1
-TopologyDescriptionGlobalStore
-  source TopologyDescriptionNode 1
-  processor TopologyDescriptionNode 1
-TopologyDescription
-  subtopologies [TopologyDescriptionSubtopology] 1
-  global_stores [TopologyDescriptionGlobalStore] 1
-DescribedGroup
-  error_code error_code 0-1
-  error_message string? 0-1
-  group_id string 0-1
-  group_state string 0-1
-  group_epoch int32 0-1
-  assignment_epoch int32 0-1
-  topology Topology? 0-1
-  members [Member] 0-1
-  authorized_operations int32 0-1
-  topology_description TopologyDescription? 1
-  topology_description_status int8 1
-  assignor_name string? 1
-StreamsGroupDescribeResponse
-  throttle_time_ms timedelta_i32 0-1
-  groups [DescribedGroup] 0-1
-"""

@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int16, Int32, Int64, Millis32, UInt16, Wire
 from ottla.errors import ErrorCode
 
 
 class TopicInfo(Struct, frozen=True, kw_only=True):
     name: str = ""
-    partitions: int = 0
-    replication_factor: int = 0
+    partitions: Int32 = 0
+    replication_factor: Int16 = 0
     topic_configs: tuple[KeyValue, ...] = ()
 
 
 class CopartitionGroup(Struct, frozen=True, kw_only=True):
-    source_topics: tuple[int, ...] = ()
-    source_topic_regex: tuple[int, ...] = ()
-    repartition_source_topics: tuple[int, ...] = ()
+    source_topics: tuple[Int16, ...] = ()
+    source_topic_regex: tuple[Int16, ...] = ()
+    repartition_source_topics: tuple[Int16, ...] = ()
 
 
 class Subtopology(Struct, frozen=True, kw_only=True):
@@ -31,18 +34,18 @@ class Subtopology(Struct, frozen=True, kw_only=True):
 
 
 class Topology(Struct, frozen=True, kw_only=True):
-    epoch: int = 0
+    epoch: Int32 = 0
     subtopologies: tuple[Subtopology, ...] = ()
 
 
 class StreamsGroupHeartbeatRequestTaskIds(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class StreamsGroupHeartbeatRequestEndpoint(Struct, frozen=True, kw_only=True):
     host: str = ""
-    port: int = 0
+    port: UInt16 = 0
 
 
 class KeyValue(Struct, frozen=True, kw_only=True):
@@ -52,18 +55,18 @@ class KeyValue(Struct, frozen=True, kw_only=True):
 
 class TaskOffset(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
-    partition: int = 0
-    offset: int = 0
+    partition: Int32 = 0
+    offset: Int64 = 0
 
 
 class StreamsGroupHeartbeatRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     member_id: str = ""
-    member_epoch: int = 0
-    endpoint_information_epoch: int = 0
+    member_epoch: Int32 = 0
+    endpoint_information_epoch: Int32 = 0
     instance_id: str | None = None
     rack_id: str | None = None
-    rebalance_timeout_ms: int = -1
+    rebalance_timeout_ms: Millis32 = -1
     topology: Topology | None = None
     active_tasks: tuple[StreamsGroupHeartbeatRequestTaskIds, ...] | None = ()
     standby_tasks: tuple[StreamsGroupHeartbeatRequestTaskIds, ...] | None = ()
@@ -77,23 +80,23 @@ class StreamsGroupHeartbeatRequest(Struct, frozen=True, kw_only=True):
 
 
 class Status(Struct, frozen=True, kw_only=True):
-    status_code: int = 0
+    status_code: Int8 = 0
     status_detail: str = ""
 
 
 class StreamsGroupHeartbeatResponseTaskIds(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class StreamsGroupHeartbeatResponseEndpoint(Struct, frozen=True, kw_only=True):
     host: str = ""
-    port: int = 0
+    port: UInt16 = 0
 
 
 class TopicPartition(Struct, frozen=True, kw_only=True):
     topic: str = ""
-    partitions: tuple[int, ...] = ()
+    partitions: tuple[Int32, ...] = ()
 
 
 class EndpointToPartitions(Struct, frozen=True, kw_only=True):
@@ -103,108 +106,23 @@ class EndpointToPartitions(Struct, frozen=True, kw_only=True):
 
 
 class StreamsGroupHeartbeatResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     member_id: str = ""
-    member_epoch: int = 0
-    heartbeat_interval_ms: int = 0
-    acceptable_recovery_lag: int = 0
-    task_offset_interval_ms: int = 0
+    member_epoch: Int32 = 0
+    heartbeat_interval_ms: Millis32 = 0
+    acceptable_recovery_lag_legacy: Annotated[Int32, Wire(until=0)] = 0
+    task_offset_interval_ms: Millis32 = 0
+    acceptable_recovery_lag: Annotated[Int64, Wire(since=1)] = 0
     status: tuple[Status, ...] | None = ()
     active_tasks: tuple[StreamsGroupHeartbeatResponseTaskIds, ...] | None = ()
     standby_tasks: tuple[StreamsGroupHeartbeatResponseTaskIds, ...] | None = ()
     warmup_tasks: tuple[StreamsGroupHeartbeatResponseTaskIds, ...] | None = ()
-    endpoint_information_epoch: int = 0
+    topology_description_required: Annotated[bool, Wire(since=1)] = False
+    endpoint_information_epoch: Int32 = 0
     partitions_by_user_endpoint: tuple[EndpointToPartitions, ...] | None = ()
-    topology_description_required: bool = False
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-TopicInfo
-  name string 0-1
-  partitions int32 0-1
-  replication_factor int16 0-1
-  topic_configs [KeyValue] 0-1
-CopartitionGroup
-  source_topics [int16] 0-1
-  source_topic_regex [int16] 0-1
-  repartition_source_topics [int16] 0-1
-Subtopology
-  subtopology_id string 0-1
-  source_topics [string] 0-1
-  source_topic_regex [string] 0-1
-  state_changelog_topics [TopicInfo] 0-1
-  repartition_sink_topics [string] 0-1
-  repartition_source_topics [TopicInfo] 0-1
-  copartition_groups [CopartitionGroup] 0-1
-Topology
-  epoch int32 0-1
-  subtopologies [Subtopology] 0-1
-StreamsGroupHeartbeatRequestTaskIds
-  subtopology_id string 0-1
-  partitions [int32] 0-1
-StreamsGroupHeartbeatRequestEndpoint
-  host string 0-1
-  port uint16 0-1
-KeyValue
-  key string 0-1
-  value string 0-1
-TaskOffset
-  subtopology_id string 0-1
-  partition int32 0-1
-  offset int64 0-1
-StreamsGroupHeartbeatRequest
-  group_id string 0-1
-  member_id string 0-1
-  member_epoch int32 0-1
-  endpoint_information_epoch int32 0-1
-  instance_id string? 0-1
-  rack_id string? 0-1
-  rebalance_timeout_ms timedelta_i32 0-1
-  topology Topology? 0-1
-  active_tasks [StreamsGroupHeartbeatRequestTaskIds]? 0-1
-  standby_tasks [StreamsGroupHeartbeatRequestTaskIds]? 0-1
-  warmup_tasks [StreamsGroupHeartbeatRequestTaskIds]? 0-1
-  process_id string? 0-1
-  user_endpoint StreamsGroupHeartbeatRequestEndpoint? 0-1
-  client_tags [KeyValue]? 0-1
-  task_offsets [TaskOffset]? 0-1
-  task_end_offsets [TaskOffset]? 0-1
-  shutdown_application bool 0-1
-Status
-  status_code int8 0-1
-  status_detail string 0-1
-StreamsGroupHeartbeatResponseTaskIds
-  subtopology_id string 0-1
-  partitions [int32] 0-1
-StreamsGroupHeartbeatResponseEndpoint
-  host string 0-1
-  port uint16 0-1
-TopicPartition
-  topic string 0-1
-  partitions [int32] 0-1
-EndpointToPartitions
-  user_endpoint StreamsGroupHeartbeatResponseEndpoint 0-1
-  active_partitions [TopicPartition] 0-1
-  standby_partitions [TopicPartition] 0-1
-StreamsGroupHeartbeatResponse
-  throttle_time_ms timedelta_i32 0-1
-  error_code error_code 0-1
-  error_message string? 0-1
-  member_id string 0-1
-  member_epoch int32 0-1
-  heartbeat_interval_ms timedelta_i32 0-1
-  acceptable_recovery_lag int32 0
-  task_offset_interval_ms timedelta_i32 0-1
-  acceptable_recovery_lag int64 1
-  status [Status]? 0-1
-  active_tasks [StreamsGroupHeartbeatResponseTaskIds]? 0-1
-  standby_tasks [StreamsGroupHeartbeatResponseTaskIds]? 0-1
-  warmup_tasks [StreamsGroupHeartbeatResponseTaskIds]? 0-1
-  topology_description_required bool 1
-  endpoint_information_epoch int32 0-1
-  partitions_by_user_endpoint [EndpointToPartitions]? 0-1
-"""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int32, Millis32
 from ottla.errors import ErrorCode
 
 
@@ -14,7 +15,7 @@ class TopologyDescriptionSubtopology(Struct, frozen=True, kw_only=True):
 
 class TopologyDescriptionNode(Struct, frozen=True, kw_only=True):
     name: str = ""
-    node_type: int = 0
+    node_type: Int8 = 0
     source_topics: tuple[str, ...] = ()
     sink_topic: str | None = None
     stores: tuple[str, ...] = ()
@@ -34,42 +35,15 @@ class TopologyDescription(Struct, frozen=True, kw_only=True):
 class StreamsGroupTopologyDescriptionUpdateRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     member_id: str = ""
-    topology_epoch: int = 0
+    topology_epoch: Int32 = 0
     topology_description: TopologyDescription = TopologyDescription()
 
 
 class StreamsGroupTopologyDescriptionUpdateResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-TopologyDescriptionSubtopology
-  subtopology_id string 0
-  nodes [TopologyDescriptionNode] 0
-TopologyDescriptionNode
-  name string 0
-  node_type int8 0
-  source_topics [string] 0
-  sink_topic string? 0
-  stores [string] 0
-  successors [string] 0
-TopologyDescriptionGlobalStore
-  source TopologyDescriptionNode 0
-  processor TopologyDescriptionNode 0
-TopologyDescription
-  subtopologies [TopologyDescriptionSubtopology] 0
-  global_stores [TopologyDescriptionGlobalStore] 0
-StreamsGroupTopologyDescriptionUpdateRequest
-  group_id string 0
-  member_id string 0
-  topology_epoch int32 0
-  topology_description TopologyDescription 0
-StreamsGroupTopologyDescriptionUpdateResponse
-  throttle_time_ms timedelta_i32 0
-  error_code error_code 0
-  error_message string? 0
-"""

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
@@ -14,40 +17,21 @@ class SyncGroupRequestAssignment(Struct, frozen=True, kw_only=True):
 
 class SyncGroupRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
-    generation_id: int = 0
+    generation_id: Int32 = 0
     member_id: str = ""
+    group_instance_id: Annotated[str | None, Wire(since=3)] = None
+    protocol_type: Annotated[str | None, Wire(since=5)] = None
+    protocol_name: Annotated[str | None, Wire(since=5)] = None
     assignments: tuple[SyncGroupRequestAssignment, ...] = ()
-    group_instance_id: str | None = None
-    protocol_type: str | None = None
-    protocol_name: str | None = None
 
 
 class SyncGroupResponse(Struct, frozen=True, kw_only=True):
+    throttle_time_ms: Annotated[Millis32, Wire(since=1)] = 0
     error_code: ErrorCode = ErrorCode.NONE
+    protocol_type: Annotated[str | None, Wire(since=5)] = None
+    protocol_name: Annotated[str | None, Wire(since=5)] = None
     assignment: bytes = b""
-    throttle_time_ms: int = 0
-    protocol_type: str | None = None
-    protocol_name: str | None = None
 
 
 REQUEST_FLEXIBLE_FROM = 4
 RESPONSE_FLEXIBLE_FROM = 4
-SCHEMA = """\
-SyncGroupRequestAssignment
-  member_id string 0-5
-  assignment bytes 0-5
-SyncGroupRequest
-  group_id string 0-5
-  generation_id int32 0-5
-  member_id string 0-5
-  group_instance_id string? 3-5
-  protocol_type string? 5
-  protocol_name string? 5
-  assignments [SyncGroupRequestAssignment] 0-5
-SyncGroupResponse
-  throttle_time_ms timedelta_i32 1-5
-  error_code error_code 0-5
-  protocol_type string? 5
-  protocol_name string? 5
-  assignment bytes 0-5
-"""

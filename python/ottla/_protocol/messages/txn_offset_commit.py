@@ -3,81 +3,53 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int16, Int32, Int64, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class TxnOffsetCommitRequestPartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
-    committed_offset: int = 0
+    partition_index: Int32 = 0
+    committed_offset: Int64 = 0
+    committed_leader_epoch: Annotated[Int32, Wire(since=2)] = -1
     committed_metadata: str | None = None
-    committed_leader_epoch: int = -1
 
 
 class TxnOffsetCommitRequestTopic(Struct, frozen=True, kw_only=True):
-    name: str = ""
+    name: Annotated[str, Wire(until=5)] = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=6)] = None
     partitions: tuple[TxnOffsetCommitRequestPartition, ...] = ()
-    topic_id: uuid.UUID | None = None
 
 
 class TxnOffsetCommitRequest(Struct, frozen=True, kw_only=True):
     transactional_id: str = ""
     group_id: str = ""
-    producer_id: int = 0
-    producer_epoch: int = 0
+    producer_id: Int64 = 0
+    producer_epoch: Int16 = 0
+    generation_id: Annotated[Int32, Wire(since=3)] = -1
+    member_id: Annotated[str, Wire(since=3)] = ""
+    group_instance_id: Annotated[str | None, Wire(since=3)] = None
     topics: tuple[TxnOffsetCommitRequestTopic, ...] = ()
-    generation_id: int = -1
-    member_id: str = ""
-    group_instance_id: str | None = None
 
 
 class TxnOffsetCommitResponsePartition(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
 class TxnOffsetCommitResponseTopic(Struct, frozen=True, kw_only=True):
-    name: str = ""
+    name: Annotated[str, Wire(until=5)] = ""
+    topic_id: Annotated[uuid.UUID | None, Wire(since=6)] = None
     partitions: tuple[TxnOffsetCommitResponsePartition, ...] = ()
-    topic_id: uuid.UUID | None = None
 
 
 class TxnOffsetCommitResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     topics: tuple[TxnOffsetCommitResponseTopic, ...] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 3
 RESPONSE_FLEXIBLE_FROM = 3
-SCHEMA = """\
-TxnOffsetCommitRequestPartition
-  partition_index int32 0-6
-  committed_offset int64 0-6
-  committed_leader_epoch int32 2-6
-  committed_metadata string? 0-6
-TxnOffsetCommitRequestTopic
-  name string 0-5
-  topic_id uuid 6
-  partitions [TxnOffsetCommitRequestPartition] 0-6
-TxnOffsetCommitRequest
-  transactional_id string 0-6
-  group_id string 0-6
-  producer_id int64 0-6
-  producer_epoch int16 0-6
-  generation_id int32 3-6
-  member_id string 3-6
-  group_instance_id string? 3-6
-  topics [TxnOffsetCommitRequestTopic] 0-6
-TxnOffsetCommitResponsePartition
-  partition_index int32 0-6
-  error_code error_code 0-6
-TxnOffsetCommitResponseTopic
-  name string 0-5
-  topic_id uuid 6
-  partitions [TxnOffsetCommitResponsePartition] 0-6
-TxnOffsetCommitResponse
-  throttle_time_ms timedelta_i32 0-6
-  topics [TxnOffsetCommitResponseTopic] 0-6
-"""

@@ -4,26 +4,19 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int32, Millis32
 from ottla.errors import ErrorCode
 
 
 class UnregisterBrokerRequest(Struct, frozen=True, kw_only=True):
-    broker_id: int = 0
+    broker_id: Int32 = 0
 
 
 class UnregisterBrokerResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-UnregisterBrokerRequest
-  broker_id int32 0
-UnregisterBrokerResponse
-  throttle_time_ms timedelta_i32 0
-  error_code error_code 0
-  error_message string? 0
-"""

@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int16, Millis32, Wire
 from ottla.errors import ErrorCode
 
 
 class FeatureUpdateKey(Struct, frozen=True, kw_only=True):
     feature: str = ""
-    max_version_level: int = 0
-    allow_downgrade: bool = False
-    upgrade_type: int = 1
+    max_version_level: Int16 = 0
+    allow_downgrade: Annotated[bool, Wire(until=0)] = False
+    upgrade_type: Annotated[Int8, Wire(since=1)] = 1
 
 
 class UpdateFeaturesRequest(Struct, frozen=True, kw_only=True):
-    timeout_ms: int = 60000
+    timeout_ms: Millis32 = 60000
     feature_updates: tuple[FeatureUpdateKey, ...] = ()
-    validate_only: bool = False
+    validate_only: Annotated[bool, Wire(since=1)] = False
 
 
 class UpdatableFeatureResult(Struct, frozen=True, kw_only=True):
@@ -27,31 +30,11 @@ class UpdatableFeatureResult(Struct, frozen=True, kw_only=True):
 
 
 class UpdateFeaturesResponse(Struct, frozen=True, kw_only=True):
-    throttle_time_ms: int = 0
+    throttle_time_ms: Millis32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    results: tuple[UpdatableFeatureResult, ...] = ()
+    results: Annotated[tuple[UpdatableFeatureResult, ...], Wire(until=1)] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-FeatureUpdateKey
-  feature string 0-2
-  max_version_level int16 0-2
-  allow_downgrade bool 0
-  upgrade_type int8 1-2
-UpdateFeaturesRequest
-  timeout_ms timedelta_i32 0-2
-  feature_updates [FeatureUpdateKey] 0-2
-  validate_only bool 1-2
-UpdatableFeatureResult
-  feature string 0-1
-  error_code error_code 0-1
-  error_message string? 0-1
-UpdateFeaturesResponse
-  throttle_time_ms timedelta_i32 0-2
-  error_code error_code 0-2
-  error_message string? 0-2
-  results [UpdatableFeatureResult] 0-1
-"""

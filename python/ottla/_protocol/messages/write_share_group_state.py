@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 import uuid
+from typing import Annotated
 
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int16, Int32, Int64, Wire
 from ottla.errors import ErrorCode
 
 
 class StateBatch(Struct, frozen=True, kw_only=True):
-    first_offset: int = 0
-    last_offset: int = 0
-    delivery_state: int = 0
-    delivery_count: int = 0
+    first_offset: Int64 = 0
+    last_offset: Int64 = 0
+    delivery_state: Int8 = 0
+    delivery_count: Int16 = 0
 
 
 class PartitionData(Struct, frozen=True, kw_only=True):
-    partition: int = 0
-    state_epoch: int = 0
-    leader_epoch: int = 0
-    start_offset: int = 0
+    partition: Int32 = 0
+    state_epoch: Int32 = 0
+    leader_epoch: Int32 = 0
+    start_offset: Int64 = 0
+    delivery_complete_count: Annotated[Int32, Wire(since=1)] = -1
     state_batches: tuple[StateBatch, ...] = ()
-    delivery_complete_count: int = -1
 
 
 class WriteStateData(Struct, frozen=True, kw_only=True):
@@ -36,7 +38,7 @@ class WriteShareGroupStateRequest(Struct, frozen=True, kw_only=True):
 
 
 class PartitionResult(Struct, frozen=True, kw_only=True):
-    partition: int = 0
+    partition: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
@@ -52,32 +54,3 @@ class WriteShareGroupStateResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 0
 RESPONSE_FLEXIBLE_FROM = 0
-SCHEMA = """\
-StateBatch
-  first_offset int64 0-1
-  last_offset int64 0-1
-  delivery_state int8 0-1
-  delivery_count int16 0-1
-PartitionData
-  partition int32 0-1
-  state_epoch int32 0-1
-  leader_epoch int32 0-1
-  start_offset int64 0-1
-  delivery_complete_count int32 1
-  state_batches [StateBatch] 0-1
-WriteStateData
-  topic_id uuid 0-1
-  partitions [PartitionData] 0-1
-WriteShareGroupStateRequest
-  group_id string 0-1
-  topics [WriteStateData] 0-1
-PartitionResult
-  partition int32 0-1
-  error_code error_code 0-1
-  error_message string? 0-1
-WriteStateResult
-  topic_id uuid 0-1
-  partitions [PartitionResult] 0-1
-WriteShareGroupStateResponse
-  results [WriteStateResult] 0-1
-"""

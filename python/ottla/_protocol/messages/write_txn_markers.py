@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from ottla._protocol.schema import Int8, Int16, Int32, Int64, Wire
 from ottla.errors import ErrorCode
 
 
 class WritableTxnMarkerTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
-    partition_indexes: tuple[int, ...] = ()
+    partition_indexes: tuple[Int32, ...] = ()
 
 
 class WritableTxnMarker(Struct, frozen=True, kw_only=True):
-    producer_id: int = 0
-    producer_epoch: int = 0
+    producer_id: Int64 = 0
+    producer_epoch: Int16 = 0
     transaction_result: bool = False
     topics: tuple[WritableTxnMarkerTopic, ...] = ()
-    coordinator_epoch: int = 0
-    transaction_version: int = 0
+    coordinator_epoch: Int32 = 0
+    transaction_version: Annotated[Int8, Wire(since=2)] = 0
 
 
 class WriteTxnMarkersRequest(Struct, frozen=True, kw_only=True):
@@ -26,7 +29,7 @@ class WriteTxnMarkersRequest(Struct, frozen=True, kw_only=True):
 
 
 class WritableTxnMarkerPartitionResult(Struct, frozen=True, kw_only=True):
-    partition_index: int = 0
+    partition_index: Int32 = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
@@ -36,7 +39,7 @@ class WritableTxnMarkerTopicResult(Struct, frozen=True, kw_only=True):
 
 
 class WritableTxnMarkerResult(Struct, frozen=True, kw_only=True):
-    producer_id: int = 0
+    producer_id: Int64 = 0
     topics: tuple[WritableTxnMarkerTopicResult, ...] = ()
 
 
@@ -46,28 +49,3 @@ class WriteTxnMarkersResponse(Struct, frozen=True, kw_only=True):
 
 REQUEST_FLEXIBLE_FROM = 1
 RESPONSE_FLEXIBLE_FROM = 1
-SCHEMA = """\
-WritableTxnMarkerTopic
-  name string 1-2
-  partition_indexes [int32] 1-2
-WritableTxnMarker
-  producer_id int64 1-2
-  producer_epoch int16 1-2
-  transaction_result bool 1-2
-  topics [WritableTxnMarkerTopic] 1-2
-  coordinator_epoch int32 1-2
-  transaction_version int8 2
-WriteTxnMarkersRequest
-  markers [WritableTxnMarker] 1-2
-WritableTxnMarkerPartitionResult
-  partition_index int32 1-2
-  error_code error_code 1-2
-WritableTxnMarkerTopicResult
-  name string 1-2
-  partitions [WritableTxnMarkerPartitionResult] 1-2
-WritableTxnMarkerResult
-  producer_id int64 1-2
-  topics [WritableTxnMarkerTopicResult] 1-2
-WriteTxnMarkersResponse
-  markers [WritableTxnMarkerResult] 1-2
-"""

@@ -90,7 +90,7 @@ class StreamsHeartbeats(ModernHeartbeats[StreamsGroup, StreamsMember, StreamsGro
     def _bare_response(self, caller: Caller, **fields: Any) -> StreamsGroupHeartbeatResponse:
         omitted = ("status", "active_tasks", "standby_tasks", "warmup_tasks", "partitions_by_user_endpoint")
         fields |= dict.fromkeys(omitted)
-        return StreamsGroupHeartbeatResponse(acceptable_recovery_lag=-1 if caller.api_version else 0, **fields)
+        return StreamsGroupHeartbeatResponse(acceptable_recovery_lag=-1, **fields)
 
     def _session_timeout_ms(self, group_id: str, member: StreamsMember) -> int:
         return self._rebalancing.config.streams_group(group_id).session_timeout_ms
@@ -155,6 +155,7 @@ class StreamsHeartbeats(ModernHeartbeats[StreamsGroup, StreamsMember, StreamsGro
             member_epoch=new.member_epoch,
             heartbeat_interval_ms=config.streams_group(group.group_id).heartbeat_interval_ms,
             acceptable_recovery_lag=config.streams_acceptable_recovery_lag,
+            acceptable_recovery_lag_legacy=config.streams_acceptable_recovery_lag,
             task_offset_interval_ms=config.streams_task_offset_interval_ms,
             status=_statuses(group, metadata.topology_epoch, topology.epoch, configured) or None,
             active_tasks=task_ids(new.active, wire.StreamsGroupHeartbeatResponseTaskIds) if with_tasks else None,
