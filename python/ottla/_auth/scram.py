@@ -123,7 +123,8 @@ class ScramServer:
         self.is_token = extensions.get("tokenauth", "").lower() == "true"
         self._credential = self._lookup(self.name, self.is_token)
         self._nonce = found["nonce"] + self._nonce
-        self._nonces = (self._nonce, found["nonce"] + self._nonce)  # librdkafka before 2.6.1 repeats its own part
+        # librdkafka before 2.6.1 sends the client nonce twice in its final message, so accept both forms.
+        self._nonces = (self._nonce, found["nonce"] + self._nonce)
         salt = base64.b64encode(self._credential.salt).decode()
         response = f"r={self._nonce},s={salt},i={self._credential.iterations}"
         self._gs2 = found["gs2"]

@@ -10,8 +10,11 @@ if TYPE_CHECKING:
     from urllib.request import Request
 
 UNWANTED_CHECKS = ssl.VERIFY_X509_STRICT
-"""On by default since Python 3.13. They reject a CA without a key usage extension, such as `openssl req -x509` creates.
-The brokers, librdkafka and Java accept that CA."""
+"""Strict X.509 checks, which Python enables by default since 3.13.
+
+They reject a CA without a key usage extension, such as one created by `openssl req -x509`. The brokers, librdkafka and
+Java accept such a CA.
+"""
 
 
 def client_context(

@@ -48,7 +48,7 @@ def fill_in(
             provider = providers.get(name)
             if provider is None:
                 if name not in _BY_NAME:
-                    return found[0]  # it may be meant for a plugin
+                    return found[0]  # unknown provider: leave the placeholder, which a plugin may resolve
                 raise InvalidPlaceholder(f"{key} has {found[0]}, but {PROVIDERS} does not name {name}")
             try:
                 provided = provider(path, wanted)

@@ -44,7 +44,8 @@ def request(
         ConnectionError: No response arrived, or the URL is invalid.
     """
     if direct and url.startswith("http:"):
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # never used: skip loading the system's CAs
+        # Plain HTTP never uses the context. An empty one avoids loading the system's CAs.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         proxy = None if direct else _proxy_for(httpx.URL(url))
         with blocking_client(context, proxy=proxy, trust_env=False, timeout=timeout_s) as client:

@@ -65,7 +65,10 @@ class DataPlane(ReplicatedPlane):
         """For tests: pause or resume the thread, keeping all connections open. Non-blocking."""
 
     def set_ahead(self, advances: list[tuple[int, int]]) -> None:
-        """For tests: run ahead of the host clock by `MovableClock.advances`, and shift records. Non-blocking."""
+        """For tests: move the data plane's clocks ahead of the host's by `MovableClock.advances`. Non-blocking.
+
+        Record timestamps are shifted to match.
+        """
 
     def step(self, now_ms: int, wall_ms: int) -> None:
         """Do pending work for about a millisecond. Raises `OSError` if the network thread is running."""
@@ -142,7 +145,7 @@ class DataPlane(ReplicatedPlane):
         """Send a response: header and body without the size prefix, or None if there is no response. Non-blocking."""
 
     def refuse(self, session_id: int, reason: str) -> None:
-        """Close the connection once the responses before the request that Python is handling are sent. Non-blocking."""
+        """Reject the request that Python is handling: send the earlier responses, then disconnect. Non-blocking."""
 
     def mute(self, session_id: int, until_ms: int) -> None:
         """Start no further requests of this client before `until_ms` (monotonic). Non-blocking."""
@@ -208,7 +211,10 @@ class DataPlane(ReplicatedPlane):
         """
 
     def verify_transactions(self, *, verifies: bool) -> None:
-        """Set whether older clients are verified too (`transaction.partition.verification.enable`). Non-blocking."""
+        """Set whether transactional writes of older clients need verification. Non-blocking.
+
+        This is `transaction.partition.verification.enable`.
+        """
 
     def verified(self, session_id: int, request_id: int, refused: Sequence[tuple[str, int, int, str | None]]) -> None:
         """Resume a Produce request after the transaction coordinator has verified it. Non-blocking.

@@ -140,7 +140,10 @@ class RecordAccumulator:
         """
 
     def reset_sequences(self, pending: PendingBatch, *, is_refused: bool) -> bool:
-        """Clear a batch's sequence numbers; return False if it had none. If `is_refused`, they are reused."""
+        """Clear a batch's sequence numbers, and return whether it had any.
+
+        Set `is_refused` if the broker definitely did not write the batch. The next batch then reuses the numbers.
+        """
 
     def lend(self, node_id: int, socket: int, prefix: bytes) -> None:
         """Let `append` write small ready batches directly to a socket, one at a time. Keep it open until `reclaim`.

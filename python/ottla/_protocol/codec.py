@@ -33,7 +33,7 @@ __all__ = [
 ]
 
 REQUEST_ITEMS_MAX: Final = 100_000
-"""Limit on the array items and unknown tagged fields of one request: ten times the size of a large cluster."""
+"""Maximum array items and unknown tagged fields in one request: ten times what a large cluster needs."""
 
 
 @functools.cache
@@ -65,7 +65,11 @@ def _check(api: ApiKey, version: int) -> None:
 def decode_request(api: ApiKey, version: int, body: bytes) -> Any:
     """Decode a request body (header excluded); bytes after it are ignored, as Kafka does.
 
-    Raises: MalformedMessage, UnsupportedVersion. Never takes more memory than a small multiple of the body's size.
+    Never takes more memory than a small multiple of the body's size.
+
+    Raises:
+        MalformedMessage: The body is invalid.
+        UnsupportedVersion: The API version is unknown.
     """
     return _codec(api, version, "request").decode(body)
 
@@ -83,7 +87,9 @@ def response_decoder(api: ApiKey, version: int) -> Callable[[memoryview], Any]:
 def decode_response(api: ApiKey, version: int, body: bytes) -> Any:
     """Decode a response body (header excluded). Unknown error codes become UNKNOWN_SERVER_ERROR.
 
-    Raises: MalformedMessage, UnsupportedVersion.
+    Raises:
+        MalformedMessage: The body is invalid.
+        UnsupportedVersion: The API version is unknown.
     """
     return _codec(api, version, "response").decode(body)
 

@@ -96,7 +96,7 @@ def _wire_order(spec: ClassSpec) -> list[str]:
 
 
 def _declaration(spec: ClassSpec, name: str) -> str:
-    """Return the source line of a field. `Wire` states only what differs from its class and its type."""
+    """Return the source line that declares a field. Its `Wire` annotation has only the non-default options."""
     versions: dict[WireField, list[int]] = {}
     for version, fields in spec.wire.items():
         for each in fields:

@@ -114,7 +114,8 @@ class Registry:
             problem = f"responded to {method} {path} with {status}: {text}"
             if status == 409:
                 problem += "; to allow this change, set the subject's compatibility with PUT /config/SUBJECT"
-            if status in (404, 409, 422) and "error_code" in text:  # without it, the response may be a proxy's
+            # A response without "error_code" may come from a proxy instead of the registry.
+            if status in (404, 409, 422) and "error_code" in text:
                 raise ValueError(f"the schema registry at {url} {problem}")
             if status < 500:
                 raise RequestRejected(f"the schema registry at {url} {problem}", status)

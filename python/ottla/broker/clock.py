@@ -31,7 +31,7 @@ class MovableClock(trio.abc.Clock):
     def __init__(self) -> None:
         self.ahead_ms = 0
         self.advances: list[tuple[int, int]] = []
-        """(host's Unix ms from which it applies, `ahead_ms`) for each advance, oldest first."""
+        """For each advance, oldest first: the host's Unix time (ms) at which it took effect, and the new `ahead_ms`."""
         self._moved = trio.Event()
         self._resting: set[trio.lowlevel.Task] = set()
         self._running: set[trio.lowlevel.Task] = set()
@@ -99,7 +99,7 @@ def _ahead_ms() -> int:
 
 
 def subscribe_to_clock(on_moved: Callable[[list[tuple[int, int]]], None]) -> None:
-    """Register a callback that receives this broker's clock offsets, for a component with separate clocks."""
+    """Call `on_moved` with `MovableClock.advances` now and after each advance. Do nothing without such a clock."""
     clock = _movable.get()
     if clock is not None:
         clock.on_moved = on_moved

@@ -78,7 +78,8 @@ def settings_of(
         settings["listeners"] = _listeners(settings, host, port)
     if controller_port is None and (host or (not is_broker and "listeners" not in settings)):
         own = [e for e in _parsed(settings) if e.name in _controller_names(settings)]
-        if not own and not is_broker:  # `roles.membership` gives a combined node's controller the client host
+        # On a combined node, `roles.membership` binds the controller listener to the client listener's host.
+        if not own and not is_broker:
             controller_port = _voter_port(settings)
         elif len(own) == 1 and own[0].name == _controller_names(settings)[0] and own[0].host in ("0.0.0.0", "::"):
             controller_port = own[0].port
@@ -129,7 +130,10 @@ def _parsed(settings: Mapping[str, str]) -> list[Endpoint]:
 
 
 def _listeners(settings: Mapping[str, str], host: str | None, port: int | None) -> str:
-    """Return the configured listeners, with the first client listener moved. It keeps its name, and so its protocol."""
+    """Return the configured listeners, with `host` and `port` applied to the first client listener.
+
+    That listener keeps its name, and therefore its security protocol.
+    """
     listeners = _parsed(settings)
     controller_names = _controller_names(settings)
     at = next((i for i, listener in enumerate(listeners) if listener.name not in controller_names), len(listeners))

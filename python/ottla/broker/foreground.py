@@ -48,7 +48,7 @@ _EXPLAINED: Final = (
 GC_THRESHOLDS: Final = (2_000, 20, 20)
 """Thresholds for `gc.set_threshold`. A young collection takes tenths of a millisecond, and cycles are rare."""
 STARTING_S: Final = 1.0
-"""How long a shutdown waits for a startup in progress. Most finish in time, and then shut down normally."""
+"""How long a shutdown waits for a startup in progress. Most startups finish in time, allowing a clean shutdown."""
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 DUPLICATE_SIGNAL_S: Final = 1.0
 """A SIGINT this soon after the first signal is treated as a forwarded duplicate, not as a second Ctrl-C."""

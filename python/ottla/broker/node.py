@@ -76,7 +76,7 @@ if TYPE_CHECKING:
 log = EventLog("server")
 
 CLUSTER_DEFAULTS: Final = {"broker.heartbeat.interval.ms": "500", "broker.session.timeout.ms": "2500"}
-"""An unresponsive broker blocks its clients until it is fenced. Kafka's defaults are 2 and 9 seconds."""
+"""Shorter than Kafka's defaults (2 s and 9 s), because an unresponsive broker blocks its clients until it is fenced."""
 LOADING_TIMEOUT_S: Final = 1
 """How long startup waits for the coordinators to load before it accepts clients."""
 LEAVING_S: Final = 10.0
@@ -152,7 +152,7 @@ class BrokerServer:
         )
         request_batch = RequestBatch()
 
-        # A feature uses only those above it. The `_on_...` methods carry events in the other direction.
+        # Each feature depends only on those created before it. The `_on_...` methods pass events to later features.
         self._metadata = Metadata(
             handlers,
             publisher,
@@ -274,7 +274,7 @@ class BrokerServer:
         services.start_soon(self._storage.assignments.run)
         services.start_soon(self._storage.moves.run)
 
-        # A client that finds its coordinator loading backs off, and most coordinators load at once.
+        # Wait briefly for the coordinators to load, or the first clients would get errors and back off.
         with trio.move_on_after(LOADING_TIMEOUT_S):
             for runtime in self._runtimes.values():
                 await runtime.wait_loaded()
@@ -291,7 +291,7 @@ class BrokerServer:
         """Accept clients on the listeners, by name. Handlers that need a task run in `requests`."""
 
         def start_task(handle: Any, *arguments: object) -> None:
-            if not requests.cancel_scope.cancel_called:  # else the nursery is about to close
+            if not requests.cancel_scope.cancel_called:  # a cancelled nursery is about to close
                 requests.start_soon(handle, *arguments)
 
         listeners = self._security.start(services, sockets, tls, self._connections, self._metrics)
@@ -483,7 +483,7 @@ class Server:
         )
         dirs = await in_thread(open_dirs)
         if member.is_broker and metadata_dir in log_dirs:
-            lock.close()  # the data plane acquires it next
+            lock.close()  # the data plane takes the lock next
         return node, dirs
 
     @contextlib.asynccontextmanager
@@ -502,8 +502,8 @@ class Server:
                 await close_plane(plane, tuple(dirs.directory_ids))
                 controller.last_registration.end()
             log_warnings(plane)
-            self.plane = None  # the directories stay locked while a reference to it exists
-            self.handlers = Handlers()  # the handlers hold such a reference
+            self.plane = None  # the directories stay locked while the data plane is referenced
+            self.handlers = Handlers()  # the handlers also reference the data plane
 
     async def _wait_for_stop(
         self, dirs: DataDirs, listeners: Mapping[str, Endpoint], http: Endpoint | None, status: trio.TaskStatus[Ready]

@@ -19,7 +19,7 @@ from ottla.broker.config.topic import DESCRIBED_TOPIC_KEYS, TOPIC_KEYS
 
 _NOTHING: Final[Mapping[str, str]] = {}
 AUTHORIZER_KEYS: Final = frozenset({"super.users", "allow.everyone.if.no.acl.found"})
-"""The keys of Kafka's authorizer. They have no definitions."""
+"""The keys of Kafka's authorizer, which have no `ConfigKey` definition."""
 
 
 class ConfigSource(IntEnum):

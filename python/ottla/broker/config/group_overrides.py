@@ -8,13 +8,13 @@ from typing import Final
 from ottla.broker.config import BrokerConfig
 
 GROUP_RESOURCE: Final = 32
-"""The type of a group's configuration."""
+"""The config resource type of a group."""
 
 
 def group_settings(
     config: BrokerConfig, keys: Mapping[str, tuple[str, str, str]], texts: Mapping[str, str]
 ) -> dict[str, int]:
-    """A group's settings by field. The bounds may have been moved since they were set: they count."""
+    """Return a group's settings by field name. Overrides are clamped to the broker's current bounds."""
     fields = {}
     for field, (key, low, high) in keys.items():
         text = texts.get(key.removeprefix("group."))

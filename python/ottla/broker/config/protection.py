@@ -18,7 +18,7 @@ _MISSING: Final[Mapping[str, str]] = {
     "alter.config.policy.class.name": "policies",
     "remote.log.storage.system.enable": "tiered storage",
 }
-"""The unsupported feature that each key requires, unless it has its default value."""
+"""Keys that must keep their default value, each with the unsupported feature that another value would need."""
 AUTHORIZER: Final = "authorizer.class.name"
 STANDARD_AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 """Kafka's built-in authorizer. Its rules are in `ottla.broker.security.core.authorizer`."""

@@ -142,7 +142,8 @@ def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
         if len(voters) == 1 and is_broker:
             return None
         first = next(iter(parse_endpoints(config.text("listeners") or "")), None)
-        address = first.host if first else "127.0.0.1"  # no wider than the client listener
+        # Bind to the client listener's host, so that the controller is not exposed on more interfaces.
+        address = first.host if first else "127.0.0.1"
         listener = Endpoint(name=names[0] if names else "CONTROLLER", host=address, port=voters[node_id][1])
     controller_security(config)
     if not is_controller or listener is None:

@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 log = EventLog("cluster")
 
 TICK_MS: Final = 250
-"""Ticks and heartbeats dominate an idle node's CPU use. A killed leader is detected without them."""
+"""The Raft tick interval. Ticks dominate an idle node's CPU use, and are not needed to detect a killed leader."""
 HEARTBEAT_TICKS: Final = 1
 ELECTION_TICKS: Final = 4
 CAMPAIGN_PAUSE_S: Final = 0.1
@@ -318,7 +318,8 @@ class ClusterNode:
             KafkaError: The request failed.
         """
         if isinstance(request, BrokerHeartbeatRequest) and self._runtime and self._runtime.quorum.is_stalled:
-            # This broker would not learn of partitions assigned to it, so let the controller fence it.
+            # A broker with a stalled metadata log cannot learn of new assignments. Fail its heartbeat, so that the
+            # controller fences it.
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The metadata log of this node cannot be written.")
         response, offset = await self._link.ask(request)
         if offset >= 0:
@@ -448,7 +449,8 @@ class ClusterNode:
                 if self._leader.node_id >= 0:
                     return
                 before, epoch = epoch, self._runtime.quorum_status().epoch
-                if epoch == before:  # else an election is in progress, and another candidate would split the vote
+                # A changed epoch means that an election is in progress. Another candidate would split the vote.
+                if epoch == before:
                     self._runtime.quorum.campaign()
                 pause_s = ELECTION_PAUSE_S + stagger_s
         except QuorumNotLeaderError:

@@ -48,7 +48,7 @@ BATCH_BYTES_MAX: Final = 8 << 20
 SNAPSHOT_RECORDS_PER_SLICE: Final = 256
 """Records to encode for a snapshot before yielding to other tasks."""
 REPLAYED_BYTES_MIN: Final = 1 << 20
-"""This much log after a snapshot is always acceptable: startup replays it within a second."""
+"""Lower bound for the size-based snapshot threshold. Startup replays this many log bytes within a second."""
 
 
 class Voter(Struct, frozen=True, kw_only=True):
@@ -481,7 +481,7 @@ class QuorumRuntime:
             self._listener.on_resigned(event[1])
 
     def _set_snapshot_threshold(self, snapshot: Sequence[bytes]) -> None:
-        """Schedule the next snapshot for when the log after this one has grown to twice its size."""
+        """Schedule the next snapshot for when the new log records take twice the size of `snapshot`."""
         replayed_bytes = max(REPLAYED_BYTES_MIN, 2 * sum(map(len, snapshot)))
         self._bytes_between_snapshots = min(self.settings.snapshot_bytes, replayed_bytes)
 

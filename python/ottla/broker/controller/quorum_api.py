@@ -24,7 +24,7 @@ class QuorumApi:
     controller: ControllerChannel
 
     async def handle_add_raft_voter(self, context: RequestContext, request: Any) -> Any:
-        """Forward the request. Kafka's controller ignores the timeout of UpdateFeatures too."""
+        """Forward the request to the controller. Its timeout is not enforced here, as for UpdateFeatures in Kafka."""
         return await self.controller.handle(request)
 
     handle_remove_raft_voter = handle_update_features = handle_unregister_broker = handle_add_raft_voter

@@ -376,8 +376,8 @@ class ControllerRuntime:
         )
         controller.features.connected = lambda: {i: h.features for i, h in self.voters.connected.items() if h.endpoints}
         if self._predecessor is not None:
-            # Count the election towards the old leader's broker session, or its clients would wait for both in
-            # sequence.
+            # Start the previous leader's broker session at its last message. Otherwise, its clients would wait for the
+            # election and then for a full session timeout.
             (node_id, heard_ms), self._predecessor = self._predecessor, None
             left_ms_min = 2 * self._config.integer("broker.heartbeat.interval.ms")
             controller.cluster.sessions.backdate(node_id, heard_ms=heard_ms, left_ms_min=left_ms_min)

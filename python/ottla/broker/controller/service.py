@@ -177,7 +177,8 @@ class ControllerService:
             refusal += ": correct log.dirs or controller.quorum.voters"
         elif hello.node_id == self._node_id or (others and incarnation != hello.incarnation_id):
             refusal = f"another node with id {hello.node_id} is running: give each node a unique node.id"
-            may_pass = hello.node_id != self._node_id  # it may have been killed a moment ago
+            # The other node with this id may have just been killed, so a retry can succeed.
+            may_pass = hello.node_id != self._node_id
         if refusal is not None:
             log.warning("node_rejected", peer=caller.peer, node=hello.node_id, reason=refusal)
         else:
@@ -227,7 +228,7 @@ class ControllerService:
             if current.get(broker.broker_id) != broker.incarnation_id:
                 return
             if self._is_connected(broker.broker_id):
-                return  # `_on_closed` probes again
+                return  # `_on_closed` starts a new probe if the connection closes
             if await refuses_connections(broker, self._broker_listener_name) and not self._is_connected(
                 broker.broker_id
             ):

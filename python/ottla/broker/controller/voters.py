@@ -137,7 +137,7 @@ class VoterControl:
             if request.cluster_id not in (None, cluster_id):
                 text = f"This is cluster {cluster_id}, not {request.cluster_id}."
                 raise KafkaError(ErrorCode.INCONSISTENT_CLUSTER_ID, text)
-            # Only a configured voter that has never run is removed without a directory id.
+            # The directory id may be omitted only for a configured voter that has never run.
             if request.voter_directory_id is None and Voter(node_id=request.voter_id) not in self._quorum.voters():
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"No directory id was given for node {request.voter_id}.")
             if self._own.directory_id is None:

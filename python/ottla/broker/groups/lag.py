@@ -142,7 +142,7 @@ class GroupLag:
         }
 
     async def _read_timestamps(self, wanted: set[Position]) -> dict[Position, int | None]:
-        """Read record timestamps. Positions unchanged since the last scrape come first, because they trigger alerts."""
+        """Read record timestamps. Offsets unchanged since the last scrape come first: stalled groups trigger alerts."""
         found: dict[Position, int | None] = {at: ms for at, ms in self._timestamps_ms.items() if at in wanted}
         missing = sorted(wanted - found.keys(), key=lambda position: position not in self._wanted_before)
         with trio.move_on_after(BUDGET_S):

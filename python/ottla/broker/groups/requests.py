@@ -18,7 +18,7 @@ GROUP_OPERATIONS: Final = sum(1 << bit for bit in (3, 6, 8, 10, 11))
 
 
 def caller_of(context: RequestContext, token: int, *, is_named: bool = False) -> Caller:
-    """Describe the client for the state machine. Generate a unique id unless the member has one (`is_named`)."""
+    """Build the `Caller` of a request. It gets a random unique id, unless the member has an id (`is_named`)."""
     unique_id = "" if is_named else _random_uuid()
     return Caller(
         token,
@@ -44,9 +44,10 @@ def write_to_group(
     *,
     is_named: bool = True,
 ) -> object | PendingReply:
-    """Run a write on the state machine of the group's partition, for a handler that has not waited yet.
+    """Run a write on the state machine of the group's partition, at the time `context.now`.
 
-    For `is_named`, see `caller_of`. For errors, see `CoordinatorRuntime.write_nowait`.
+    That time is current only until the handler first awaits. For `is_named`, see `caller_of`. For errors, see
+    `CoordinatorRuntime.write_nowait`.
     """
     return coordinator.runtime.write_nowait(
         coordinator.partition_for(group_id),

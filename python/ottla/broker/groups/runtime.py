@@ -45,7 +45,10 @@ if TYPE_CHECKING:
 
 log = EventLog("group_coordinator")
 NEWCOMERS_WAIT_MS: Final = 10
-"""Time to wait for new members to rejoin with their id. They need one round trip; a dead one delays the group once."""
+"""How long a group's first rebalance waits for new members to rejoin with their member id.
+
+That takes one round trip. A client that has died delays the group only once.
+"""
 TARGETS_QUIET_MS: Final = 2
 """Quiet period that batches members which start together. It delays the response to a single member by this much."""
 CODECS: Final = ("none", "gzip", "snappy", "lz4", "zstd")

@@ -17,7 +17,7 @@ class BrokerEndpoints:
     """This broker's advertised listeners, by name. Missing values default to the address the client connected to."""
 
     def of(self, broker_id: int, client: Connection, *, may_be_fenced: bool = False) -> tuple[str, int] | None:
-        """Return a broker's host and port on the client's listener; None if it is unknown, fenced or not on it."""
+        """Return a broker's address on the client's listener; None if it is unknown, fenced or lacks the listener."""
         if broker_id == self.metadata.node_id:
             endpoint = self.advertised.get(client.listener_name)
             host, port = client.local

@@ -30,7 +30,10 @@ PROBE_TIMEOUT_S: Final = 0.5
 PAUSE_S_MIN: Final = 0.5
 PAUSE_S_MAX: Final = 30.0
 PAUSE_FRACTION: Final = 0.125
-"""Delay between disconnections, as a fraction of the outage so far. A client may have refreshed before failover."""
+"""Delay between disconnections, as a fraction of the outage so far.
+
+Disconnections are repeated because a client may have refreshed its metadata before the new leaders were elected.
+"""
 
 
 async def watch_isolation(
@@ -51,9 +54,10 @@ async def watch_isolation(
 
 
 async def may_be_replaced(node_id: int, others: list[BrokerRegistration], peers: BrokerPeers) -> bool:
-    """Return whether another broker sees this one as fenced, or none responds although one may be running.
+    """Return whether other brokers may have taken over this broker's leaderships.
 
-    False if the controllers or all other brokers have simply exited. This broker then keeps serving its partitions.
+    True if another broker reports this one as fenced, or if none responds although one may be running. False if the
+    controllers or all other brokers have simply exited. This broker then keeps serving its partitions.
     """
     lists_this: list[bool] = []
     silent = {broker.broker_id for broker in others}

@@ -33,14 +33,14 @@ class LastRegistration:
     def __init__(self, directory: str | None) -> None:
         """Use the file in `directory`. Pass None for a single broker, which has no other replicas and needs no file."""
         self.has_opened_logs = False
-        """Shutdown syncs only open logs, and a killed run may have left unopened ones unsynced."""
+        """Whether this run opened the logs. If not, shutdown is unclean: a killed run's writes may be unsynced."""
         self._incarnation_ids: list[str] = []
         self._path = None if directory is None else Path(directory) / FILE
 
     def begin(
         self, incarnation_id: uuid.UUID, registered: BrokerRegistration | None, log_dirs: Sequence[LogDirInfo]
     ) -> int:
-        """Record a run before it registers. Return the epoch of `registered` if nothing was lost since, else -1.
+        """Record this run before it registers, and return the previous broker epoch, or -1 if records may be lost.
 
         Args:
             incarnation_id: The id of this run.
@@ -49,7 +49,8 @@ class LastRegistration:
         """
         self._incarnation_ids, previous_epoch = [str(incarnation_id)], -1
         if registered is not None and self._is_intact(registered, log_dirs):
-            self._incarnation_ids.append(str(registered.incarnation_id))  # this run may never register
+            # Keep the registered incarnation's id too, in case this run ends before it registers.
+            self._incarnation_ids.append(str(registered.incarnation_id))
             previous_epoch = registered.broker_epoch
         self._write(is_clean=False)
         return previous_epoch
@@ -78,7 +79,8 @@ class LastRegistration:
             return
         text = json.dumps({"incarnation_ids": self._incarnation_ids, "is_clean": is_clean, "boot_id": _boot_id()})
         temporary = self._path.with_suffix(".tmp")
-        with contextlib.suppress(OSError):  # without the file, the broker only has more to fetch after a restart
+        # Failure is safe: without the file, the next startup counts as unclean, and the broker only fetches more.
+        with contextlib.suppress(OSError):
             with temporary.open("w") as file:
                 file.write(text)
                 file.flush()

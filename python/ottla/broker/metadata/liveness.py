@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from ottla.broker.rpc.broker_peers import BrokerPeers
 
 HOLD_S: Final = 1.0
-"""How long responses are held for an unresponsive broker. After that, none are held until it has responded again."""
+"""Maximum time to delay Metadata responses for an unresponsive broker. They are not delayed again until it responds."""
 RETRY_S: Final = 0.01
 LISTED_S: Final = 3.0
 """How long a fenced broker counts as `just_fenced`."""
@@ -36,7 +36,10 @@ _LIBRDKAFKA: Final = re.compile("rdkafka|^confluent-kafka")
 _LIBRARY_VERSION: Final = re.compile(r"rdkafka-v?(\d{1,4})\.(\d{1,4})\.")
 _REPORT_LIBRARY_VERSION: Final = frozenset({"librdkafka", "confluent-kafka-go", "confluent-kafka-dotnet"})
 _DROPS_BROKERS_FROM: Final = (2, 10)
-"""The first librdkafka that removes brokers missing from a Metadata response. 2.16 still loses the new leader then."""
+"""The first librdkafka version that removes brokers missing from a Metadata response.
+
+It then also drops the partition's new leader. Version 2.16 still has this problem.
+"""
 
 
 def needs_fenced_brokers(software_name: str, software_version: str) -> bool:
@@ -64,7 +67,7 @@ class Liveness:
         self._silent: set[int] = set()
         self._pinging: set[int] = set()
         self._next: dict[int, trio.Event] = {}
-        """By broker, an event that the next ping sets. A ping already in flight may have succeeded before a crash."""
+        """By broker, an event that the next ping sets. The ping in flight does not count: it may predate a crash."""
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

@@ -168,7 +168,7 @@ class MetadataPublisher:
             follower(published)
 
     def on_applied(self, late: Sequence[trio.Event]) -> None:
-        """Release the callers of `wait_published` up to the published image, each after the `late` disk work."""
+        """Wake `wait_published` callers up to the published offset. They also wait for the disk work in `late`."""
         self._delayed = [held for held in self._delayed if not all(settled.is_set() for settled in held[2])]
         if late:
             self._delayed.append((self._published_offset + 1, self.image.offset, late))

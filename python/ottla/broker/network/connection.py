@@ -321,7 +321,7 @@ class Connection:
             answer: Response = None
             if request[1] in PARKING:
                 if self._is_closed:
-                    return  # the client has disconnected already, so the handler would wait and acquire records in vain
+                    return  # the client has disconnected, so do not wait or acquire records for it
                 with trio.CancelScope() as self._work:
                     answer = await self._dispatch(self, request)
                 self._work = None

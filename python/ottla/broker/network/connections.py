@@ -113,7 +113,8 @@ class Network:
     def _dispatch_events(self) -> None:
         moved, opened, requests, unverified, closed, refused = self._plane.take(REQUESTS_PER_ITERATION)
         with self._request_batch:
-            # The order matters: a request must see state at least as new as its client has seen, and must not be lost.
+            # Keep this order. A request must see all state that its client has seen, and must be handled before its
+            # connection's close event.
             for topic, partition, high_watermark in moved:
                 self._on_high_watermark(topic, partition, high_watermark)
             for session_id, listener_name, peer, local in opened:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Verdict(Protocol):
-    """The authorized part of a request (None: no part), and how to complete the handler's response to it."""
+    """The result of authorization: the allowed part of a request (or None), and a function to finish the response."""
 
     @property
     def request(self) -> Any: ...

@@ -113,7 +113,8 @@ class Dispatcher:
         except MalformedMessage as error:
             return self._malformed(error)
         handler = self._handlers[api]
-        if not iscoroutinefunction(handler) and api is not ApiKey.SASL_HANDSHAKE:  # `__call__` must see each
+        # SaslHandshake gets no synchronous route, because `__call__` must see every handshake.
+        if not iscoroutinefunction(handler) and api is not ApiKey.SASL_HANDSHAKE:
             self._sync_routes[key, version] = _SyncRoute(api, request_decoder(api, version), handler)
         context = RequestContext(self._access, connection, api, version, client_id, instant())
         started_ns = monotonic_ns()

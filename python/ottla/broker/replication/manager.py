@@ -79,7 +79,7 @@ class _Work:
     """Partitions to delete. The worker pops from the end, and an entry can be removed if it is needed again."""
     openings: Sequence[_Opening] = ()
     topics: set[tuple[str, bytes]] = field(default_factory=set)
-    """For late work: names and ids of the topics that it may still hold in the data plane."""
+    """Names and ids of the topics that this work may still have open in the data plane. Set only for late work."""
     steps: int = 0
     """Partitions processed so far. While this grows, the disk is slow but not stalled."""
     failed: list[_Opening] = field(default_factory=list)
@@ -87,7 +87,7 @@ class _Work:
     settled: trio.Event = field(default_factory=trio.Event)
     """Set when the outcome has been applied."""
     settles: list[_Work] = field(default_factory=list)
-    """Earlier late work that is complete only when this follow-up work is."""
+    """Earlier late work that counts as complete only after this work has completed."""
 
 
 class ReplicaManager:
@@ -205,7 +205,8 @@ class ReplicaManager:
             opened = [o for o in work.openings if self._is_served(o)]
             wanted = [o for o in opened if self._has_replica(o)]
             unwanted = [(o.topic, o.partition) for o in opened if o not in wanted]
-            unwanted = [at for at in unwanted if at not in self._busy]  # else other work deletes it
+            # Skip busy partitions: the work in progress on them deletes them.
+            unwanted = [at for at in unwanted if at not in self._busy]
             for opening in wanted:
                 self._catch_up(opening)
             self._update_unavailable()
@@ -309,7 +310,8 @@ class ReplicaManager:
                     continue
                 partition = self._plane.partition(topic.name, index)
                 if partition is not None and partition.topic_id == topic_id.bytes:
-                    with contextlib.suppress(KeyError, ValueError):  # it may have been queued for deletion
+                    # Cancel the partition's deletion, if one is queued.
+                    with contextlib.suppress(KeyError, ValueError):
                         self._busy[topic.name, index].deletions.remove((topic.name, index))
                     self._set_role(topic.name, index, role)
                     continue
@@ -474,7 +476,7 @@ class ReplicaManager:
             topic, index = work.deletions.pop()
             work.steps += 1
             try:
-                with contextlib.suppress(KeyError):  # late work has deleted it already
+                with contextlib.suppress(KeyError):  # work delayed by a stalled disk may have deleted it already
                     self._plane.delete_partition(topic, index, now_ms(), wall_ms())
             except (KafkaError, OSError) as error:
                 log.error("partition_not_deleted", topic=topic, partition=index, reason=str(error))

@@ -111,7 +111,9 @@ class IsrChanges:
             for result in topic.partitions:
                 proposed = partitions.get(result.partition_index)
                 if proposed is None or self._image().topic_ids.get(proposed[0]) != topic.topic_id:
-                    continue  # the epochs of a deleted topic would outrank those of a new one with its name
+                    # Ignore results for a deleted topic: its epochs could exceed those of a new topic with the same
+                    # name.
+                    continue
                 if not self._apply_response(proposed, result):
                     again.append(proposed)
         return again
@@ -126,7 +128,8 @@ class IsrChanges:
             log.info("isr_change_rejected", topic=topic, partition=index, reason=result.error_code.name)
             if result.error_code in _NOT_DONE:
                 self._plane.reject_isr_change(topic, index, partition_epoch)
-            # Otherwise an earlier attempt may have succeeded, and the metadata log will deliver the actual ISR.
+            # After any other error, an earlier attempt may have succeeded. The metadata log will deliver the actual
+            # ISR.
             return True
         self.changes += 1
         log.info("isr_changed", topic=topic, partition=index, isr=",".join(map(str, result.isr)))

@@ -102,7 +102,8 @@ class BrokerPeers:
             return await peer.request(api, message, timeout_s=timeout_s)
         except BaseException:
             if peer.connection is not None:
-                peer.connection.close("a request was cancelled or failed")  # it would block the next request
+                # An unfinished request would block the next request on this connection.
+                peer.connection.close("a request was cancelled or failed")
             raise
         finally:
             idle.append(peer)

@@ -31,7 +31,7 @@ class Caller:
         self.node_id = -1
         """The node id from the handshake, or -1 before it."""
         self.responded: trio.Event | None = None
-        """Set when the response to its latest Kafka protocol request is ready."""
+        """Set when the response to this caller's latest Kafka protocol request is ready."""
         self.close: Callable[[str], None] = frames.close
 
 
@@ -59,7 +59,7 @@ async def serve_nodes(
 
     async def handle(stream: trio.SocketStream) -> None:
         if not limiter.available_tokens:
-            return  # queued connections would exhaust the file descriptors
+            return  # close the connection: queueing it could exhaust the file descriptors
         _keep_alive(stream)
         async with limiter:
             await _serve_one(wrap(stream), serve, on_opened, on_closed)

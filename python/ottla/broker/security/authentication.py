@@ -103,7 +103,7 @@ class Authentication:
             salt=os.urandom(24), stored_key=b"", server_key=os.urandom(32), iterations=ITERATIONS_MIN
         )
         self._typical: dict[str, tuple[object, ScramCredential]] = {}
-        """By mechanism: the credentials last scanned, and the one whose parameters are imitated for unknown users."""
+        """A cache for `_typical_credential`. By mechanism: the credential records that it scanned, and its result."""
         self.threads = trio.CapacityLimiter(_KERBEROS_THREADS)
         self.metrics = metrics
         self.providers: dict[str, IdentityProvider] = {}
@@ -162,7 +162,10 @@ class Authentication:
         return (None, None) if login is None else (login.options.get("username"), login.options.get("password"))
 
     def _typical_credential(self, mechanism: str) -> ScramCredential:
-        """Return a credential with the most common parameters. All brokers pick the same, so their responses agree."""
+        """Return a credential with the most common parameters, as a template for the decoys of unknown users.
+
+        All brokers pick the same credential, so their responses agree.
+        """
         image = self.image()
         held = image.records_by_key(UserScramCredentialRecord)
         seen, typical = self._typical.get(mechanism, (None, self._decoy))
@@ -267,7 +270,7 @@ class SaslAuthenticator:
         try:
             if key == TOKEN and not self._has_headers:
                 token, _ = await self._on_token(connection, body)
-                # Kafka sends nothing after the last token of GSSAPI, and an empty frame after that of the others.
+                # After the last token, Kafka sends nothing for GSSAPI, and an empty frame for the other mechanisms.
                 return None if self.mechanism == GSSAPI and not token else token
             if self._server is not None:
                 return await self._authenticate(connection, key, version, correlation_id, body)

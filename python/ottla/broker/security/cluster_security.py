@@ -19,7 +19,10 @@ from ottla.broker.security.node_credentials import NodeCredentials
 
 
 class ClusterSecurity:
-    """The controller's listeners and the node's credentials. Each is None if unused; credentials also if plaintext."""
+    """The controller's listeners, and this node's credentials for connections to controllers and brokers.
+
+    Each is None if the node does not need it. Credentials are also None for a plaintext listener.
+    """
 
     def __init__(
         self, config: BrokerConfig, member: Membership, listening: Mapping[str, socket.socket], metrics: Metrics

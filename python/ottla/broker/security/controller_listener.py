@@ -86,7 +86,7 @@ class ControllerListeners:
         self._threads = trio.CapacityLimiter(HANDSHAKE_THREADS)
         self._sessions: dict[Caller, _Session] = {}
         self._unauthenticated: dict[Caller, int] = {}
-        """The connection times, oldest first."""
+        """The time at which each unauthenticated connection was opened, oldest first."""
 
     def on_caught_up(self, image: Callable[[], MetadataImage]) -> None:
         """Use the ACLs and users of the committed metadata from now on."""

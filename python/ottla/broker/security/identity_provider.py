@@ -62,7 +62,7 @@ class IdentityProvider:
         try:
             return check_token(token, self._keys, self._rules, now_s=now_s)
         except AuthenticationFailed:
-            self._is_wanted.set()  # it may be signed by a new key
+            self._is_wanted.set()  # refresh the keys: the token may be signed by a new one
             raise
 
     async def run(self) -> None:
@@ -74,7 +74,7 @@ class IdentityProvider:
                 data = await in_thread(partial(self._fetch))
                 self._keys = read_keys(data)
                 wait_s, delays_s = self._refresh_s, backoff(self._retry_s, self._retry_max_s)
-            except Exception as error:  # no response from the provider may crash the broker
+            except Exception as error:  # a bad response from the provider must never crash the broker
                 log.warning("keys_not_fetched", listener=self._name, reason=str(error))
                 wait_s = next(delays_s)
             self.has_tried.set()

@@ -68,7 +68,7 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
     (listener,) = listeners
     is_first_start = not (directory / _CLIENT).exists()
     password = _password(directory)
-    # Later startups write it after binding, because another broker may be running on this directory.
+    # Only the first startup writes the address before binding. Later, another broker may be using this directory.
     if is_first_start and listener.port:
         write_address(directory / _CLIENT, listener)
     hosts = {listener.host, *(e.host for e in parse_endpoints(settings.get("advertised.listeners", "")))}

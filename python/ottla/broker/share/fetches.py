@@ -43,7 +43,10 @@ class FetchParams(Struct, frozen=True, kw_only=True):
     batch_size: int
     is_limit_strict: bool
     may_read: Callable[[uuid.UUID | None], bool]
-    """Authorizes a topic id. ACLs can change during a session, and every acquisition counts as a delivery attempt."""
+    """Returns whether the client may read a topic id. Checked before acquiring: ACLs can change during a session.
+
+    Acquiring records for an unauthorized client would use up their delivery attempts.
+    """
 
 
 @dataclass(slots=True)

@@ -215,7 +215,7 @@ class SharePartitions:
                     self._tick(now_ms())
                     await trio.sleep(TICK_S)
         finally:
-            self._nursery = None  # connections close after this, and the release of their records is not persisted
+            self._nursery = None  # Records that are released after this point, as connections close, are not persisted.
 
     def _tick(self, now: int) -> None:
         """Expire the acquisition locks that are due."""
@@ -348,8 +348,8 @@ class SharePartitions:
             PersistedBatch(b.first_offset, b.last_offset, RecordState(b.delivery_state), b.delivery_count)
             for b in state.state_batches
         ]
-        # Persist a new start offset unless it is the log start. A second lookup could give a later offset, and the
-        # records in between would never be delivered.
+        # Persist a newly chosen start offset, unless it is the log start. Resolving it again after a reload could give
+        # a later offset, and the records in between would never be delivered.
         machine = SharePartition(settings.partitions, start, kept, is_start_new=is_new and settings.start != EARLIEST)
         log.debug("share_partition_loaded", group=key.group_id, topic=topic, partition=key.partition, start=start)
         return LedSharePartition(key, topic, native, machine, state_epoch=state.state_epoch, leader_epoch=leader_epoch)

@@ -57,7 +57,7 @@ class LogApi:
     offline_log_dirs: Collection[str]
     disk_threads: Sequence[trio.CapacityLimiter]
     space_threads: Sequence[trio.CapacityLimiter]
-    """One thread per log directory that queries its free space without waiting for readers."""
+    """One thread per log directory for free-space queries, so that they do not queue behind disk reads."""
     on_log_start: Callable[[str, int], None]
 
     async def handle_delete_records(
@@ -97,7 +97,8 @@ class LogApi:
             if result.error_code is ErrorCode.NONE and (partition := plane.partition(topic, result.partition_index))
         }
         for log_dir in log_dirs:
-            # Operators delete records to free a full disk. The periodic checkpoint reports failures, and tries again.
+            # Ignore failures, because deleting records must work on a full disk. The periodic checkpoint retries, and
+            # reports errors.
             with suppress(KafkaError, OSError):
                 await in_thread(partial(plane.write_checkpoints, log_dir), limiter=self.disk_threads[log_dir])
 

@@ -81,7 +81,10 @@ class OfflineReplicas:
         return True
 
     def _can_be_copied(self, partition: PartitionRegistration) -> bool:
-        """Return whether recreating the log empty is safe. An offline directory may come back with the replica."""
+        """Return whether it is safe to recreate the log empty and replicate it from the leader.
+
+        It is never safe while a directory is offline, because that directory may still hold the replica.
+        """
         relied_on = (partition.leader, *partition.isr, *partition.eligible_leader_replicas)
         return not self._is_any_offline and partition.leader >= 0 and self._node_id not in relied_on
 
@@ -161,9 +164,10 @@ class DirectoryAssignments:
             self.on_moved(topic, index)
 
     def must_recover_fully(self, topic: str, index: int, topic_id: bytes) -> bool:
-        """Return whether a failed log must recover completely, because it could lead and truncate other replicas.
+        """Return whether a failed log must be recovered without losing records.
 
-        This holds until the controller has committed the report of the loss and this broker no longer leads.
+        A replica with missing records could lead, and make the other replicas truncate. That risk ends when the
+        controller has committed the report of the loss and this broker no longer leads.
         """
         replica, partition = (uuid.UUID(bytes=topic_id), index), self._image.partition(topic, index)
         if partition is None or len(partition.replicas) == 1:

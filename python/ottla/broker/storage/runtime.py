@@ -129,7 +129,8 @@ async def _recover_log(
     while (offline := plane.partition(topic, partition)) is not None:
         topic_id = offline.topic_id
         if must_be_whole := assignments.must_recover_fully(topic, partition, topic_id):
-            assignments.set_failed(topic, partition, topic_id, DIRECTORY_FAILED)  # first: recovery may hang
+            # Report the failure before recovering, because recovery may hang.
+            assignments.set_failed(topic, partition, topic_id, DIRECTORY_FAILED)
         try:
             await in_thread(partial(offline.reopen, wall_ms(), must_be_whole=must_be_whole))
         except (KafkaError, OSError) as error:

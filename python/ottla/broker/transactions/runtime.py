@@ -42,7 +42,7 @@ WRITE_TIMEOUT_MS: Final = 5_000
 """Maximum time for a state transition to commit before the client gets a retriable error (a constant in Kafka too)."""
 RETRY_MS_MIN: Final = 20
 RETRY_MS_MAX: Final = 1_000
-"""Backoff between attempts to write markers."""
+"""Bounds of the backoff between attempts to write markers."""
 COMPLETIONS_PER_ITERATION: Final = 16
 """Transactions to complete per event loop iteration. Thousands may time out at once, at up to 1 ms each."""
 _REJECTIONS: Final = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
@@ -236,7 +236,7 @@ class TransactionCoordinator:
             self.runtime.command(partition, lambda machine, now: machine.retry_completion(completion, now))
 
     async def _throttle(self) -> None:
-        """Wait for an event loop iteration with spare capacity. Tasks that the limiter blocks run in a later one."""
+        """Wait for a limiter token, which caps the number of completions in one event loop iteration."""
         async with self._limiter:
             pass
 
@@ -276,7 +276,7 @@ class TransactionCoordinator:
         if error is ErrorCode.NONE:
             return True
         if error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and self._image().partition(*at) is None:
-            return True  # it was deleted
+            return True  # the partition was deleted
         if error in _REJECTIONS:
             # Either the partition has a later marker of this producer, so the transaction is closed there, or a
             # manually sent marker had a bogus coordinator epoch, and the transaction is still open.

@@ -41,7 +41,7 @@ _TRANSIENT: Final = frozenset(
         ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
         ErrorCode.COORDINATOR_NOT_AVAILABLE,
         ErrorCode.NOT_COORDINATOR,
-        ErrorCode.OPERATION_NOT_ATTEMPTED,  # the coordinator does not know another new partition of the request yet
+        ErrorCode.OPERATION_NOT_ATTEMPTED,  # Another partition in the same request is not yet known to the coordinator.
     }
 )
 
@@ -64,7 +64,7 @@ class AddPartitions(Protocol):
 def transaction_error(error: ErrorCode, *, knows_abortable: bool) -> ErrorCode:
     """Map the coordinator's error for a partition to the error for the producer."""
     if error is ErrorCode.PRODUCER_FENCED:
-        return ErrorCode.INVALID_PRODUCER_EPOCH  # producers expect this error here
+        return ErrorCode.INVALID_PRODUCER_EPOCH  # Produce clients expect this error instead of PRODUCER_FENCED
     if error is ErrorCode.TRANSACTION_ABORTABLE and not knows_abortable:
         return ErrorCode.INVALID_TXN_STATE
     if error is ErrorCode.CLUSTER_AUTHORIZATION_FAILED:

@@ -1,4 +1,4 @@
-"""Group coordinators and the topics behind them."""
+"""Group coordinators and their internal topics."""
 
 from __future__ import annotations
 

@@ -310,7 +310,7 @@ class Controller:
         return () if broker is None else self._enter(broker, BrokerState.FENCED)
 
     def release_broker_id(self, broker_id: int) -> None:
-        """Let a new broker with this id register at once. If the old one is alive, its next heartbeat undoes this."""
+        """Allow a new broker to register with this id at once. A heartbeat from the old broker reserves it again."""
         self.cluster.sessions.release_id(broker_id)
 
     def on_tick(self, now_ms: int) -> Sequence[MetadataRecord]:

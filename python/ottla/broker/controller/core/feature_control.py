@@ -61,7 +61,9 @@ class FeatureControl:
         preparations: list[MetadataRecord] = []
         for update in request.feature_updates:
             if (update.feature, update.max_version_level) == ("kraft.version", 1):
-                continue  # the voter set is always dynamic here; `kafka-features --release-version` requests this
+                # `kafka-features --release-version` requests this level. It is a no-op: Ottla's voter set is always
+                # dynamic.
+                continue
             try:
                 self._check(update)
             except Rejected as rejected:
@@ -122,7 +124,9 @@ class FeatureControl:
         elif update.feature not in SUPPORTED_FEATURES and update.feature not in UNIMPLEMENTED_LEVELS:
             wrong = "the feature does not exist here"
         elif level == now:
-            return  # includes `UNIMPLEMENTED_LEVELS`, which cannot be newly set: tools send every feature of a release
+            # Tools send every feature of a release, so accept an unchanged level even if it is in
+            # `UNIMPLEMENTED_LEVELS`.
+            return
         elif update.feature == METADATA_VERSION_FEATURE and level < now:
             wrong = f"level {level} is below {now}, and metadata might be lost"
         else:

@@ -122,7 +122,8 @@ class IsrControl:
         if any(
             partition.directory_of(new) in (DIRECTORY_FAILED, DIRECTORY_LOST) for new in without(isr, partition.isr)
         ):
-            return ErrorCode.INELIGIBLE_REPLICA  # its log may come back shorter than the leader last saw it
+            # The new replica's log has failed. After recovery it may be shorter than the leader believes.
+            return ErrorCode.INELIGIBLE_REPLICA
         return ErrorCode.NONE
 
     def _may_be_in_sync(self, replica: BrokerState) -> bool:

@@ -107,7 +107,7 @@ def change_partition(
         isr = (leader,)
         eligible = without(eligible, isr) if context.min_isr > 1 else ()
     elif not isr and not context.has_elr:
-        isr = partition.isr  # the last replica: the partition waits for it
+        isr = partition.isr  # keep the last replica in the ISR; the partition waits for its return
 
     is_moved = replicas != partition.replicas
     has_lost_any = is_moved and not set(partition.replicas) <= set(replicas)

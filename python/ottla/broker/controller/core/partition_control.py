@@ -84,7 +84,8 @@ class PartitionControl:
             broker = live.get(replica)
             if broker is None:
                 return False
-            # The broker locates a sole replica itself, and no other broker could lead in the meantime.
+            # Skip the directory check for a sole replica: its broker finds the log itself, and no other broker could
+            # lead.
             return len(partition.replicas) == 1 or broker.has_directory(partition.directory_of(replica))
 
         return ChangeContext(
@@ -172,7 +173,8 @@ class PartitionControl:
     def on_replica_assigned(self, broker_id: int, assignment: PartitionChangeRecord) -> PartitionChangeRecord | None:
         """Handle a broker's report that a replica's log has failed, has lost records, or has recovered.
 
-        A log that has only failed may stay in the ELR: the broker reports any loss before it brings the log back.
+        A replica that has failed without known data loss may stay in the ELR, because its broker reports any loss
+        before it brings the log online again.
         """
         topic, index = self._metadata.topics[assignment.topic_id], assignment.partition_id
         before = topic.partitions[index]

@@ -229,7 +229,8 @@ class ReplicationControl:
                 results.append(_deletion_failed(state, rejected.code, rejected.message))
                 continue
             if topic.topic_id in (by_name_too if state.name is None else ids):
-                if state.name is None:  # one result for both entries, and neither takes effect
+                # The request lists this topic both by name and by id. Report one error, and do not delete the topic.
+                if state.name is None:
                     twice = DeleteTopicState(name=topic.name, topic_id=topic.topic_id)
                     refused_text = "The topic is given by name and by id."
                     results.append(_deletion_failed(twice, ErrorCode.INVALID_REQUEST, refused_text))

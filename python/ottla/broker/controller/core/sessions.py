@@ -44,10 +44,10 @@ class BrokerSessions:
         session.metadata_offset = max(session.metadata_offset, metadata_offset)
 
     def backdate(self, broker_id: int, *, heard_ms: int, left_ms_min: int) -> None:
-        """Start a new session at `heard_ms`, the time since which the broker is known to be silent.
+        """Move the start of a broker's session back to `heard_ms`, the time of its last known message.
 
         Args:
-            left_ms_min: The minimum time that the broker still gets to find this controller.
+            left_ms_min: The minimum session time to leave, so that the broker can still find this controller.
         """
         if (session := self._sessions.get(broker_id)) is not None:
             session.heard_ms = min(session.heard_ms, max(heard_ms, session.heard_ms - self._timeout_ms + left_ms_min))

@@ -102,20 +102,32 @@ class RecordCodec:
         return record_codec(record_type.value, version, version >= record_type.flexible_since).encode
 
     def decode(self, key: bytes, value: bytes | None) -> RecordContent | int:
-        """Decode a record, or return its kind if that is unknown. Raises: MalformedRecord."""
+        """Decode a record, or return its kind if that is unknown.
+
+        Raises:
+            MalformedRecord: The bytes cannot be decoded.
+        """
         decoded = self.decode_key(key)
         if isinstance(decoded, int):
             return decoded
         return RecordContent(decoded, None if value is None else self.decode_value(type(decoded), value))
 
     def decode_key(self, data: bytes) -> Any:
-        """Decode a key, or return its kind if that is unknown. Raises: MalformedRecord."""
+        """Decode a key, or return its kind if that is unknown.
+
+        Raises:
+            MalformedRecord: The bytes cannot be decoded.
+        """
         kind = _leading_int16(data)
         record_type = self._by_kind.get(kind)
         return kind if record_type is None else _read(record_type.key, 0, False, data)
 
     def decode_value(self, key_schema: type, data: bytes) -> Any:
-        """Decode the value that belongs to a key of `key_schema`. Raises: MalformedRecord."""
+        """Decode the value that belongs to a key of `key_schema`.
+
+        Raises:
+            MalformedRecord: The bytes cannot be decoded.
+        """
         record_type, version = self._by_key[key_schema], _leading_int16(data)
         if not 0 <= version <= record_type.version_max:
             raise MalformedRecord(f"{record_type.value.__name__.strip('_')} of version {version}")

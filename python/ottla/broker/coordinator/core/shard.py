@@ -35,7 +35,7 @@ RECORDS_PER_BATCH_MAX: Final = 1_000
 BYTES_PER_BATCH_MAX: Final = 1 << 18
 """Maximum size of the keys and values of a batch, far below `message.max.bytes`. One write may exceed it."""
 BYTES_TO_WAIT_MAX: Final = 1 << 14
-"""A larger batch is appended without waiting for more writes, because it might be rejected for its size."""
+"""A batch above this size is appended without waiting for more writes, because it might be rejected as too large."""
 _TOO_LARGE: Final = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE)
 
 
@@ -310,7 +310,7 @@ class Shard(Generic[M]):
 
     @property
     def is_due(self) -> bool:
-        """Whether to append before the next request: the pending batch is large or may be rejected individually."""
+        """Whether to append now instead of collecting more writes: the batch is large or must not be shared."""
         if not self._batches:
             return False
         first = self._batches[0]
@@ -328,7 +328,7 @@ class Shard(Generic[M]):
         """Handle the rejection of the batch from `next_batch`. All later writes depend on it and fail with it."""
         batch = self._batches[0]
         if error in _TOO_LARGE and len(batch.writes) > 1:
-            # Retry the writes separately: one of them may be too large, or only their sum.
+            # Retry the writes separately: each may fit on its own, and an oversized one then fails by itself.
             self._batches.popleft()
             offset = batch.base_offset + sum(map(len, batch.writes))
             for records in reversed(batch.writes):

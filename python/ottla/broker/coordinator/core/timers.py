@@ -71,7 +71,7 @@ class Timers(Generic[E]):
         while heap:
             queued_ms, _, deadline = heap[0]
             if deadline._queued_ms != queued_ms:
-                heapq.heappop(heap)  # a duplicate: an earlier entry was pushed after this one
+                heapq.heappop(heap)  # stale: the deadline has since been queued with an earlier time
             elif deadline.at_ms is None:
                 heapq.heappop(heap)
                 deadline._queued_ms = None

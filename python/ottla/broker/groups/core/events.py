@@ -65,7 +65,7 @@ class GroupCreated(NamedTuple):
 
 
 class AssignmentStored(NamedTuple):
-    """The leader's assignment for one generation."""
+    """The event for the write of a classic group leader's assignment for one generation."""
 
     group_id: str
     generation_id: int
@@ -100,13 +100,13 @@ class MembersRemoved(NamedTuple):
 
 
 class TargetsWritten(NamedTuple):
-    """The new target assignment of a consumer group."""
+    """The event for the write of a consumer group's new target assignment."""
 
     group_id: str
 
 
 class HeartbeatDeferred(NamedTuple):
-    """The records of a consumer group heartbeat that waits for the next target assignment."""
+    """The event for the write of a consumer group heartbeat that waits for the next target assignment."""
 
     group_id: str
     token: int

@@ -92,7 +92,7 @@ class GroupTable:
             groups = self._modern_by_key[kind]
             groups.replay(key, value, offset=record.offset)
             if self.is_live and value is not None and groups is not self.shares and key.group in self.groups:
-                # The classic group with this id was a simple one, or an earlier record has deleted it.
+                # The id now belongs to a modern group. The classic group was simple, or an earlier record deleted it.
                 self._drop(key.group)
 
     def replay_marker(self, marker: TransactionMarker) -> None:
@@ -189,7 +189,7 @@ class GroupTable:
         return (group for group_id, group in self.groups.items() if self.is_known(group_id))
 
     def superseded(self) -> list[str]:
-        """Return the classic groups whose id a rollback has returned to a consumer group."""
+        """Return the ids of the classic groups that, after a rollback, belong to a consumer group again."""
         return [group_id for group_id in self.groups if self.consumers.get(group_id) is not None]
 
     def static_member_id(self, group_id: str, group_instance_id: str) -> str | None:

@@ -138,7 +138,8 @@ class GroupMachine:
         assert isinstance(then, events.Then)
         self.table.note_change(then.group_id)
         if isinstance(then, events.MembersRemoved | events.GroupDowngraded):
-            self._timers.schedule(self._recovery, 0)  # members whose timers expired may still be in the group
+            # The failed write may leave members with expired timers in the group, so schedule new timers.
+            self._timers.schedule(self._recovery, 0)
         if isinstance(then, events.WriteEvent):
             return self.membership.on_failed(then, error, now)
         if isinstance(then, events.TargetsWritten):

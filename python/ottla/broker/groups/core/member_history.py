@@ -13,7 +13,7 @@ from ottla._protocol.messages.describe_groups import MemberEvent
 from ottla.broker.coordinator.core.shard import Instant
 
 EVENTS_MAX: Final = 1000
-"""The limit for all groups of a shard together."""
+"""Maximum number of events that a shard keeps, across all of its groups."""
 TEXT_LENGTH_MAX: Final = 255
 
 
@@ -46,7 +46,7 @@ class MemberHistory:
             reason: The reason that the client gave (KIP-800).
         """
         if len(group_id) > TEXT_LENGTH_MAX:
-            return  # ids may have 32 KiB, and the history outlives its groups
+            return  # bound the memory: a group id can be 32 KiB, and events are kept after their group is deleted
         event = MemberEvent(
             time_ms=now.wall_ms,
             change=change.value,

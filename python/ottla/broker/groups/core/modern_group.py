@@ -130,7 +130,7 @@ class ModernGroup(ABC, Generic[M, T]):
         self.members: TimelineDict[str, M] = TimelineDict(timeline)
         self.targets: TimelineDict[str, T] = TimelineDict(timeline)
         self.checked_at_epoch: int | None = None
-        """The group epoch after the topics were last hashed; None if they may have changed since."""
+        """The group epoch at which the subscribed topics were last hashed; None if they may have changed since."""
 
     # What each group type supplies
 
@@ -220,7 +220,11 @@ class ModernGroup(ABC, Generic[M, T]):
         return member or self.member_type(member_id=member_id)
 
     def check_capacity(self, member_id: str, limit: int) -> None:
-        """Reject a new member of a full group. Raises: Rejected (GROUP_MAX_SIZE_REACHED)."""
+        """Reject a new member of a full group.
+
+        Raises:
+            Rejected: GROUP_MAX_SIZE_REACHED.
+        """
         if len(self.members) >= limit and member_id not in self.members:
             raise Rejected(ErrorCode.GROUP_MAX_SIZE_REACHED, f"The group has {limit} members, which is the most.")
 
@@ -242,7 +246,8 @@ class ModernGroup(ABC, Generic[M, T]):
         if force or metadata_hash != self.metadata_hash:
             epoch += 1
             records.append(self.epoch_record(epoch, metadata_hash, **fields))
-        # If the record is lost, the group epoch stays below this one and the next heartbeat checks again.
+        # If the epoch record is lost, the group epoch stays below `checked_at_epoch`, and the next heartbeat checks
+        # again.
         self.checked_at_epoch = epoch
         return epoch
 

@@ -80,11 +80,19 @@ class ModernHeartbeats(ABC, Generic[G, M, R]):
 
     @abstractmethod
     def _validate(self, request: R, caller: Caller) -> None:
-        """Check the request's fields, without regard to the group. Raises: Rejected."""
+        """Check the request's fields, without regard to the group.
+
+        Raises:
+            Rejected: The request is invalid or not allowed.
+        """
 
     @abstractmethod
     def _heartbeat(self, request: R, caller: Caller, now: Instant, out: Outcome) -> None:
-        """Handle a heartbeat of a member that joins or stays. Raises: Rejected."""
+        """Handle a heartbeat of a member that joins or stays.
+
+        Raises:
+            Rejected: The request is invalid or not allowed.
+        """
 
     @abstractmethod
     def _bare_response(self, caller: Caller, **fields: Any) -> object:
@@ -114,7 +122,11 @@ class ModernHeartbeats(ABC, Generic[G, M, R]):
         return out
 
     def find_group(self, group_id: str) -> G:
-        """Return an existing group. Raises: Rejected (GROUP_ID_NOT_FOUND)."""
+        """Return an existing group.
+
+        Raises:
+            Rejected: GROUP_ID_NOT_FOUND.
+        """
         group = self._groups.get(group_id)
         if group is None:
             raise Rejected(ErrorCode.GROUP_ID_NOT_FOUND, f"There is no {self.type_name} group {group_id}.")

@@ -128,7 +128,7 @@ class Offsets:
                 return ErrorCode.GROUP_ID_NOT_FOUND
             return ErrorCode.ILLEGAL_GENERATION
         if generation_id < 0 and group.state is GroupState.EMPTY:
-            return ErrorCode.NONE  # as above, or an administrator
+            return ErrorCode.NONE  # an admin client, or a client that assigns partitions manually
         if generation_id < 0 and not request.member_id and request.group_instance_id is None:
             return ErrorCode.UNKNOWN_MEMBER_ID
         error = group.check_member(request.member_id, request.group_instance_id)
@@ -256,7 +256,7 @@ class Offsets:
         if group is None:
             return ErrorCode.GROUP_ID_NOT_FOUND
         if group.state is not GroupState.EMPTY and not group.is_consumer_group:
-            return ErrorCode.NON_EMPTY_GROUP  # its subscriptions are unknown
+            return ErrorCode.NON_EMPTY_GROUP  # the subscriptions of a non-consumer group are unknown
         return ErrorCode.NONE
 
     def tombstones_of_group(self, group_id: str) -> list[CoordinatorRecord]:
@@ -333,7 +333,7 @@ def commit_error(topics: Iterable[OffsetCommitRequestTopic], error: ErrorCode) -
 def _fetched(
     partition: int, value: OffsetCommitValue | None, topic_id: uuid.UUID | None = None
 ) -> OffsetFetchResponsePartitions:
-    """`topic_id` is the topic's current id. An offset of an earlier topic with that name is ignored."""
+    """Build a partition's response. Ignore an offset whose topic id differs from the current `topic_id`."""
     if value is None or (topic_id is not None and value.topic_id not in (None, topic_id)):
         return OffsetFetchResponsePartitions(partition_index=partition, committed_offset=-1, metadata="")
     return OffsetFetchResponsePartitions(

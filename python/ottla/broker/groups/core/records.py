@@ -103,7 +103,11 @@ def fits_in_key(group_id: str) -> bool:
 
 
 def decode(key: bytes, value: bytes | None, *, record_offset: int = -1) -> RecordContent | int:
-    """Decode a record, or return its kind if that is unknown. Raises: MalformedRecord."""
+    """Decode a record, or return its kind if that is unknown.
+
+    Raises:
+        MalformedRecord: The bytes cannot be decoded.
+    """
     decoded = decode_key(key)
     if isinstance(decoded, int):
         return decoded
@@ -115,7 +119,11 @@ def decode(key: bytes, value: bytes | None, *, record_offset: int = -1) -> Recor
 
 
 def decode_offset_commit_value(value: bytes, *, record_offset: int = -1) -> OffsetCommitValue:
-    """Decode a committed offset of any version. Raises: MalformedRecord."""
+    """Decode a committed offset of any version.
+
+    Raises:
+        MalformedRecord: The bytes cannot be decoded.
+    """
     v: _OffsetCommitValue = CODEC.decode_value(OffsetCommitKey, value)
     return OffsetCommitValue(
         v.offset, v.leader_epoch, v.metadata, v.commit_timestamp_ms, v.expire_timestamp_ms, v.topic_id, record_offset

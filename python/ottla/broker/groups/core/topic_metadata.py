@@ -29,11 +29,11 @@ class Topics:
         """Wrap `image`. The cached hashes of `before`, the view of the previous image, are reused where valid."""
         self.image = image
         self.newest_topics_offset = image.offset
-        """The metadata offset by which all topics existed. Regular expressions resolved since then are current."""
+        """The metadata offset since which no topic was created. Regular expressions resolved later are up to date."""
         self._racks = _racks(image.brokers)
         self._hashes: dict[uuid.UUID, tuple[TopicImage, int]] = {}
         self._last: tuple[frozenset[str], int] = (frozenset(), 0)
-        """The last argument and result of `hash_of`: the members of a group tend to arrive consecutively."""
+        """The last argument and result of `hash_of`, cached because a group's members tend to call in sequence."""
         self._changed: tuple[MetadataImage | None, frozenset[str]] = (None, frozenset())
         """The last result of `changed_since`: every partition of the coordinator makes the same call."""
         if before is not None:

@@ -54,7 +54,7 @@ def unimplemented_features(levels: Mapping[str, int]) -> dict[str, int]:
 
 
 def supported_feature_ranges() -> tuple[FeatureRange, ...]:
-    """What a broker and a controller of this software register with: all that they can be in a cluster with."""
+    """Return the feature level ranges that brokers and controllers register with: those of `readable_levels`."""
     return tuple(
         FeatureRange(name=name, min_supported_version=low, max_supported_version=high)
         for name, (low, high) in readable_levels().items()

@@ -43,7 +43,7 @@ V = TypeVar("V")
 HeldT = TypeVar("HeldT", bound=KeyedRecord)
 
 Replica: TypeAlias = tuple[uuid.UUID, int]
-"""Topic id and partition: a topic that is made again under its name is another one."""
+"""Topic id and partition index. The id distinguishes a recreated topic from an earlier one with the same name."""
 
 
 def read_only(mapping: Mapping[K, V]) -> Mapping[K, V]:

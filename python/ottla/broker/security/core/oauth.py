@@ -32,10 +32,10 @@ class TokenRules(Struct, frozen=True, kw_only=True):
     subject_claim: str = "sub"
     clock_skew_s: int = 30
     any_audience: bool = False
-    """Whether a token may have an audience although `audiences` is empty. It may be meant for another service."""
+    """Whether to accept any audience if `audiences` is empty, even though the token may be for another service."""
     scope_claim: str = "scope"
     scopes: tuple[str, ...] = ()
-    """The scopes that a token must all have."""
+    """The required scopes. A token must have all of them."""
 
 
 class Bearer(Struct, frozen=True, kw_only=True):

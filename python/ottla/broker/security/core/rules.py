@@ -296,7 +296,7 @@ def _with_rejections(context: AuthorizationContext, rejections: tuple[Any, ...],
 
 
 def sync_group(context: AuthorizationContext, request: Any) -> Verdict:
-    """Require READ on the group, unless the protocol type or name is missing: that fails alike for every client."""
+    """Require READ on the group. A request that lacks the protocol type or name is left for the handler to reject."""
     if context.version >= 5 and (request.protocol_type is None or request.protocol_name is None):
         return Verdict(request)
     return whole(Operation.READ, GROUP, "group_id")(context, request)

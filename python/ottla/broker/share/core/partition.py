@@ -2,9 +2,8 @@
 
 This sans-I/O state machine runs on the partition leader. Members *acquire* available records for the duration of a
 lock, and acknowledge them. State that must survive the leader goes to the share coordinator as a `StateWrite`. One
-write
-is in flight at a time, and it includes every change since the previous one. An acknowledged record stays acquired by
-its member until that write succeeds, and remains so if it fails: no client sees a state that could be lost.
+write is in flight at a time, and it includes every change since the previous one. An acknowledged record stays acquired
+by its member until that write succeeds, and remains so if it fails: no client sees a state that could be lost.
 
 Records whose delivery keeps failing are redelivered in smaller and smaller groups, and finally one at a time, so that a
 poison record does not cause its neighbours to be archived.
@@ -136,7 +135,7 @@ class SharePartition:
 
     @property
     def end_offset(self) -> int:
-        """The offset from which on no record has been delivered."""
+        """The end of the in-flight records. No record at or after this offset has been delivered."""
         return self._runs.end_offset
 
     def runs(self) -> Iterator[Run]:
@@ -145,7 +144,7 @@ class SharePartition:
 
     @property
     def _fresh_end(self) -> int:
-        """The offset from which on new records are not delivered until earlier ones are completed.
+        """The end of the delivery window. New records at or after this offset wait until earlier ones are completed.
 
         This bounds the state to track when a member holds one record for a long time.
         """
@@ -421,7 +420,7 @@ class SharePartition:
         self.is_writing = False
         retry_ms = now_ms + RETRY_MS
         if not is_kept:
-            # The write may have been persisted anyway, and the state that it discarded may be needed again.
+            # The coordinator may have persisted the failed write anyway, and dropped state that is still needed.
             self._is_persisted_state_known = False
             self._deadline_ms = retry_ms if self._deadline_ms is None else min(retry_ms, self._deadline_ms)
 
@@ -468,7 +467,7 @@ def _persisted_state(run: Run) -> Iterator[PersistedBatch]:
         if not run.is_fresh:
             yield PersistedBatch(run.first_offset, run.last_offset, run.state, run.delivery_count)
     elif run.delivery_count > 1:
-        # After a restart, the redelivery gets the same count as the current delivery.
+        # Do not count the delivery in progress, so that a redelivery after a restart gets the same count.
         yield PersistedBatch(run.first_offset, run.last_offset, RecordState.AVAILABLE, run.delivery_count - 1)
 
 

@@ -30,7 +30,7 @@ class PendingCompletion(NamedTuple):
     transaction_version: int
     partitions: frozenset[TopicPartition]
     decided_timestamp_ms: int
-    """Distinguishes the transactions of a client whose epoch does not change."""
+    """When the commit or abort was decided. It distinguishes consecutive transactions with the same producer epoch."""
 
     @classmethod
     def of(cls, transactional_id: str, transaction: Transaction) -> PendingCompletion:
@@ -63,9 +63,10 @@ def check_end(found: Transaction, producer_id: int, epoch: int, *, commit: bool,
         KafkaError: INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED, CONCURRENT_TRANSACTIONS or INVALID_TXN_STATE.
     """
     if client_version >= EPOCH_BUMPS_FROM:
-        # The response to a producer id's last transaction, which carried the next id, may have been lost.
+        # A retry with the previous producer id: the response that carried the new id may have been lost.
         is_rotated = found.previous_producer_id == producer_id and epoch >= LAST_EPOCH and found.producer_epoch == 0
-        # After a timeout in the last epoch, the client uses the epoch reserved for fencing, which is not bumped.
+        # After a timeout in the last epoch, the client sends `EPOCH_MAX`. That epoch is reserved for fencing, and is
+        # never bumped.
         is_being_ended = epoch == EPOCH_MAX == found.producer_epoch and found.state in PREPARED
         is_repeated = is_rotated or is_being_ended or found.producer_epoch == epoch + 1
         if found.producer_id != producer_id and not is_rotated:

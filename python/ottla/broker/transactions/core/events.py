@@ -15,7 +15,7 @@ class TransactionTimesOut:
 
 @dataclass(frozen=True, slots=True)
 class CompletionDue:
-    """A check is due whether a prepared transaction still needs markers, after a failed or unconfirmed write."""
+    """The timer event that rechecks whether a prepared transaction needs markers, after a failed or timed-out write."""
 
     transactional_id: str
 

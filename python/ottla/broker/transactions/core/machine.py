@@ -206,7 +206,8 @@ class TransactionMachine:
         if found.state is TransactionState.ONGOING:
             error = Reply(token, init_error(ErrorCode.CONCURRENT_TRANSACTIONS))
             return self._fence(Outcome(), transactional_id, found, now, error)
-        # At the maximum epoch, there is no epoch left to return to a retry.
+        # A retry normally gets the current epoch, but `EPOCH_MAX` is reserved for fencing, so it needs a new producer
+        # id.
         is_over = found.producer_epoch == EPOCH_MAX and expected_epoch == found.last_producer_epoch
         if found.is_exhausted and (expected_epoch in (None, found.producer_epoch) or is_over):
             if spare is None:

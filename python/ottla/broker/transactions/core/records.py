@@ -84,7 +84,11 @@ def tombstone(transactional_id: str) -> CoordinatorRecord:
 
 
 def decode(key: bytes, value: bytes | None) -> RecordContent | int:
-    """Decode a record, or return its kind if that is unknown. Raises: MalformedRecord."""
+    """Decode a record, or return its kind if that is unknown.
+
+    Raises:
+        MalformedRecord: The bytes cannot be decoded.
+    """
     content = _CODEC.decode(key, value)
     if isinstance(content, int):
         return content

@@ -113,7 +113,8 @@ class Transaction(NamedTuple):
             if self.producer_epoch in (NO_EPOCH, expected_epoch):
                 last_epoch = self.producer_epoch
             elif expected_epoch == self.last_producer_epoch:
-                # A retry. Any other producer that had initialized since would have cleared the last epoch.
+                # This is a retry: if another producer had initialized since, `last_producer_epoch` would have been
+                # cleared.
                 epoch, last_epoch = self.producer_epoch, self.last_producer_epoch
             else:
                 raise KafkaError(ErrorCode.PRODUCER_FENCED)

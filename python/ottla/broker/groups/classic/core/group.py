@@ -132,11 +132,11 @@ class ClassicGroup:
         self.subscribed: frozenset[str] | None = None
         """The subscribed topics. None if the members are not consumers or a subscription cannot be parsed."""
         self.member_added = False
-        """A member joined during the initial delay, which is therefore extended."""
+        """Whether a member joined during the initial rebalance delay, which extends the delay."""
         self.initial_delay_ms: int | None = None
         self.initial_delay_left_ms = 0
         self.awaits_pending = False
-        """The initial delay is over, and the group only waits for pending members."""
+        """Whether the initial rebalance delay is over, and the group waits only for pending members."""
         self.join_phase: Deadline[TimerEvent] = Deadline(JoinPhaseEnds(group_id))
         self.sync_phase: Deadline[TimerEvent] = Deadline(SyncPhaseEnds(group_id))
         self._support: Counter[str] = Counter()
@@ -150,7 +150,7 @@ class ClassicGroup:
         group.protocol_type = value.protocol_type or None
         group.protocol_name = (value.protocol or "") if value.members else value.protocol
         for m in value.members:
-            has_timeout = m.rebalance_timeout_ms != -1  # version 0 of the record had none
+            has_timeout = m.rebalance_timeout_ms != -1  # version 0 of the record has no rebalance timeout
             group.add(
                 Member(
                     member_id=m.member_id,

@@ -91,7 +91,7 @@ class Membership:
         if consumers is not None:
             if len(consumers.members):
                 return self._classic_members.join(consumers, request, caller, now)
-            # So is an empty consumer group.
+            # An empty consumer group is converted to a classic group.
             converted = consumers.tombstones()
         group = self._table.groups.get(request.group_id)
         is_created = group is None
@@ -146,7 +146,7 @@ class Membership:
     def _drop_pending(self, join: _Join) -> None:
         """Drop the pending member id of a rejected client.
 
-        The others may be waiting only for this client. Kafka lets them wait until its session or the rebalance times
+        The rebalance may be waiting only for this client. Kafka keeps waiting until the session or the rebalance times
         out.
         """
         if join.request.member_id in join.group.pending_members:
@@ -223,8 +223,9 @@ class Membership:
         if (is_unchanged and group.state is GroupState.COMPLETING_REBALANCE) or (
             is_unchanged and group.state is GroupState.STABLE and group.leader_id != member.member_id
         ):
-            # The member missed the response or rejoins needlessly, so the generation stays. But the leader of a stable
-            # group rejoins to trigger a rebalance, for example because of new partitions.
+            # Nothing has changed (the member may have missed the response), so return the current generation. The
+            # leader of a stable group is excluded: it rejoins to trigger a rebalance, for example after partitions were
+            # added.
             join.out.reply(join.caller.token, self._rebalancing.joined(group, member))
             return
         if group.state is GroupState.STABLE:
@@ -539,8 +540,8 @@ class Membership:
                 leader=event.old_leader_id or "",
             ),
         )
-        # The log may not have the former id either, if both writes were lost. And a write that merely timed out is
-        # still in the log.
+        # Use the member id that the log has. That may be an even older id if two writes were lost, or the new id if the
+        # write only timed out.
         member_id = self._table.static_member_id(event.group_id, event.group_instance_id) or event.old_member_id
         if member_id != event.member_id:
             group.update(

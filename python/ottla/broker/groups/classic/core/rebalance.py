@@ -81,7 +81,8 @@ class Rebalancing:
             group.initial_delay_ms = next_delay_ms
             self._timers.schedule(group.join_phase, now.now_ms + next_delay_ms)
         elif group.pending_members and wait_ms:
-            # Otherwise members that start together would form a generation of the first few, and all join twice.
+            # Wait for the pending members. Otherwise the first few members would form a generation, and all would have
+            # to join again.
             group.awaits_pending = True
             self._timers.schedule(group.join_phase, now.now_ms + wait_ms)
         else:
@@ -149,7 +150,8 @@ class Rebalancing:
                         assignment=member.assignment,
                     ),
                 )
-                # The session may have expired without effect while the member waited, and nothing else renews it.
+                # A session timeout is ignored while the member waits for a response, so the session must be restarted
+                # here.
                 self.renew_session(member, now)
 
     def synced(self, group: ClassicGroup, member: Member) -> None:

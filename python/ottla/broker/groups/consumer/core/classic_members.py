@@ -109,7 +109,7 @@ class ClassicMembers:
         self._timers.schedule("session", group.group_id, member.member_id, at_ms)
 
     def _await_join_or_sync(self, group: ConsumerGroup, member: ConsumerMember, now: Instant) -> None:
-        """Give the member its rebalance timeout to send the next JoinGroup or SyncGroup, unless that timer runs."""
+        """Start the rebalance timeout for the member's next JoinGroup or SyncGroup, unless it is already running."""
         if self._timers.get("join_or_sync", group.group_id, member.member_id) is None:
             at_ms = now.now_ms + member.metadata.rebalance_timeout_ms
             self._timers.schedule("join_or_sync", group.group_id, member.member_id, at_ms)
@@ -183,7 +183,11 @@ class ClassicMembers:
     def _classic_member(
         self, group: ConsumerGroup, member_id: str, instance_id: str | None, generation_id: int
     ) -> ConsumerMember:
-        """Return the classic member that a request names, after validating its generation. Raises: Rejected."""
+        """Return the classic member that a request names, after validating its generation.
+
+        Raises:
+            Rejected: The request is invalid or not allowed.
+        """
         member = (
             group.members.get(member_id) if instance_id is None else group.find_static_member(member_id, instance_id)
         )
@@ -200,7 +204,11 @@ def _classic(member: ConsumerMember) -> ClassicMemberMetadata:
 
 
 def _check_protocols(group: ConsumerGroup, protocol_type: str, protocols: tuple[JoinGroupRequestProtocol, ...]) -> None:
-    """Require a protocol that the joining member shares with all classic members. Raises: Rejected."""
+    """Require a protocol that the joining member shares with all classic members.
+
+    Raises:
+        Rejected: The request is invalid or not allowed.
+    """
     named: list[Mapping[str, None]] = [
         {p.name: None for p in _classic(m).supported_protocols} for _, m in group.members.items() if m.is_classic
     ]

@@ -25,7 +25,11 @@ LOOKUP_INTERVAL_MS: Final = 100
 
 
 def check(regex: str) -> None:
-    """Validate the syntax of an expression. Raises: Rejected (INVALID_REGULAR_EXPRESSION)."""
+    """Validate the syntax of an expression.
+
+    Raises:
+        Rejected: INVALID_REGULAR_EXPRESSION.
+    """
     try:
         compiled([regex])
     except InvalidExpression as error:

@@ -225,7 +225,7 @@ class ConsumerGroup(PartitionGroup[ConsumerMember]):
 
     @property
     def has_legacy_metadata(self) -> bool:
-        """Whether an obsolete partition metadata record of Kafka 4.0 or earlier is left."""
+        """Whether the group still has the obsolete partition metadata record of Kafka 4.0 or earlier."""
         return PartitionMetadataKey in self._values
 
     def topics_of(self, regex: str | None) -> tuple[str, ...]:
@@ -250,7 +250,11 @@ class ConsumerGroup(PartitionGroup[ConsumerMember]):
         return None if member_id is None else self.members.get(member_id)
 
     def find_static_member(self, member_id: str, instance_id: str) -> ConsumerMember:
-        """Return the member that has both ids. Raises: Rejected (UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID)."""
+        """Return the member that has both ids.
+
+        Raises:
+            Rejected: UNKNOWN_MEMBER_ID or FENCED_INSTANCE_ID.
+        """
         member = self.static_member(instance_id)
         if member is None:
             raise Rejected(ErrorCode.UNKNOWN_MEMBER_ID, f"{instance_id} is not an instance id of the group.")

@@ -17,7 +17,11 @@ CLIENT_GENERATED_MEMBER_ID_VERSION_MIN = 1
 
 
 def check(request: ConsumerGroupHeartbeatRequest, api_version: int, assignors: Collection[str]) -> None:
-    """Validate the fields of a request. Raises: Rejected (INVALID_REQUEST, UNSUPPORTED_ASSIGNOR)."""
+    """Validate the fields of a request.
+
+    Raises:
+        Rejected: INVALID_REQUEST or UNSUPPORTED_ASSIGNOR.
+    """
     epoch = request.member_epoch
     must_name_member = api_version >= CLIENT_GENERATED_MEMBER_ID_VERSION_MIN or epoch > 0 or epoch == LEAVE_EPOCH
     problem = None

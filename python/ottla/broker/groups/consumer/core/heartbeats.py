@@ -134,7 +134,8 @@ class ConsumerHeartbeats(ModernHeartbeats[ConsumerGroup, ConsumerMember, Consume
             response = self._response(step, with_assignment=is_full_request or step.new.assigned != step.old.assigned)
             self._write(group_id, written, [Reply(caller.token, response)], out, has_targets=step.has_targets)
         if classic is not None:
-            # Parked requests of the upgraded group must rejoin. Its other members find out with their next request.
+            # Fail the upgraded group's parked requests, so that their members rejoin. The other members learn of the
+            # upgrade from their next request.
             self._table.release(classic, ErrorCode.REBALANCE_IN_PROGRESS, out)
             for member in classic.members.values():
                 self.timers.schedule("session", group_id, member.member_id, now.now_ms + member.session_timeout_ms)
@@ -230,7 +231,8 @@ class ConsumerHeartbeats(ModernHeartbeats[ConsumerGroup, ConsumerMember, Consume
         member = group.find_static_member(request.member_id, request.instance_id)
         reply = self._leave_reply(request, caller)
         if request.member_epoch == STATIC_LEAVE_EPOCH:
-            # The member keeps its partitions, at assignment epoch 0, so that it can commit for them under its next id.
+            # The static member keeps its partitions. Assignment epoch 0 lets it commit their offsets after it rejoins
+            # with a new member id.
             assigned = {t: dict.fromkeys(epochs, 0) for t, epochs in member.assigned.items()}
             away = replace(member, member_epoch=STATIC_LEAVE_EPOCH, assigned=assigned, revoking={})
             out.write([group.assignment_record(away)], reply)

@@ -38,13 +38,17 @@ class Goal(Struct, frozen=True, kw_only=True):
     subscription_changed: bool
     """Whether this heartbeat changed the subscription, which `target` may not reflect yet."""
     owned: Owned | None
-    """None if the request omits them, which means that they are unchanged."""
+    """The partitions that the member reports to own. None if the request omits them, which means unchanged."""
     is_taken: Callable[[uuid.UUID, int], bool]
     """Whether another member owns a partition."""
 
 
 def reconcile(member: ConsumerMember, goal: Goal) -> ConsumerMember:
-    """Return the member after one step, or unchanged if none is possible. Raises: Rejected (FENCED_MEMBER_EPOCH)."""
+    """Return the member after one step, or unchanged if none is possible.
+
+    Raises:
+        Rejected: FENCED_MEMBER_EPOCH.
+    """
     match member.state:
         case MemberState.STABLE:
             if member.member_epoch != goal.epoch:
@@ -55,7 +59,8 @@ def reconcile(member: ConsumerMember, goal: Goal) -> ConsumerMember:
         case MemberState.UNREVOKED_PARTITIONS | MemberState.UNRELEASED_PARTITIONS:
             return _advance(member, goal, member.member_epoch)
         case MemberState.UNKNOWN:
-            # A newer version wrote this state. Only a member without partitions can safely move to a known one.
+            # A newer release wrote this state. The member can safely move to a known state only if it owns no
+            # partitions.
             if goal.owned is None or goal.owned:
                 raise Rejected(
                     ErrorCode.FENCED_MEMBER_EPOCH, "The member's state is not known. It has to start over with nothing."
@@ -80,7 +85,7 @@ def _drop_unsubscribed(member: ConsumerMember, goal: Goal) -> ConsumerMember:
         revoking.setdefault(topic_id, {}).update(epochs)
     if _still_owns(goal.owned, revoking):
         return _moved(member, member.member_epoch, MemberState.UNREVOKED_PARTITIONS, assigned, revoking)
-    # The member has already released them.
+    # The member has already released the unsubscribed partitions.
     return _moved(member, member.member_epoch, member.state, assigned, member.revoking)
 
 

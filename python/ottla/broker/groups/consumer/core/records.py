@@ -98,7 +98,7 @@ class MemberMetadataValue(Struct, frozen=True, kw_only=True):
     classic_member_metadata: Annotated[ClassicMemberMetadata | None, Wire(tag=0)] = ClassicMemberMetadata(
         session_timeout_ms=0, supported_protocols=()
     )
-    """None for a member that uses the consumer protocol. None is not the default, so it is always written."""
+    """None for a member that uses the consumer protocol. None differs from the default, so it is written explicitly."""
 
 
 class AssignedPartitions(Struct, frozen=True, kw_only=True):

@@ -191,7 +191,7 @@ def _move_along_chain(
     subscribers: Mapping[int, list[str]],
     owned: dict[str, dict[Partition, None]],
 ) -> bool:
-    """Move one partition along the shortest chain from `first` to a member with at least two fewer, if any."""
+    """Shift a partition along the shortest chain of members from `first` to one that owns at least two fewer."""
     limit = len(owned[first]) - 2
     came_by: dict[str, tuple[str, Partition]] = {}
     seen_topics: set[int] = set()

@@ -136,7 +136,7 @@ class ShareMember(ModernMember, frozen=True, kw_only=True):
 
 
 class ShareGroup(PartitionGroup[ShareMember]):
-    """A share group. A `StatePartitions` record alone also makes it exist."""
+    """A share group. It also counts as existing if its only record is a `StatePartitions` record."""
 
     type_name = "share"
     codec = CODEC

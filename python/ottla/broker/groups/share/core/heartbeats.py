@@ -65,7 +65,11 @@ class ShareHeartbeats(ModernHeartbeats[ShareGroup, ShareMember, ShareGroupHeartb
         return self._rebalancing.config.share_group(group_id).session_timeout_ms
 
     def find_or_create_group(self, group_id: str) -> ShareGroup:
-        """Return the group, or a blank one. Raises: Rejected (GROUP_ID_NOT_FOUND if it is of another type)."""
+        """Return the group, or a blank one.
+
+        Raises:
+            Rejected: GROUP_ID_NOT_FOUND if it is of another type.
+        """
         if group_id in self._table.groups or self._table.is_consumer_or_streams(group_id):
             raise Rejected(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {group_id} is not a share group.")
         return self._groups.get_or_blank(group_id)

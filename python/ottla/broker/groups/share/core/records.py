@@ -74,10 +74,10 @@ class NamedPartitions(NamedTopic, frozen=True, kw_only=True):
 
 class ShareStatePartitionsValue(Struct, frozen=True, kw_only=True):
     initializing_topics: tuple[NamedPartitions, ...] = ()
-    """Their initialization in the share coordinator is pending."""
+    """The topics whose initialization in the share coordinator is pending."""
     initialized_topics: tuple[NamedPartitions, ...] = ()
     deleting_topics: tuple[NamedTopic, ...] = ()
-    """Their deletion in the share coordinator is pending."""
+    """The topics whose deletion in the share coordinator is pending."""
 
 
 CODEC: Final = ModernCodec(

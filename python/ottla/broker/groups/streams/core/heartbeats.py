@@ -96,7 +96,11 @@ class StreamsHeartbeats(ModernHeartbeats[StreamsGroup, StreamsMember, StreamsGro
         return self._rebalancing.config.streams_group(group_id).session_timeout_ms
 
     def find_group(self, group_id: str, *, create: bool = False) -> StreamsGroup:
-        """Return the group, or with `create` a blank one. Raises: Rejected (GROUP_ID_NOT_FOUND)."""
+        """Return the group, or with `create` a blank one.
+
+        Raises:
+            Rejected: GROUP_ID_NOT_FOUND.
+        """
         group = self._groups.get(group_id)
         if group is not None:
             return group

@@ -1,11 +1,11 @@
 """The share coordinator's state machine for one partition of `__share_group_state`, run by a `Shard`.
 
 The group coordinator initializes and deletes the state of share partitions; partition leaders read and write it. A
-write
-is an update on top of the last snapshot. After a configured number of updates, a snapshot is written instead. Records
-before the oldest current snapshot can be pruned; the runtime gets that offset from `take_prunable`.
+write is an update on top of the last snapshot. After a configured number of updates, a snapshot is written instead.
+Records before the oldest current snapshot can be pruned; the runtime gets that offset from `take_prunable`.
 
 Each method serves one share partition and responds with that API's `PartitionResult`.
+
 See Kafka's `ShareCoordinatorShard`, `ShareCoordinatorService` and `ShareCoordinatorOffsetsManager` (KIP-932).
 """
 

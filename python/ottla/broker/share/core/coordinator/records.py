@@ -101,7 +101,11 @@ def tombstone(key: SharePartition) -> CoordinatorRecord:
 
 
 def decode(key: bytes, value: bytes | None) -> RecordContent | int:
-    """Decode a record, or return its kind if that is unknown. Raises: MalformedRecord."""
+    """Decode a record, or return its kind if that is unknown.
+
+    Raises:
+        MalformedRecord: The bytes cannot be decoded.
+    """
     content = _CODEC.decode(key, value)
     if isinstance(content, int):
         return content
