@@ -77,7 +77,8 @@ async def reach(network: Network, servers: str, *, timeout_ms: int) -> None:
                     break
         tasks.cancel_scope.cancel()
     if not found and lost is not None and TIMEOUT_TEXT in str(lost):
-        # A server that accepts one connection at a time can respond now that ours is closed.
+        # Probe again: a server that accepts one connection at a time can respond now that the client's connection is
+        # closed.
         found += filter(None, [await _detect_other_protocol(servers)])
     if found:
         raise KafkaError(ErrorCode.NETWORK_EXCEPTION, found[0])

@@ -215,7 +215,7 @@ async def _consume(progress: Progress, servers: str, group_id: str, number: int)
         await consumer.subscribe(list(TOPICS))
         while not progress.read_all():
             records = await consumer.poll(100, max_records=RECORDS_PER_POLL)
-            # faster than one by one
+            # Parsing all values as one JSON array is faster than parsing each value.
             lines = json.loads(b"[%b]" % b",".join([record.value or b"{}" for record in records]))
             for record, line in zip(records, lines, strict=True):
                 partition = _partition(record.topic, record.partition)

@@ -28,7 +28,7 @@ RECORDS_PER_SECOND: Final = 20
 STOP_WITHIN_S: Final = 15
 START_WITHIN_S: Final = 120
 _CHILD: Final = "import ctypes; ctypes.CDLL(None).prctl(1, 15); from ottla.cli.entry import main; main()"
-"""prctl(PR_SET_PDEATHSIG, SIGTERM) stops a service even if `ottla dev` is killed."""
+"""The code that a service's process runs. prctl(PR_SET_PDEATHSIG, SIGTERM) stops it even if `ottla dev` is killed."""
 _OF_TERMINAL: Final = (signal.SIGINT, signal.SIGHUP)
 _NEEDS: Final = {
     "console": ("httpx", "hypercorn", "jinja2", "starlette"),
@@ -169,7 +169,7 @@ def dev(
 
     Example: ottla dev, then open the console's address
     """
-    os.environ.pop("OTTLA_CLIENT_CONFIG", None)  # the credentials of another cluster
+    os.environ.pop("OTTLA_CLIENT_CONFIG", None)  # that file holds the credentials of another cluster
     reserved = _reserve([port, 8080, 8081, 8083] if port else [0] * 4)
     ports = [str(held.getsockname()[1]) for held in reserved]
     servers = f"127.0.0.1:{ports[0]}"

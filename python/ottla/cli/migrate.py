@@ -28,7 +28,8 @@ def _settings(servers: str, file: Path | None) -> Mapping[str, str]:
     except InvalidProperties as error:
         raise typer.BadParameter(str(error)) from error
     if file:
-        found.setdefault("security.protocol", "PLAINTEXT")  # it replaces OTTLA_CLIENT_CONFIG, with its credentials
+        # Set the protocol explicitly, so that the client does not use the credentials in OTTLA_CLIENT_CONFIG.
+        found.setdefault("security.protocol", "PLAINTEXT")
     return with_servers(found, servers)
 
 

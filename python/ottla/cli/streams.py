@@ -163,7 +163,7 @@ async def _reset(
     names = [topic.name for topic in await admin.topics.list_topics()]
     if unknown := sorted(set(topics or ()).difference(names)):
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"--input-topic: there is no topic {unknown[0]}")
-    # Another application's id may begin with this one's and a hyphen.
+    # Skip the topics of other applications whose ids begin with "<application_id>-".
     others = [g.group_id for g in groups if g.group_id.startswith(f"{application_id}-")]
     own = [
         name for name in names if _is_internal(name, application_id) and not any(_is_internal(name, o) for o in others)

@@ -52,7 +52,10 @@ class Client:
 
     @property
     def _must_close(self) -> bool:
-        """The parent closes an inherited client. When the interpreter ends, the client thread has stopped already."""
+        """Whether this process must close the client: it is open, not inherited by a fork, and Python is not exiting.
+
+        When the interpreter exits, the client thread has already stopped.
+        """
         return self._network is not None and not self._is_inherited and not sys.is_finalizing()
 
     async def _close(self, *, has_failed: bool) -> None:

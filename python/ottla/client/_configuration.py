@@ -228,7 +228,7 @@ def accepts_config(table: Table) -> Callable[[Callable[Concatenate[S, P], None]]
                     raise TypeError(f"{type(self).__name__} has no argument {name!r}{did_you_mean(name, names)}")
             for name in [name for name, value in keywords.items() if value is None and name != "bootstrap_servers"]:
                 if name not in parameters or not _fits(None, _hints(init)[name]):
-                    del keywords[name]  # omitted, as in a mapping
+                    del keywords[name]  # treat None as omitted, as in a mapping of properties
             if args and isinstance(args[0], Mapping):
                 settings = translate(args[0], table)
                 if both := settings.keys() & keywords.keys():

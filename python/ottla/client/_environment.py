@@ -25,7 +25,7 @@ _SERVERS_KEY: Final = "bootstrap.servers"
 _SETTING_NAME: Final = re.compile(r"acks|debug|retries|[a-z]+(\.[a-z_]+)+")
 
 embedded_plaintext: set[tuple[str, int]] = set()
-"""Host and port of the plaintext brokers that run in this process. The file describes another cluster."""
+"""Host and port of the plaintext brokers in this process. `OTTLA_CLIENT_CONFIG` does not apply to them."""
 
 
 def default_servers() -> str:
@@ -76,7 +76,7 @@ def _read_config() -> dict[str, str]:
     with _naming_the_file():
         found = parse_properties(decode_properties(data))
     if ignored := found.keys() - SECURITY.keys() - {_SERVERS_KEY}:
-        # A line of a private key that lost its backslash parses as a name too.
+        # Hide malformed names: without its continuation backslash, a line of a private key parses as a setting name.
         shown = {name if _SETTING_NAME.fullmatch(name) else "lines that name no setting" for name in ignored}
         _warn_once(path, ", ".join(sorted(shown)))
     return {name: value.strip() for name, value in found.items()}

@@ -21,7 +21,7 @@ def check(result: Any, what: str) -> None:
 
 
 def check_each(results: Mapping[Any, Any], kind: str, *, note: str = "") -> None:
-    """Check rows by resource. Raises as `raise_each`."""
+    """Check the response row of each resource, and raise any errors with `raise_each`."""
     names = {key: f"{kind} {key!r}" if isinstance(key, str) else f"{kind} {key}" for key in results}
     raise_each({key: error for key, row in results.items() if (error := error_of(row, names[key]))}, note=note)
 

@@ -79,7 +79,7 @@ class _Client(_Blocking[Opened]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # A generator that holds the block may be collected only when the interpreter ends.
+        # If the `with` block is inside a generator, this may run as late as interpreter shutdown.
         (block if sys.is_finalizing() else _block)(self._core.__aexit__(kind, error, trace))
 
     def statistics(self) -> ClientStatistics:

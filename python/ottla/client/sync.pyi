@@ -461,7 +461,8 @@ class Consumer(Generic[K, V]):
         """Seek back to the last commit or `seek`, so that uncommitted records are returned again.
 
         Args:
-            in_doubt: The offsets of a transaction with an unknown outcome. The consumer queries the coordinator for it.
+            in_doubt: The offsets of a transaction that may or may not have committed. For these partitions, the
+                consumer fetches the committed offsets from the coordinator before it continues.
         """
     def commit_nowait(self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None = None) -> None:
         """Like `commit`, but in the background. A failure is logged."""

@@ -108,7 +108,7 @@ class _OperatorFinder:
         while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith(("importlib", "_frozen")):
             frame = frame.f_back
         if name not in cls.named and not _is_from(frame.f_globals, access.operator_folders):
-            return None  # a library that tries an optional import
+            return None  # the importer is not the operator's code: perhaps a library's optional import
         return PathFinder.find_spec(name, list(access.operator_folders))
 
 
@@ -124,7 +124,10 @@ def _is_in(module: str, location: str, folders: Sequence[str]) -> bool:
 
 
 def _is_plugin_module(module: str, access: Access) -> bool:
-    """Check each level before the next: finding a submodule imports its package."""
+    """Return whether a module may be loaded as a plugin.
+
+    Parent packages are checked first, because finding a submodule imports its package.
+    """
     parts = module.split(".")
     if not all(part.isidentifier() and not part.startswith("__") for part in parts):
         return False

@@ -78,7 +78,10 @@ class ConnectError(Exception):
 
 
 class RetriableError(ConnectError):
-    """A temporary error: `poll` or `put` is retried with backoff, `put` with the same records."""
+    """A temporary error: the call is retried with backoff and the same arguments.
+
+    This applies to a source task's `poll`, and to a sink task's `open`, `put`, `finish`, `flush` and `close`.
+    """
 
 
 class DataError(ConnectError):
@@ -326,7 +329,12 @@ class SourceTask(Generic[C]):
         self.context = context
 
     def start(self) -> Awaitable[None] | None:
-        """Connect to the source system. Called before any other method."""
+        """Connect to the source system. Called before any other method.
+
+        Raises:
+            ConnectError: The task cannot start. Any exception fails the task, which the worker restarts after a
+                backoff.
+        """
         return None
 
     def poll(self) -> Awaitable[Sequence[SourceRecord]] | Sequence[SourceRecord]:
@@ -392,7 +400,12 @@ class SinkTask(Generic[C]):
         self.context = context
 
     def start(self) -> Awaitable[None] | None:
-        """Connect to the target system. Called before any other method."""
+        """Connect to the target system. Called before any other method.
+
+        Raises:
+            ConnectError: The task cannot start. Any exception fails the task, which the worker restarts after a
+                backoff.
+        """
         return None
 
     def open(
@@ -406,6 +419,9 @@ class SinkTask(Generic[C]):
         Returns:
             The offsets to resume from, for exactly-once delivery to a target that stores offsets with the data. `None`
             resumes from the committed offsets.
+
+        Raises:
+            RetriableError: The call should be retried after a backoff. Any other exception fails the task.
         """
         return None
 
@@ -424,7 +440,13 @@ class SinkTask(Generic[C]):
         raise NotImplementedError
 
     def finish(self, partitions: Sequence[TopicPartition]) -> Awaitable[None] | None:
-        """Stop holding back records of these partitions, which deliver no more. `flush` and `close` follow."""
+        """Write any records that the task still holds back for these partitions.
+
+        Called when `put` will receive no more records from the partitions. `flush` and `close` are called next.
+
+        Raises:
+            RetriableError: The call should be retried after a backoff. Any other exception fails the task.
+        """
         return None
 
     def flush(
@@ -435,11 +457,18 @@ class SinkTask(Generic[C]):
         Returns:
             The offset of the first record that the task holds back, for each partition that has one. `None` if it holds
             back no records.
+
+        Raises:
+            RetriableError: The call should be retried after a backoff. Any other exception fails the task.
         """
         return None
 
     def close(self, partitions: Sequence[TopicPartition]) -> Awaitable[None] | None:
-        """Release partitions that are no longer assigned to this task. Called after `flush`."""
+        """Release partitions that are no longer assigned to this task. Called after `flush`.
+
+        Raises:
+            RetriableError: The call should be retried after a backoff. Any other exception fails the task.
+        """
         return None
 
     def stop(self) -> Awaitable[None] | None:

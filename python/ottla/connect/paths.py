@@ -81,7 +81,8 @@ def url_paths(url: str) -> Iterator[str]:
     else:
         yield from (host for host in map(unquote_plus, hosts.split(",")) if "/" in host or host.endswith(".sock"))
     query = url.partition("?")[2]
-    for options in (query, query.partition("#")[0]):  # drivers differ in fragments and in separators
+    # Drivers disagree about `#` fragments and option separators, so check every interpretation.
+    for options in (query, query.partition("#")[0]):
         for option in {*options.split("&"), *re.split("[&;]", options)}:
             name, _, value = map(unquote_plus, option.partition("="))
             if _URL_OPTION.search(name) and name.lower() not in _URL_FLAGS:

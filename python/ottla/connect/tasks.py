@@ -28,7 +28,8 @@ def resolved(config: Mapping[str, str], worker: Mapping[str, str], values: set[s
     providers = {name: text for name, text in worker.items() if name.startswith(PROVIDERS)}
     own = {name: text for name, text in config.items() if not name.startswith(PROVIDERS)}
     found = fill_in(own | providers, os.environ, values)
-    for name in ("name", "transforms", "predicates"):  # responses repeat these in the names of other things
+    # These values appear in REST responses as parts of other names, where they cannot be hidden.
+    for name in ("name", "transforms", "predicates"):
         if found.get(name) != config.get(name):
             raise InvalidPlaceholder(f"{name} cannot come from a config provider: write its value out")
     return {name: found[name] if name in own else text for name, text in config.items()}
@@ -44,7 +45,7 @@ def client_path_errors(texts: Mapping[str, str]) -> list[ConfigError]:
 
 
 def checked(config: Mapping[str, str], worker: Mapping[str, str], values: set[str] | None = None) -> dict[str, str]:
-    """Resolve a configuration for a caller that opens Kafka clients. `client_path_errors` raise `InvalidConfig`."""
+    """Like `resolved`, but also raise `InvalidConfig` if a Kafka client setting names a forbidden file."""
     texts = resolved(config, worker, values)
     if errors := client_path_errors(texts):
         raise InvalidConfig(errors)

@@ -99,7 +99,10 @@ class GroupState:
     """The time at which each partition's current committed offset was first seen."""
     findings: Sequence[Finding] = ()
     outside_commits_ms: tuple[int, int] = (0, 0)
-    """The last two times that offsets changed without members. Once indicates a reset, repeatedly `assign`."""
+    """The last two times at which the offsets changed while the group had no members.
+
+    A single change indicates an offset reset. Repeated changes indicate a consumer that uses `assign`.
+    """
     requested_s: float = 0.0
     """The monotonic time at which `description` was requested."""
     seen_ms: int = 0

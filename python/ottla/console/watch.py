@@ -232,7 +232,8 @@ class Watcher:
                 await self.poll_group(name, timestamps_max=TIMESTAMPS_PER_GROUP)
             except KafkaError as error:
                 failure = failure if error.code is ErrorCode.GROUP_ID_NOT_FOUND else error
-            goes_on = self._is_thorough and not (failure and failure.retriable)  # each could wait for a timeout
+            # After a retriable failure, keep to the deadline: each further request could wait for a timeout.
+            goes_on = self._is_thorough and not (failure and failure.retriable)
             if anyio.current_time() > deadline_s and not goes_on:
                 break
         for topic in snapshot.topics.values():

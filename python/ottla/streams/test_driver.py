@@ -66,11 +66,21 @@ class TestInputTopic(Generic[K, V]):
         self._driver.pipe_record(self._topic, key_data, value_data, checked_timestamp(timestamp), headers)
 
     def pipe_record(self, record: Record[K, V]) -> None:
-        """Like `pipe_input`, with the key, value, timestamp and headers of a `Record`."""
+        """Like `pipe_input`, with the key, value, timestamp and headers of a `Record`.
+
+        Raises:
+            StreamsError: Processing failed, as it would in the application.
+            UnknownTopicError: No source reads this topic.
+        """
         self.pipe_input(*record)
 
     def pipe_key_value_list(self, records: Iterable[tuple[K, V]]) -> None:
-        """Call `pipe_input` for each `(key, value)` pair."""
+        """Call `pipe_input` for each `(key, value)` pair.
+
+        Raises:
+            StreamsError: Processing failed, as it would in the application.
+            UnknownTopicError: No source reads this topic.
+        """
         for key, value in records:
             self.pipe_input(key, value)
 

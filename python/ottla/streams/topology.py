@@ -92,6 +92,7 @@ class Topology:
         Raises:
             TopologyError: The name is taken, another source reads one of the topics, or not exactly one of `topics` and
                 `pattern` is given.
+            re.error: `pattern` is not a valid regular expression.
         """
         if bool(topics) == (pattern is not None):
             raise TopologyError(f"source {name} needs topics or a pattern", node=name)
@@ -280,7 +281,12 @@ class Topology:
     def add_node(
         self, name: str, prototype: Node, parents: Iterable[str], stores: Iterable[StoreBuilder] = ()
     ) -> Topology:
-        """Like `add_processor`, for an operator of the DSL and its stores. For internal use."""
+        """Like `add_processor`, for an operator of the DSL and its stores. For internal use.
+
+        Raises:
+            TopologyError: The name is taken, a parent is missing, unknown or a sink, or another store has the name of
+                one of `stores`.
+        """
         self._add(ProcessorSpec(name=name, prototype=prototype, parents=self._known(name, tuple(parents))))
         for store in stores:
             self.add_state_store(store, name)
@@ -295,7 +301,11 @@ class Topology:
         prototype: Node,
         **source_options: Any,
     ) -> Topology:
-        """Like `add_global_store`, for an operator of the DSL. For internal use."""
+        """Like `add_global_store`, for an operator of the DSL. For internal use.
+
+        Raises:
+            TopologyError: A name is taken, or another source reads the topic.
+        """
         self._check_topic(topic)
         if source_name == processor_name:
             raise TopologyError(
@@ -382,7 +392,11 @@ class Topology:
         return list(groups.values())
 
     def is_global(self, nodes: Iterable[str]) -> bool:
-        """Return whether the named nodes maintain a global store."""
+        """Return whether the named nodes maintain a global store.
+
+        Raises:
+            KeyError: A node is unknown.
+        """
         specs = (self.nodes[name] for name in nodes)
         return any(
             isinstance(spec, SourceSpec) and any(topic in self.global_topics for topic in spec.topics) for spec in specs
@@ -393,7 +407,11 @@ class Topology:
         return f"{application_id}-{topic}" if topic in self._internal_topics else topic
 
     def changelog_topic(self, store: str, application_id: str) -> str | None:
-        """Return the topic from which a store is restored, or `None` if its logging is off."""
+        """Return the topic from which a store is restored, or `None` if its logging is off.
+
+        Raises:
+            KeyError: The store is unknown or global.
+        """
         if store in self.changelogs:
             return self.changelogs[store]
         return f"{application_id}-{store}-changelog" if self.stores[store].logging else None

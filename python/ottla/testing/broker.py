@@ -47,7 +47,11 @@ class BrokerProcess:
 
     @property
     def pid(self) -> int:
-        """The process id of the most recently launched broker."""
+        """The process id of the most recently launched broker.
+
+        Raises:
+            AssertionError: The broker was never launched.
+        """
         assert self._process is not None
         return self._process.pid
 
@@ -64,12 +68,17 @@ class BrokerProcess:
 
         Raises:
             BrokerFailed: The broker exited, or did not start within 30 seconds.
+            OSError: `output_path` cannot be opened.
         """
         self.launch()
         return self.wait_started()
 
     def launch(self) -> None:
-        """Start the process without waiting for it. Call `wait_started` next."""
+        """Start the process without waiting for it. Call `wait_started` next.
+
+        Raises:
+            OSError: `output_path` cannot be opened, for example because the parent of `data_dir` does not exist.
+        """
         log_dirs = self.settings.get("log.dirs", str(self.data_dir))
         command = [sys.executable, "-P", "-m", "ottla.broker", "--data-dir", log_dirs, "--port", str(self.port)]
         for key, value in self.settings.items():
@@ -89,6 +98,7 @@ class BrokerProcess:
 
         Raises:
             BrokerFailed: The broker exited, or did not start in time and was killed. The message quotes its log.
+            AssertionError: The broker was never launched.
         """
         assert self._process is not None
         line = self._first_line(self._process, timeout_s)
@@ -106,12 +116,20 @@ class BrokerProcess:
         return process.stdout.readline().decode().strip() if ready else ""
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Send a signal to the process, such as `SIGSTOP` to simulate a long pause."""
+        """Send a signal to the process, such as `SIGSTOP` to simulate a long pause.
+
+        Raises:
+            AssertionError: The broker was never launched.
+        """
         assert self._process is not None
         self._process.send_signal(number)
 
     def kill(self) -> None:
-        """Simulate a crash: send SIGKILL and wait for the process to exit."""
+        """Simulate a crash: send SIGKILL and wait for the process to exit.
+
+        Raises:
+            AssertionError: The broker was never launched.
+        """
         assert self._process is not None
         self._process.kill()
         self._process.wait()
@@ -125,6 +143,7 @@ class BrokerProcess:
 
         Raises:
             subprocess.TimeoutExpired: The process did not exit within 30 seconds.
+            AssertionError: The broker was never launched.
         """
         assert self._process is not None
         self._process.send_signal(signal.SIGTERM)

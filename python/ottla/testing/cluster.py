@@ -94,6 +94,7 @@ class LocalCluster:
 
         Raises:
             BrokerFailed: A node did not start.
+            OSError: A node's log file cannot be opened, for example because `data_dir` does not exist.
         """
         for node in self.nodes.values():
             node.launch()

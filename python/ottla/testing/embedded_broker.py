@@ -190,6 +190,7 @@ class EmbeddedBroker(Owner, Inspector):
         Raises:
             BrokerFailed: The broker is already running, or failed to start.
             OSError: With `faults=True`, the proxy cannot bind the port.
+            ForkedBroker: Called in a forked child.
         """
         self._launch()
         self._wait_started()
@@ -230,6 +231,7 @@ class EmbeddedBroker(Owner, Inspector):
 
         Raises:
             BrokerFailed: The broker failed during the shutdown or before it.
+            ForkedBroker: Called in a forked child.
         """
         self._end(self.server.stop)
 
@@ -240,6 +242,7 @@ class EmbeddedBroker(Owner, Inspector):
 
         Raises:
             BrokerFailed: The broker had failed before the call.
+            ForkedBroker: Called in a forked child.
         """
         self._end(lambda: self._nursery.cancel_scope.cancel())  # noqa: PLW0108  # it may never have started
         for path in self.data_dir.glob("**/.kafka_cleanshutdown"):
@@ -250,6 +253,7 @@ class EmbeddedBroker(Owner, Inspector):
 
         Raises:
             BrokerFailed: The broker is not running.
+            ForkedBroker: Called in a forked child.
         """
         self.check_process()
         if self._thawed.is_set():
@@ -284,7 +288,7 @@ class EmbeddedBroker(Owner, Inspector):
         outcome = self._outcome.get(timeout=STOP_TIMEOUT_S)
         thread.join()
         if self._proxy is not None:
-            self._proxy.close()  # not earlier: the broker's thread may be accepting on it
+            self._proxy.close()  # only after the join: the broker's thread may be accepting on this socket
         if isinstance(outcome, BaseException):
             raise BrokerFailed("the broker failed") from outcome
 

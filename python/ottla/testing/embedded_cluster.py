@@ -78,7 +78,11 @@ class EmbeddedCluster(Inspector):
 
     @property
     def bootstrap_servers(self) -> str:
-        """The comma-separated `host:port` addresses of all brokers."""
+        """The comma-separated `host:port` addresses of all brokers.
+
+        Raises:
+            BrokerFailed: The cluster has never started.
+        """
         return ",".join(broker.bootstrap_servers for broker in self.brokers.values())
 
     @property
@@ -101,6 +105,7 @@ class EmbeddedCluster(Inspector):
         Raises:
             TimeoutError: The partition had no such leader in time.
             KafkaError: The topic does not exist.
+            KeyError: The topic has no such partition.
         """
         deadline_s = time.monotonic() + timeout_s
         while time.monotonic() < deadline_s:
@@ -112,7 +117,11 @@ class EmbeddedCluster(Inspector):
 
     @property
     def admin(self) -> Admin:
-        """A synchronous admin client, bootstrapped from a broker that is running and not frozen."""
+        """A synchronous admin client, bootstrapped from a broker that is running and not frozen.
+
+        Raises:
+            BrokerFailed: The cluster has never started.
+        """
         return next((broker for broker in self.brokers.values() if broker.is_serving), self.brokers[1]).admin
 
     def __enter__(self) -> Self:

@@ -149,6 +149,7 @@ class Inspector:
         Raises:
             AssertionError: The records still differ after `timeout_s`.
             TypeError: `expected` is a mapping instead of a list, or has a value that is not JSON serializable.
+            KafkaError: A request failed for a reason other than a missing topic or group.
         """
         __tracebackhide__ = True
         if isinstance(expected, Mapping):
@@ -177,6 +178,7 @@ class Inspector:
 
         Raises:
             AssertionError: The offsets still differ after `timeout_s`.
+            KafkaError: A request failed for a reason other than a missing topic or group.
         """
         __tracebackhide__ = True
 
@@ -215,6 +217,7 @@ class Inspector:
 
         Raises:
             AssertionError: The group still differs after `timeout_s`.
+            KafkaError: A request failed for a reason other than a missing topic or group.
         """
         __tracebackhide__ = True
         expected = {"state": state, "members": members, "topics": None if topics is None else sorted(topics)}

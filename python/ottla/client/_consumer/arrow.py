@@ -121,5 +121,5 @@ def _as_text(value: object) -> str:
 
 
 def _ms(timestamp: datetime) -> int:
-    """Arrow counts a timestamp without a time zone from the epoch in UTC, too."""
+    """Return Unix milliseconds. A naive timestamp is treated as UTC, as in Arrow."""
     return round(timestamp.replace(tzinfo=timestamp.tzinfo or UTC).timestamp() * 1000)

@@ -225,7 +225,8 @@ class ConsumerBase(Client):
         """Seek back to the last commit or `seek`, so that uncommitted records are returned again.
 
         Args:
-            in_doubt: The offsets of a transaction with an unknown outcome. The consumer queries the coordinator for it.
+            in_doubt: The offsets of a transaction that may or may not have committed. For these partitions, the
+                consumer fetches the committed offsets from the coordinator before it continues.
         """
         self._subscription.rewind(in_doubt)
 
@@ -284,7 +285,7 @@ class ConsumerBase(Client):
 
     @locked
     def _offsets_for_transaction(self) -> tuple[dict[TopicPartition, OffsetAndMetadata], tuple[int, str, str | None]]:
-        """Raises KafkaError if another member may process the same records."""
+        """Return the positions and the identity to commit. Raise `KafkaError` if another member may own the records."""
         self._open_reader.check_membership()
         if self._subscription.has_lost_work:
             text = f"group {self.group_id!r} took partitions whose records were not committed; poll and try again"

@@ -124,7 +124,9 @@ class Fetcher:
             if at in self._subscription.partitions
         }
         if any(at in session.known and self._subscription.partitions[at].high_watermark < 0 for at in wanted):
-            session.on_lost()  # reassigned: the session would not repeat its high watermark
+            # A partition was reassigned. Reset the session, because an incremental fetch omits an unchanged high
+            # watermark.
+            session.on_lost()
         request = session.request(
             wanted,
             max_wait_ms=wait_ms,

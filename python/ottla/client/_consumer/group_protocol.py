@@ -78,11 +78,13 @@ async def enter_group(
         try:
             await member.join()
         except asyncio.CancelledError:
-            with suppress(KafkaError), anyio.move_on_after(1):  # the consumer closes: its partitions must not wait
+            # The consumer is closing. Leave the group, so that its partitions are reassigned without a session
+            # timeout.
+            with suppress(KafkaError), anyio.move_on_after(1):
                 await member.leave()
             raise
         except KafkaError as error:
-            # The second one: the group is a classic one that the broker cannot convert.
+            # GROUP_ID_NOT_FOUND means a classic group that the broker cannot convert to the consumer protocol.
             is_classic = error.code in (ErrorCode.UNSUPPORTED_VERSION, ErrorCode.GROUP_ID_NOT_FOUND)
             if options.protocol != "auto" or not is_classic:
                 raise

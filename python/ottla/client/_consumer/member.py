@@ -90,7 +90,12 @@ class Member(ABC):
 
     @abstractmethod
     async def join(self) -> None:
-        """Rebalance until `is_settled`. Afterwards the member owns only the partitions in `assignment`."""
+        """Rebalance until `is_settled`. Afterwards the member owns only the partitions in `assignment`.
+
+        Raises:
+            KafkaError: The coordinator cannot be found, or it rejected the member with an error that rejoining cannot
+                fix.
+        """
 
     @abstractmethod
     def on_commit_error(self, code: ErrorCode) -> None: ...
@@ -240,7 +245,11 @@ class ClassicMember(Member):
             self._on_news(None)
 
     async def leave(self) -> None:
-        """Leave the group (LeaveGroup). A static member only resets its local state. Raises `KafkaError`."""
+        """Leave the group (LeaveGroup). A static member only resets its local state.
+
+        Raises:
+            KafkaError: The coordinator cannot be found or did not respond. The local state is reset anyway.
+        """
         request = self._membership.leave_request()
         self._membership.on_left()
         if request is not None:

@@ -14,12 +14,12 @@ from ottla.client._network.thread import client_thread
 
 
 class PartitionScopes:
-    """The blocks that work on partitions now. They run on the application's loop; the client thread ends them."""
+    """The open `partition_scope` blocks. They run on the application's event loop; the client thread cancels them."""
 
     def __init__(self, is_revoked: Callable[[TopicPartition], bool]) -> None:
         self._is_revoked = is_revoked
         self._open: dict[Callable[[], None], TopicPartition] = {}
-        """How to cancel each block from any thread."""
+        """The partition of each open block, keyed by a thread-safe function that cancels the block."""
         self._changed = Signal()
 
     @contextmanager
@@ -39,7 +39,7 @@ class PartitionScopes:
                     self._changed.notify()
 
     async def end(self, partitions: Collection[TopicPartition]) -> None:
-        """Cancel the blocks of these partitions, and return when they are left."""
+        """Cancel the blocks of these partitions, and wait until they have exited."""
         while found := [cancel for cancel, partition in self._open.items() if partition in partitions]:
             for cancel in found:
                 cancel()

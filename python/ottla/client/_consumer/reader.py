@@ -78,11 +78,11 @@ class Reader:
         """The subscription, or `None` with manual assignment."""
         self._member: Member | None = None
         self._losses = 0
-        """The member's losses at the time of the assignment."""
+        """The value of `Member.losses` when the current assignment was received."""
         self._counts: dict[str, int | None] = {}
         self._error: Exception | None = None
         self._is_active = False
-        """Off from `assign` or an error until the next `poll`: the application may want to seek first."""
+        """False after `assign` or an error, until the next `poll`, so that the application can seek before a fetch."""
         self._is_joining = False
         self._committing = asyncio.Lock()
         self._work = Signal()
@@ -102,7 +102,7 @@ class Reader:
 
     @on_client_thread
     async def assign(self, partitions: list[TopicPartition]) -> None:
-        """Raises KafkaError (a partition does not exist); the assignment stays as it was then."""
+        """Assign partitions manually. If one does not exist, raise `KafkaError` and keep the previous assignment."""
         view = self._network.view
 
         async def once() -> None:
@@ -178,7 +178,8 @@ class Reader:
         if self._options.fetch.max_wait_ms and self._options.fetch.min_bytes:
             self._proceed(is_polled=False)
         else:
-            self._subscription.is_changed = True  # such fetches never wait: `poll` sets the pace
+            # These fetches never wait at the broker, so let `poll` start the next one to avoid a busy loop.
+            self._subscription.is_changed = True
 
     def _proceed(self, *, is_polled: bool = True) -> None:
         if self._has_work():
@@ -275,7 +276,7 @@ class Reader:
             self._subscription.revoke(partitions)
 
     def _idle_ms(self) -> int:
-        self.wants_poll = True  # a slow iteration then polls once for each heartbeat
+        self.wants_poll = True  # makes a slowly iterating application poll once per heartbeat
         return now_ms() - self._last_poll_ms
 
     async def shutdown(self, *, has_failed: bool) -> None:
@@ -284,7 +285,7 @@ class Reader:
         limit_s = (CLOSE_TIMEOUT_AFTER_ERROR_MS if is_degraded else CLOSE_TIMEOUT_MS) / 1000
         self._is_active = False
         with anyio.move_on_after(limit_s):
-            await asyncio.sleep(0)  # a task of `commit_soon` takes its place in the queue
+            await asyncio.sleep(0)  # let a task that `commit_soon` started queue its commit first
             await self._commit_quietly(self._subscription.positions() if self.auto_commit and not has_failed else {})
         await self._tasks.aclose()  # a rebalance in progress must not rejoin
         if self._member is not None:
@@ -317,7 +318,7 @@ class Reader:
 
     @on_client_thread
     async def commit(self, offsets: Offsets) -> None:
-        """Commits reach the coordinator in the order of the calls. Raises KafkaError."""
+        """Commit offsets, or raise `KafkaError`. Commits reach the coordinator in call order."""
 
         async def once() -> None:
             epoch = self.identity()[0]
@@ -354,7 +355,7 @@ class Reader:
             self._thread.call_soon(partial(self._tasks.start_soon, self._commit_quietly, offsets))
 
     async def _commit_quietly(self, offsets: Offsets) -> None:
-        """After a failure the next commit covers these records, or another member reads them again."""
+        """Commit, and only log a failure: the next commit covers these records, or another member rereads them."""
         try:
             await self.commit(offsets)
         except KafkaError as error:

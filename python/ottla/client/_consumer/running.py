@@ -147,7 +147,7 @@ class Runner:
                 partition.add(record, self._order)
 
     async def _serve(self, partition: _Partition, *, task_status: anyio.abc.TaskStatus[None]) -> None:
-        """Handle the records of a partition for as long as it is this member's."""
+        """Handle the records of a partition for as long as this member owns it."""
         with self._consumer.partition_scope(partition.partition):
             task_status.started()
             try:
@@ -156,7 +156,8 @@ class Runner:
                         while partition.work:
                             tasks.start_soon(self._run_lane, partition, partition.work.popleft())
                         await partition.wakeup.wait()
-                # Only asyncio gets here. Continuing would commit the records queued after that handler.
+                # Reached only under asyncio, when a handler raises CancelledError itself. Continuing would commit the
+                # records queued after that handler.
                 self._fail(
                     RuntimeError(f"a handler of {partition.partition} raised CancelledError without being cancelled")
                 )

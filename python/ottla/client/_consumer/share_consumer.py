@@ -380,7 +380,7 @@ class ShareConsumer(Client, Generic[K, V]):
                     place = (topic.topic_id, data.partition_index)
                     try:
                         self._take(leader, place, names.get(topic.topic_id, ""), data, lock_ends_s)
-                    except KafkaError as error:  # the other partitions' records are acquired all the same
+                    except KafkaError as error:  # continue: the broker has locked the other partitions' records anyway
                         errors.append(error)
             if errors:
                 raise errors[0]
@@ -480,7 +480,7 @@ class ShareConsumer(Client, Generic[K, V]):
     # the group
 
     async def _keep_membership(self, network: Network) -> None:
-        """Send heartbeats, from the first subscription to the end."""
+        """Send heartbeats from the first `subscribe` until the consumer closes."""
         membership, delays_ms = self._membership, backoff(UNASSIGNED_HEARTBEAT_MS)
         while True:
             if not membership.topics:

@@ -46,7 +46,7 @@ class Borrower(Protocol):
     timeout_ms: int
 
     def begin(self, socket: int, header: bytes) -> None:
-        """The descriptor may be written to until `end`. The first request has this header."""
+        """Start the loan. The borrower may write to `socket` until `end`, and uses `header` for its first request."""
 
     def receive(self, socket: int, data: bytes) -> OnResponse | None:
         """Consume one complete, successful response and return the follow-up callback; otherwise `None`."""
@@ -66,7 +66,7 @@ async def await_response(submit: Callable[[OnResponse], None]) -> Any:
 
 
 class Connection(asyncio.BufferedProtocol):
-    """Use `open_connection`, on the client thread. Responses come in the order of the requests."""
+    """A broker connection, created by `open_connection` on the client thread. Responses arrive in request order."""
 
     def __init__(self, wire: Wire, address: tuple[str, int]) -> None:
         self._wire = wire
@@ -87,7 +87,7 @@ class Connection(asyncio.BufferedProtocol):
         self._security: Security | None = None
         self._authenticating = asyncio.Lock()
         self._authenticate_again_s = math.inf
-        """On the event loop's clock: the broker ends a session that is not renewed (KIP-368)."""
+        """When to re-authenticate, on the event loop's clock. The broker closes an expired session (KIP-368)."""
         self._borrower: Borrower | None = None
         self._loan_timer: asyncio.TimerHandle | None = None
 
@@ -223,7 +223,7 @@ class Connection(asyncio.BufferedProtocol):
             self._pending.popleft()[2](ConnectionLost(reason))
 
     def _watch_oldest(self, waited_s: float = 0.0) -> None:
-        """One timer serves many requests: it is replaced only by an earlier one."""
+        """Set the deadline of the oldest request. The shared timer is rescheduled only for an earlier deadline."""
         self._deadline_s = self._loop.time() - waited_s + self._pending[0][1] / 1000
         if self._timer is None or self._deadline_s < self._timer.when():
             if self._timer is not None:

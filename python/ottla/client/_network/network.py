@@ -139,7 +139,7 @@ class Network:
         self._tasks = Tasks(lambda error: log.error("watching brokers failed", exc_info=error))
         self._is_watching = False
         self._advertised: set[tuple[str, int]] = set()
-        """Addresses that were in the metadata. A bootstrap server may have another."""
+        """The addresses that brokers have advertised in metadata. A bootstrap address may differ from all of them."""
         self._connecting: dict[anyio.CancelScope, tuple[tuple[str, int], float]] = {}
         """The address and start time of each connection attempt."""
         watch(self)
@@ -149,7 +149,10 @@ class Network:
         self._is_inherited = True
 
     def is_transient(self, error: Exception) -> bool:
-        """Return whether a consumer should keep retrying. Not before any connection: the address may be wrong."""
+        """Return whether a consumer should keep retrying after this error.
+
+        This is false until a first connection has succeeded, because the bootstrap address may be wrong.
+        """
         return isinstance(error, KafkaError) and error.retriable and bool(self._connections)
 
     def _check_open(self) -> None:
@@ -165,7 +168,13 @@ class Network:
 
     @on_client_thread
     async def connection(self, node_id: int, api: ApiKey | None = None) -> Connection:
-        """Return the connection to a node for this API, opening it on first use. Raises `ConnectionLost`."""
+        """Return the connection to a node for this API, opening it on first use.
+
+        Raises:
+            ConnectionLost: The node is unknown or unreachable.
+            KafkaError: TLS verification or authentication failed.
+            ClosedClient: The client is closed.
+        """
         self._check_open()
         key = (node_id, api if api in LONG_POLLS else None)
         try:
@@ -237,7 +246,11 @@ class Network:
         version_max: int | None = None,
         timeout_ms: int | None = None,
     ) -> None:
-        """Like `send`, but with a callback, on the client thread. If it raises `KafkaError`, there is no callback."""
+        """Like `send`, but pass the response to the callback `on_response`. Call it on the client thread.
+
+        Raises:
+            KafkaError: The connection is closed, or the broker does not support the API. `on_response` is not called.
+        """
         if timeout_ms is None:
             timeout_ms = self._lookup_timeout_ms() if api in LOOKUPS else self.request_timeout_ms
         count = partial(self.on_response, node_id, api, time.monotonic(), on_response)
@@ -276,6 +289,7 @@ class Network:
         Raises:
             ConnectionLost: The connection failed or the request timed out.
             KafkaError: Authentication failed, or the broker does not support the API.
+            ClosedClient: The client is closed.
         """
         self._check_open()
         connection = self.ready(node_id, api) or await self.connection(node_id, api)
@@ -294,7 +308,12 @@ class Network:
         )
 
     async def send_any(self, api: ApiKey, message: Any, *, version_max: int | None = None) -> Any:
-        """Like `send`, but to any broker, retrying connection failures for up to `request_timeout_ms`."""
+        """Like `send`, but to any broker, retrying connection failures for up to `request_timeout_ms`.
+
+        Raises:
+            ConnectionLost: No broker responded within `request_timeout_ms`.
+            KafkaError: Authentication failed, or the broker does not support the API.
+        """
         return await self.retrying(lambda: self.send(BOOTSTRAP_NODE, api, message, version_max=version_max))
 
     async def retrying(self, call: Callable[[], Awaitable[T]], *, timeout_ms: int | None = None, silent: str = "") -> T:
@@ -343,7 +362,12 @@ class Network:
             self._is_refreshing_after_disconnect = False
 
     async def reach(self, *, timeout_ms: int) -> None:
-        """Connect to any bootstrap server within `timeout_ms`. Raises `ConnectionLost`."""
+        """Connect to any bootstrap server within `timeout_ms`.
+
+        Raises:
+            ConnectionLost: No server was reachable in time.
+            KafkaError: TLS verification or authentication failed.
+        """
         servers = ", ".join(f"{host}:{port}" for host, port in self._servers)
         silent = f"{servers} cannot be reached: "
         await self.retrying(lambda: self.connection(BOOTSTRAP_NODE), timeout_ms=timeout_ms, silent=silent)
@@ -352,7 +376,11 @@ class Network:
     async def refresh(self, topics: Collection[str] | None, *, auto_create: bool = False) -> None:
         """Update `view` with the brokers and these topics, or all topics for `None` (Metadata).
 
-        With `auto_create`, the broker may create missing topics. Raises `ConnectionLost` if no broker responds.
+        With `auto_create`, the broker may create missing topics.
+
+        Raises:
+            ConnectionLost: No broker responded within `request_timeout_ms`.
+            KafkaError: Authentication failed.
         """
         requested = None if topics is None else tuple(MetadataRequestTopic(name=t) for t in sorted(topics))
         message = MetadataRequest(topics=requested, allow_auto_topic_creation=auto_create)
@@ -450,7 +478,12 @@ class Network:
     async def send_to_coordinator(
         self, group_id: str, api: ApiKey, message: Any, *, timeout_ms: int | None = None
     ) -> Any:
-        """Like `send`, but to a group's coordinator. A lost connection evicts the cached coordinator."""
+        """Like `send`, but to a group's coordinator. A lost connection evicts the cached coordinator.
+
+        Raises:
+            ConnectionLost: The connection failed or the request timed out.
+            KafkaError: The coordinator cannot be found, authentication failed, or the broker does not support the API.
+        """
         return await self.send(await self.coordinator(group_id), api, message, timeout_ms=timeout_ms)
 
     async def aclose(self) -> None:

@@ -26,7 +26,11 @@ _mode = _Mode()
 
 
 def block(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine to its end in this thread. Each `Event.wait` in it blocks the thread."""
+    """Run a coroutine to completion in this thread. Each `Event.wait` in the coroutine blocks the thread.
+
+    Raises:
+        AssertionError: The coroutine awaits something that needs an event loop.
+    """
     before = _mode.blocks
     try:
         _mode.blocks = True

@@ -63,15 +63,16 @@ class _Selector(selectors.DefaultSelector):
 
 
 class ClientThread:
-    """Use `client_thread()`."""
+    """The client thread and its event loop. Get the instance from `client_thread()`."""
 
     def __init__(self) -> None:
         self.lock: threading.RLock = _InterruptibleLock() if sys.version_info[:2] == (3, 14) else threading.RLock()
         self._selector = _Selector(self.lock)
         self.loop: asyncio.AbstractEventLoop = asyncio.SelectorEventLoop(self._selector)
         self._tasks: set[asyncio.Task[None]] = set()
-        # glibc keeps freed buffers up to the size of the largest it has unmapped. Otherwise the kernel would clear the
-        # pages of every request and response again. These pages are never touched.
+        # Raise glibc's mmap threshold by allocating and freeing one large buffer, whose pages are never touched. glibc
+        # then reuses freed buffers up to this size, so the kernel need not zero new pages for every request and
+        # response.
         bytes(16 * 1024 * 1024)
         thread = threading.Thread(target=Context().run, args=(self._run,), name="ottla-client", daemon=True)
         thread.start()
@@ -123,7 +124,7 @@ def client_thread() -> ClientThread:
 
 
 def check_may_wait() -> None:
-    """Raises RuntimeError where a wait for the client thread would never end."""
+    """Raise `RuntimeError` if waiting for the client thread would deadlock, because this thread holds its lock."""
     thread = client_thread()
     if thread.lock._is_owned() and not thread.is_current:  # type: ignore[attr-defined]
         raise RuntimeError("a signal handler or finalizer has interrupted a client's call, so it cannot wait for one")
@@ -278,7 +279,7 @@ class Tasks:
             self._on_error(error)
 
     async def aclose(self) -> None:
-        """Cancel all tasks, and wait for their end."""
+        """Cancel all tasks, and wait until they have exited."""
         self._is_closed = True
         while self._running:
             for task in self._running:

@@ -24,7 +24,7 @@ class TokenSource:
             self._loop = anyio.lowlevel.current_token()
 
     async def get(self) -> str:
-        """Return a token. Provider failures raise the retriable `ConnectionLost`, unless they are final."""
+        """Return a token. A provider's failure raises `ConnectionLost`, but a non-retriable `KafkaError` propagates."""
         try:
             return await in_daemon_thread(self._get)
         except Exception as error:

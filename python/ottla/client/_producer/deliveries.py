@@ -16,19 +16,22 @@ from ottla.client._records import RecordMetadata
 
 
 def _parts(delivery: Delivery) -> list[Delivery]:
-    """One delivery for each batch that holds the records now. The client thread must not split one meanwhile."""
+    """Return one delivery per batch that holds the records. The client thread must not split a batch meanwhile."""
     return [leaf for part in delivery.parts() for leaf in _parts(part)] or [delivery]
 
 
 class DeliveryWaits:
-    """The accumulator reports an error to the first waiter. If that wait is cancelled, the error is kept here."""
+    """The waits for deliveries.
+
+    The accumulator reports an error only to the first waiter. If that wait is cancelled, the error is kept here.
+    """
 
     def __init__(self) -> None:
         self.is_inherited: bool = False
         self._abandoned: OrderedDict[Delivery, None] = OrderedDict()
 
     def start(self, delivery: Delivery) -> Coroutine[Any, Any, RecordMetadata]:
-        """`metadata` for a task that may be cancelled before its first step."""
+        """Like `metadata`, but keep the error even if the waiting task is cancelled before it starts."""
         self._abandoned[delivery] = None
         return self.metadata(delivery)
 

@@ -512,13 +512,13 @@ class Producer(Client, Generic[K, V]):
         self._sender.wake()
 
     def _on_interrupted(self) -> None:
-        """Ctrl-C may have interrupted `_on_earlier`, and the accumulator does not call it twice."""
+        """Wake the sender after Ctrl-C, which may have interrupted the accumulator's one call of `_on_earlier`."""
         if self._must_close:
             self._sender.wake()
 
     @staticmethod
     def _wait_for(waits: DeliveryWaits, delivery: Delivery) -> Any:
-        """What `Delivery.wait` returns."""
+        """Return the awaitable for `Delivery.wait`."""
         return waits.start(delivery)
 
     async def flush(self) -> None:

@@ -216,7 +216,7 @@ class Sender:
     async def refresh(self, topics: Iterable[str]) -> None:
         """Refresh the leaders of these topics. Raises `KafkaError`."""
         requested = set(topics)
-        # A broker that was replaced may lack a topic for which batches wait.
+        # Allow auto-creation for topics whose batches have no leader: a replaced broker may no longer have them.
         await self._network.refresh(requested, auto_create=requested <= set(self._accumulator.without_leader()))
         self._update_leaders(requested)
 
@@ -301,14 +301,15 @@ class Sender:
             return
         loan = self._loans.get(batches[0].leader_id)
         if loan is not None and (self.producer_id >= 0 or not self._idempotent):
-            loan.connection.lend(loan)  # before an acknowledgement wakes a caller with its next record
+            # Lend the connection before the acknowledgement wakes the caller, so that its next `send` can use it.
+            loan.connection.lend(loan)
         results = {(t.name, p.index): p for t in response.responses for p in t.partition_responses}
         for batch in batches:
             self._on_result(batch, results.get((batch.topic, batch.partition)))
         self._on_settled()
 
     def _on_settled(self, _: object = None) -> None:
-        """Batches were settled."""
+        """Wake waiters and send further batches, after batches were acknowledged or have failed."""
         self.settled.notify()
         self._keep_metadata_fresh()
         if self._timer is not None or self._accumulator.buffered_bytes:
@@ -338,7 +339,7 @@ class Sender:
 
     def set_identity(self, producer_id: int, producer_epoch: int) -> None:
         """Restart sequence numbers at 0 under this producer id. With -1, the next batch requests a new id."""
-        self._reclaim()  # `send` must not write a batch without numbers
+        self._reclaim()  # `send` must not write a batch without sequence numbers
         self.producer_id, self.producer_epoch = producer_id, producer_epoch
         self._accumulator.identify(producer_id, producer_epoch)
 

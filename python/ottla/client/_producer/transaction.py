@@ -70,9 +70,9 @@ class ProducerTransactions:
         self._is_known = False
         """Whether the coordinator may know of the open transaction."""
         self._needs_new_epoch = False
-        """A request of an earlier transaction may still arrive."""
+        """Whether to bump the epoch, because a request of an earlier transaction may still reach a broker."""
         self._ended: Event | None = None
-        """Set by the task that ends the last transaction."""
+        """Set when the background task has ended the most recent transaction."""
         self._rejection: KafkaError | None = None
         """The error with which the coordinator rejected the commit."""
         self._adding = asyncio.Lock()
@@ -102,7 +102,7 @@ class ProducerTransactions:
         await self._wait_ended()
         sender = self._sender
         if sender.producer_id < 0 or sender.failure is not None or self._needs_new_epoch:
-            # With its own epoch (KIP-360): a fenced producer must not fence its successor.
+            # Send the current id and epoch (KIP-360), so that a fenced producer cannot fence its successor.
             await self._new_epoch(sender.producer_id, sender.producer_epoch)
 
     def begin(self) -> None:

@@ -23,7 +23,10 @@ LEAVE_EPOCH: Final = -1
 
 
 async def leave_group(network: Network, group_id: str, member_id: str) -> None:
-    """Leave with both group protocols, as the group's is unknown. On failure, the session timeout applies."""
+    """Send a leave request in both group protocols, because the group's protocol is unknown.
+
+    If both fail, the member is removed at its session timeout.
+    """
     heartbeat = ConsumerGroupHeartbeatRequest(
         group_id=group_id, member_id=member_id, member_epoch=LEAVE_EPOCH, topic_partitions=None
     )

@@ -172,7 +172,7 @@ class Operations:
             await self._storage.write_configs(deletion_records(name))
 
     def tasks(self, name: str) -> list[Json]:
-        # A task's share of a list that a config provider returned is shown as the reference.
+        # Show the config provider reference instead of the task's value, which may be part of a provided list.
         references = {key: text for key, text in self._masked(self.config(name)).items() if "${" in text}
         shown = [self._masked(config) for config in self._storage.configs.tasks.get(name, ())]
         shown = [{key: references.get(key, text) for key, text in config.items()} for config in shown]

@@ -183,7 +183,7 @@ class _Sink:
         self._context.assignment = frozenset(partitions)
         await calls(task.put, records)
         await calls(task.finish, partitions)
-        while await calls(task.flush):  # a rate limit, or a task without `finish`
+        while await calls(task.flush):  # the task still holds records back: it is rate-limited or has no `finish`
             await trio.sleep(sink.POLL_MS / 1000)
             await calls(task.put, [])
         await calls(task.close, partitions)

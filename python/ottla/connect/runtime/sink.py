@@ -221,7 +221,8 @@ class SinkRunner:
             return
         await self._call(self._task.finish, partitions)
         held = await self._commit()
-        self._seek({p: held[p] for p in partitions if p in held})  # the partition may be reassigned here at once
+        # Seek back to the held records, because the partition may be reassigned to this task immediately.
+        self._seek({p: held[p] for p in partitions if p in held})
         await self._call(self._task.close, partitions)
         for partition in partitions:
             self._holds.pop(partition).cancel()

@@ -135,7 +135,7 @@ class TaskRun:
                 [sys.executable, "-P", "-m", MODULE, str(theirs.fileno())],
                 stdin=None if start["access"]["is_operator"] else subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
-                start_new_session=True,  # only the worker gets signals to its process group; it stops its tasks
+                start_new_session=True,  # signals to the worker's process group must not reach its tasks
             )
         self._channel = channel = Channel(ours)
         self._process_scope = trio.CancelScope()

@@ -65,7 +65,7 @@ class Worker:
         making.resolved(settings.written, settings.written, self._provided_to_worker)
         self.is_standalone = settings.config.group_id is None
         self.members: Members | None = None
-        """The group's members. None in distributed mode means that other workers may own all of its tasks."""
+        """The group's members. In distributed mode, None means that other workers may own this worker's tasks."""
         self.generation = 0
         self._assignment = Assignment()
         self.tasks: dict[TaskId, TaskRun] = {}
@@ -264,7 +264,7 @@ class Worker:
             now = configs.revisions[name], configs.target(name)
             if self._owns(name) and self._started.get(name) != now:
                 if now[1] is TargetState.STOPPED and self.storage.statuses.tasks_of(name):
-                    continue  # its tasks commit first
+                    continue  # wait until the connector's tasks have stopped and committed
                 self._started[name] = now
                 await self._start_connector(name, now[1])
 

@@ -36,7 +36,8 @@ class ExtractNewDocumentState(ExtractNewRecordState):
             if not isinstance(value, dict) or "updateDescription" not in value:
                 return record
             after = value["after"]
-            if after is None and value["updateDescription"]:  # not looked up, or deleted since
+            # MongoDB did not look up the full document, or the document was deleted after the update.
+            if after is None and value["updateDescription"]:
                 after = value["updateDescription"]["updatedFields"]
             value = value | {"before": _parsed(value["before"]), "after": _parsed(after)}
         key = {"id": _parsed(record.key["id"])} if isinstance(record.key, dict) else record.key

@@ -163,7 +163,8 @@ async def form(site: Site, request: Request) -> Response:
         config = {name: value for name, value in posted.items() if value or stored.get(name) == ""} | dict(more)
         config = {name: stored.get(name, "") if value == HIDDEN else value for name, value in config.items()}
         config |= {name: stored[name] for name in ("connector.class", "name") if name in stored}
-    if is_saved and not is_new:  # only the changes: a worker may have masked the secrets in `stored`
+    # Send only the changed keys, because the worker may have masked the secrets in `stored`.
+    if is_saved and not is_new:
         changes = {name: config.get(name) for name in stored | config if config.get(name) != stored.get(name)}
         await _request(site, request, "/config", "PATCH", changes)
         return site.done(request, f"Saved {name_of(request)}.", go=f"/connectors/{segment(name_of(request))}")

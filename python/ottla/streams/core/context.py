@@ -50,7 +50,7 @@ class TaskContext:
     """The connected stores, by (node, store)."""
     global_stores: dict[str, Any]
     schedules: dict[TimeKind, Heap[Schedule]] = field(default_factory=dict)
-    """Has a key only after a processor has scheduled a punctuation by that kind of time."""
+    """The punctuation schedules by kind of time. A kind is absent until a processor schedules one."""
     dropped: Counter[tuple[str, str]] = field(default_factory=Counter)
     """The number of dropped records, by (node, reason)."""
     commit_requested: bool = False

@@ -98,7 +98,7 @@ class RecordQueue:
                     source,
                 )
             except Exception:
-                raw.appendleft(source)  # _read_head reports it
+                raw.appendleft(source)  # put the record back: `_read_head` reports its error
                 break
             if timestamp > time:  # noqa: PLR1730  # calling max() is several times slower
                 time = timestamp

@@ -73,7 +73,10 @@ def _guard(context: TaskContext, node: Node) -> Process:
 
 
 def _preserve_raw_bytes(context: TaskContext, forward: Process) -> Process:
-    """Kafka's sinks clear a record's raw input bytes, which empties later dead letters. A new record has a copy."""
+    """Wrap `forward` so that the input record's raw key and value are restored afterwards.
+
+    Kafka's sinks clear these bytes, so later dead letters are empty. A node that creates a new record keeps a copy.
+    """
 
     def preserving(key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         source = context.source

@@ -62,6 +62,9 @@ class StreamsBuilder:
 
         Returns:
             A stream of the topics' records.
+
+        Raises:
+            TopologyError: `name` is not legal in a topic name. Conflicts with other sources are reported by `build`.
         """
         options = _source_options(key_serde, value_serde, timestamp_extractor, offset_reset)
         step = StreamSource(self._plan.new_name("KSTREAM-SOURCE-", name), topics, pattern, options)
@@ -93,6 +96,9 @@ class StreamsBuilder:
 
         Returns:
             A table with the latest value of each key. Records without a key are dropped.
+
+        Raises:
+            TopologyError: `name` is not legal in a topic name. Conflicts with other sources are reported by `build`.
         """
         plan = self._plan
         store = choose_store(plan, materialized, f"{topic}-", key_serde, value_serde)
@@ -189,6 +195,9 @@ class StreamsBuilder:
 
         Returns:
             This builder, for chaining.
+
+        Raises:
+            TopologyError: `name` is not legal in a topic name. A duplicate store name or topic is reported by `build`.
         """
         source = self._plan.new_name("KSTREAM-SOURCE-", name, "-source")
         processor = self._plan.new_name("KTABLE-SOURCE-", name)

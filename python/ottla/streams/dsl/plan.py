@@ -41,7 +41,7 @@ class PlanNode:
         self.is_merge = False
         self.is_written = False
         self.joins_null_keys = False
-        """Records without a key have results here, so upstream repartition steps must not drop them."""
+        """Whether this join emits results for null keys, so upstream repartition steps must not drop them."""
         self.versioned: bool | None = None
         """Whether the output is a versioned table. None inherits that from the parents."""
         self.grace_ms: int | None = None

@@ -159,9 +159,10 @@ class WindowAggregate(_WindowAggregate):
 
 
 class SlidingAggregate(_WindowAggregate):
-    """Each record defines up to two windows, where they contain a distinct set of records (KIP-450).
+    """Aggregates over sliding windows, with one window for each distinct set of records (KIP-450).
 
-    Its `left` window ends at the record, and its `right` window starts 1 ms after it.
+    Each record defines up to two windows: its `left` window ends at the record, and its `right` window starts 1 ms
+    after it.
     """
 
     __slots__ = ("_difference", "_grace")

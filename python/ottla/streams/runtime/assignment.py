@@ -130,7 +130,7 @@ def _even(
     there = set(tasks)
     for member in sorted(members, key=lambda m: (-len(members[m].active), m)):
         mine = [task for task in members[member].active if task in there and task not in wanted]
-        # Move first the tasks whose state other instances have, then spread over the sub-topologies.
+        # Prefer to move tasks whose state other instances already have. Break ties evenly across sub-topologies.
         process = members[member].process_id
         mine.sort(key=lambda task: (sum(p != process for p in progress.get(task, ())), task.partition, task))
         limit = share + (extra > 0)

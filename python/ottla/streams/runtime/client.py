@@ -133,7 +133,7 @@ class ThreadClient:
         return now_ms() - self._last_poll_ms
 
     async def joining(self, join: Callable[[], Awaitable[R]]) -> R:
-        """A join counts as a poll."""
+        """Await `join`, and reset the poll timer before and after it."""
         self._last_poll_ms = now_ms()
         joined = await join()
         self._last_poll_ms = now_ms()
@@ -228,7 +228,10 @@ class ThreadClient:
     # ---- offsets ----
 
     async def changelogs(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, Changelog]:
-        """Ends are high watermarks, since committed records may follow an open transaction. Raises KafkaError."""
+        """Describe changelog partitions, or raise KafkaError.
+
+        Their ends are high watermarks, since committed records may follow an open transaction.
+        """
         bounds = await self.bounds(partitions, stable=False)
         topics: dict[str, tuple[str, int]] = {}
         for topic in await self.topics.describe({partition.topic for partition in partitions}) if partitions else ():
@@ -268,7 +271,7 @@ class ThreadClient:
     async def commit(
         self, offsets: Mapping[TopicPartition, OffsetAndMetadata], identity: tuple[int, str, str | None]
     ) -> None:
-        """Raises KafkaError."""
+        """Commit offsets for the group, or raise KafkaError."""
         generation_id, member_id, group_instance_id = identity
 
         async def once() -> None:

@@ -132,7 +132,7 @@ class ClassicGroup:
         self._identity = now
         assigned = self._environment.assigned = decode_assigned(self._member.user_data or b"")
         self._alive = {member.transactional_id for member in assigned.members.values()}
-        # A generation whose assignment this member never saw may have moved its tasks away, and the next one back.
+        # If this member missed a generation, its tasks may have run on another member in the meantime.
         return Joined(assigned, is_new=now[1] != before[1] or now[0] > before[0] + 1)
 
     async def identity(self, *, refresh: bool = False) -> tuple[int, str, str | None]:

@@ -43,7 +43,8 @@ class Snapshots:
                 from obstore.exceptions import BaseError
                 from obstore.store import from_url
             try:
-                # The timeout covers a whole download. HTTP is used only for an endpoint that names it.
+                # The timeout covers a whole download. Plain HTTP is used only if the endpoint's URL starts with
+                # http://.
                 self._store = from_url(self._root, client_options={"timeout": "10m", "allow_http": True})
             except BaseError as error:
                 reason = str(error).partition("\n")[0]

@@ -219,7 +219,10 @@ def _task_ids(tasks: list[TaskId]) -> tuple[wire.StreamsGroupHeartbeatRequestTas
 
 
 def _topology(environment: Environment) -> wire.Topology:
-    """The instance has already checked co-partitioning and created its topics, so their sizes are explicit."""
+    """Describe the topology for the broker.
+
+    Partition counts are explicit, because the instance has already checked co-partitioning and created its topics.
+    """
     topology, layout, settings = environment.topology, environment.layout, environment.settings
 
     def internal(names: Iterable[str]) -> tuple[wire.TopicInfo, ...]:

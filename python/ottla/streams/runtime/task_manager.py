@@ -87,7 +87,7 @@ class TaskManager:
         self._run_restored()
 
     def _partition_count(self, topic: str) -> int:
-        """For partitioners. A topic may be newer than the layout, or be auto-created on first use."""
+        """Return a topic's partition count, even if the topic is newer than the layout or must be auto-created."""
         count = self._environment.layout.counts.get(topic) or self._newer_topics.get(topic)
         if count is None:
             count = self._newer_topics[topic] = self._call(self._client.find_topic, topic)

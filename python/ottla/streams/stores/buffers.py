@@ -69,7 +69,7 @@ class UnmatchedRecords:
         self._engine = engine
         self._key_serde = key_serde
         self._value_serdes = value_serdes
-        """Right, then left, so that `is_left` is the index."""
+        """The value serdes as (right, left), so that `is_left` can index them."""
         self._log = log
 
     def flush(self) -> None:
@@ -108,7 +108,10 @@ class UnmatchedRecords:
                 yield timestamp, is_left, key, decode_timestamped(self._value_serdes[is_left], entry, True)
 
     def _write(self, key: bytes, value: bytes | None, timestamp: int) -> None:
-        """The changelog uses Kafka's list format, which has no headers, so they become the record's headers."""
+        """Write an entry to the store and the changelog.
+
+        Kafka's list format has no headers, so the values' headers become the headers of the changelog record.
+        """
         self._engine.put(key, value)
         if self._log is not None:
             entries = [split_timestamped(entry, True) for entry in _blocks(value or b"")]

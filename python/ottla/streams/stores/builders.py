@@ -56,7 +56,11 @@ class StoreSetup:
 
 @dataclass(slots=True, kw_only=True)
 class StoreBuilder:
-    """The description of a store, as the functions in `ottla.streams.stores` return it. Kafka's `StoreBuilder`."""
+    """The description of a store, as the functions in `ottla.streams.stores` return it. Kafka's `StoreBuilder`.
+
+    Raises:
+        ValueError: `ttl_ms` is less than 1.
+    """
 
     name: str
     build: Callable[[StoreSetup], StateStore]

@@ -67,7 +67,7 @@ def assign_sticky(subscriptions: Subscriptions, counts: Mapping[str, int]) -> As
 
     for partition in sorted(partitions):
         assignment[min(readers[partition.topic], key=load)].add(partition)
-    # Each move makes the sum of the squares smaller, so this ends.
+    # The loop terminates, because each move lowers the sum of the squares of the members' partition counts.
     while (move := _move(assignment, readers)) is not None:
         partition, giver, taker = move
         assignment[giver].discard(partition)

@@ -102,7 +102,7 @@ class ConsumerMembership:
             self._due_ms = 0 if code.retriable else self._due_ms
             raise KafkaError(code, f"group {self.group_id}: {response.error_message or code.name}")
         if request.member_epoch != self.member_epoch:
-            return  # the member was lost, or has left, since
+            return  # the member was evicted or left after it sent the request
         self.member_epoch, self._has_response = response.member_epoch, True
         self.member_id = response.member_id or self.member_id
         self._interval_ms = response.heartbeat_interval_ms or self._interval_ms

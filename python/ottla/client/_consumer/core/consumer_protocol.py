@@ -23,7 +23,14 @@ class MalformedSubscription(Exception):
 
 @dataclass(frozen=True, slots=True)
 class MemberSubscription:
-    """A member's subscription, as assignors see it. It has owned `owned` since `generation_id`."""
+    """A member's subscription, as passed to assignors.
+
+    Attributes:
+        topics: The subscribed topics.
+        owned: The partitions that the member currently owns.
+        generation_id: The group generation in which the member received its last assignment.
+        user_data: Assignor-specific data.
+    """
 
     topics: tuple[str, ...]
     owned: tuple[TopicPartition, ...] = ()

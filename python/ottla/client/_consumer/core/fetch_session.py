@@ -33,7 +33,7 @@ class FetchSession:
 
     session_id: int = 0
     epoch: int = 0
-    """0: the next request opens a session, and names everything."""
+    """The session epoch. At 0, the next request opens a session and lists all partitions."""
     known: dict[TopicPartition, FetchPosition] = field(default_factory=dict)
     """The partitions in the session, including those of the request in flight."""
 

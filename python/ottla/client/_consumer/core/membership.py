@@ -118,7 +118,12 @@ class Membership:
     def on_join(
         self, response: JoinGroupResponse, counts: Callable[[set[str]], Mapping[str, int]], *, now_ms: int
     ) -> Outcome:
-        """Apply a JoinGroup response. A leader computes the assignment, with partition counts from `counts`."""
+        """Apply a JoinGroup response. A leader computes the assignment, with partition counts from `counts`.
+
+        Raises:
+            KafkaError: The response has an error that rejoining cannot fix. On the leader, also if the group chose an
+                unknown assignor or a member's subscription is malformed.
+        """
         if response.error_code is ErrorCode.MEMBER_ID_REQUIRED:
             self.member_id = response.member_id
             return Outcome.CONTINUE
@@ -176,7 +181,12 @@ class Membership:
         )
 
     def on_sync(self, response: SyncGroupResponse) -> Outcome:
-        """Apply a SyncGroup response, which has this member's assignment."""
+        """Apply a SyncGroup response, which has this member's assignment.
+
+        Raises:
+            KafkaError: The response has an error that rejoining cannot fix.
+            MalformedSubscription: The assignment cannot be parsed.
+        """
         if response.error_code is not ErrorCode.NONE:
             return self._on_error(response.error_code)
         owned = self.assignment
@@ -204,7 +214,11 @@ class Membership:
         )
 
     def on_heartbeat(self, response: HeartbeatResponse, *, generation_id: int) -> Outcome:
-        """Apply the response to a heartbeat of `generation_id`. One for an older generation is ignored."""
+        """Apply the response to a heartbeat of `generation_id`. One for an older generation is ignored.
+
+        Raises:
+            KafkaError: The response has an error that rejoining cannot fix.
+        """
         if response.error_code is ErrorCode.NONE or generation_id != self.generation_id:
             return Outcome.CONTINUE
         if self.state is MemberState.JOINING or (self.state is MemberState.SYNCING and response.error_code in _REJOIN):

@@ -23,7 +23,7 @@ class ShareMembership:
     """0: not joined."""
     assignment: tuple[Place, ...] = ()
     interval_ms: int = 0
-    """Until the next heartbeat."""
+    """The time until the next heartbeat."""
     _sent_topics: tuple[str, ...] = field(default=())
 
     def heartbeat_request(self) -> ShareGroupHeartbeatRequest:

@@ -42,7 +42,7 @@ class ShareSession:
     group_id: str
     member_id: str
     epoch: int = 0
-    """Of the next request; 0 opens a session."""
+    """The session epoch of the next request. 0 opens a session."""
     _fetched: set[Place] = field(default_factory=set)
     """The partitions in the leader's copy of the session."""
     _pending: dict[Place, dict[int, Acknowledgement]] = field(default_factory=dict)

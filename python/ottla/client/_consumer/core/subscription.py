@@ -28,9 +28,9 @@ class PartitionState:
     position: int | None = None
     fetch_offset: int = 0
     leader_epoch: int = -1
-    """Of the last record before the position; -1: not known."""
+    """The leader epoch of the last record before the position, or -1 if unknown."""
     validated_epoch: int = -1
-    """The epoch of the last leader that confirmed that it has that record."""
+    """The epoch of the last leader that confirmed that its log contains the record before the position."""
     high_watermark: int = -1
     end_offset: int = -1
     """The first offset that cannot be read yet: the high watermark, or the last stable offset."""
@@ -39,15 +39,15 @@ class PartitionState:
     safe_offset: int | None = None
     """The last committed or sought offset, to which an aborted transaction rewinds."""
     taken_offset: int = -1
-    """The position after the last record that was taken since a seek; -1: none was."""
+    """The position after the last record taken from the buffer, or -1 if none was taken since the last seek."""
     in_doubt: int | None = None
     """The offset of a transaction whose commit may or may not have succeeded."""
     paused: bool = False
     is_held: bool = False
-    """The last `take` skipped its buffered records for lack of `capacity`."""
+    """Whether the last `take` skipped this partition's buffered records because `capacity` allowed none."""
 
     def must_validate(self, leader_epoch: int) -> bool:
-        """Whether a leader of this epoch may have another log than the one that was read (KIP-320)."""
+        """Whether the log of a leader with this epoch may diverge from the records already read (KIP-320)."""
         return 0 <= self.leader_epoch < leader_epoch and self.validated_epoch < leader_epoch
 
 
@@ -63,7 +63,7 @@ class Subscription:
     has_lost_work: bool = False
     """A partition was revoked while it had returned but uncommitted records."""
     is_changed: bool = False
-    """There may be something new to fetch."""
+    """Whether a partition may need a new fetch."""
     capacity: Callable[[TopicPartition], int] | None = None
     """How many buffered records of a partition may be taken now; None: all."""
     _rotation: int = 0
@@ -104,7 +104,7 @@ class Subscription:
         return known | {TopicPartition(*at): OffsetAndMetadata(record.offset) for at, record in following.items()}
 
     def seek(self, partition: TopicPartition, offset: int, *, leader_epoch: int = -1) -> None:
-        """Raises KeyError for a partition that is not assigned."""
+        """Set a partition's position and drop its buffered records. Raise `KeyError` if it is not assigned."""
         state = self.state(partition)
         state.leader_epoch, state.taken_offset = leader_epoch, -1
         state.position = state.fetch_offset = state.safe_offset = offset
@@ -113,7 +113,7 @@ class Subscription:
         self.is_changed = True
 
     def set_paused(self, partitions: Collection[TopicPartition], paused: bool) -> None:
-        """Unread records of a paused partition are fetched again later."""
+        """Pause or resume partitions. Unread records of a paused partition are fetched again later."""
         for state in [self.state(at) for at in partitions]:
             self.is_changed |= state.paused != paused
             state.paused = paused
@@ -144,7 +144,7 @@ class Subscription:
                 state.safe_offset = offset.offset
 
     def rewind(self, in_doubt: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
-        """Read what was not committed once more. Partitions `in_doubt` wait for `on_committed_found`."""
+        """Seek back to each `safe_offset`. Partitions in `in_doubt` have no position until `on_committed_found`."""
         self.has_lost_work = False
         for at, state in self.partitions.items():
             if state.safe_offset is not None and state.position not in (None, state.safe_offset):
@@ -177,7 +177,7 @@ class Subscription:
         return {p: s.reset for p, s in self.partitions.items() if s.reset is not None}
 
     def fetchable(self) -> list[TopicPartition]:
-        """Partitions with a position and nothing left in the buffer, in turn so that none starves."""
+        """Return the partitions that have a position and an empty buffer, in rotating order so that none starves."""
         found = [
             p
             for p, s in self.partitions.items()

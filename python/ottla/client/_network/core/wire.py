@@ -53,7 +53,7 @@ class Wire:
         return header + b"\x00" if is_flexible(api, version) else header
 
     def on_written(self, api: ApiKey, version: int, *, expect_response: bool = True) -> int:
-        """A request with the last `header` goes out. Returns its correlation id."""
+        """Record that a request with the last `header` was sent, and return its correlation id."""
         correlation_id = self._next_correlation_id
         self._next_correlation_id = (correlation_id + 1) & 0x7FFFFFFF
         if expect_response:

@@ -27,7 +27,10 @@ _REMEDIES: Final = {
     "not a directory": "move the file that is in the way, or change topics.dir",
     "Invalid": "check path, topics.dir, hdfs.user and hdfs.delegation.token",
 }
-"""Fixes by fragment of the HDFS message. The status is no help: it is 403, as in safe mode and on standby."""
+"""Advice, keyed by a fragment of the HDFS error message.
+
+The HTTP status cannot identify these errors: it is 403, which HDFS also returns in safe mode and on a standby.
+"""
 
 
 def _check_urls(urls: tuple[str, ...]) -> str | None:
@@ -66,7 +69,7 @@ class WebHdfs:
             url = f"{self._urls[0]}/webhdfs/v1{quote(f'{self._root}/{path}')}"
             try:
                 response = self._client.request(method, url, params={"op": operation, **self._login, **more})
-                if response.has_redirect_location:  # to a DataNode
+                if response.has_redirect_location:  # the NameNode redirects to a DataNode
                     kind = {"Content-Type": "application/octet-stream"}
                     response = self._client.request(method, response.headers["Location"], content=content, headers=kind)
                 if response.is_success:

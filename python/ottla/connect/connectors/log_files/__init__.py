@@ -163,7 +163,7 @@ class _Log:
         assert self._file is not None
         if self._head[0] < HEAD_BYTES:
             data = os.pread(self._file.fileno(), HEAD_BYTES, 0)
-            # otherwise the file was truncated: keep the old checksum
+            # Extend the checksum only if the old one still matches. A mismatch means that the file was truncated.
             if zlib.crc32(data[: self._head[0]]) == self._head[1]:
                 self._head = len(data), zlib.crc32(data)
         length, head = self._head

@@ -41,7 +41,8 @@ class Clusters:
     async def open_source(self, stack: AsyncExitStack) -> None:
         settings = {name: text for name, text in self.config.source_cluster.items() if name in CONSUMER}
         settings["bootstrap.servers"] = self.config.source_cluster_bootstrap_servers
-        settings.setdefault("security.protocol", "PLAINTEXT")  # OTTLA_CLIENT_CONFIG has the target's credentials
+        # Set the protocol explicitly, so that the target's credentials in OTTLA_CLIENT_CONFIG are not used.
+        settings.setdefault("security.protocol", "PLAINTEXT")
         settings.pop("group.id", None)
         fixed = {"isolation.level": "read_committed", "auto.offset.reset": "none", "allow.auto.create.topics": "false"}
         self.source = await stack.enter_async_context(open_admin(settings))

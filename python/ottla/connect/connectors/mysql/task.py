@@ -54,7 +54,7 @@ class MySqlTask(TablesTask[MySqlConfig]):
         self._database = database = self.resources.enter_context(closing(Database(self.config)))
         database.check()
         self._server_id = int(database.query("SELECT @@server_id")[0][0])
-        # these values mark an unfinished Debezium snapshot
+        # A `snapshot` of True or "INITIAL" marks a snapshot that Debezium did not finish.
         is_known = "file" in offset and offset.get("snapshot") not in (True, "INITIAL")
         if is_known and self.config.snapshot_mode == "when_needed" and not database.has_log(offset["file"]):
             log.warning("the server no longer has %s: reading all rows again", offset["file"])

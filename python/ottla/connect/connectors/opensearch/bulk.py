@@ -20,7 +20,7 @@ Method = Literal["insert", "upsert"]
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _DEBEZIUM: Final = "io.debezium.time."
 _UNITS: Final = {"Timestamp": 1000, "MicroTimestamp": 1, "MicroTime": 1, "Time": 1000, "Date": 86_400_000_000}
-"""In microseconds."""
+"""The unit of each Debezium time type, in microseconds."""
 _INDEX_ERRORS: Final = ("index_closed_exception", "index_not_found_exception", "validation_exception")
 """Item errors caused by the index rather than the record. The last one means the cluster has no free shard."""
 

@@ -61,7 +61,8 @@ class Transactions:
         """Consume all rows of an SCN range, and yield the changes of the transactions that commit in it."""
         commits = []
         for row in _whole(rows):
-            if row.xid.endswith("FFFFFFFF"):  # an undo whose transaction began before the range lacks its sequence
+            # An undo row lacks the sequence part of its transaction id if the transaction began before the range.
+            if row.xid.endswith("FFFFFFFF"):
                 row = row._replace(xid=next((x for x in reversed(self._first_scns) if x[:8] == row.xid[:8]), row.xid))
             if row.operation == MISSING_SCN:
                 raise LogMissing(f"LogMiner misses redo at SCN {row.scn}: restore the archived log")

@@ -85,7 +85,8 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         self._is_pending = True
         for record, cause in rejected:
             self.context.report(record, cause)
-        if not rejected:  # otherwise the next call commits, which happens only if the errors were tolerated
+        # With rejected records, leave the commit to the next call, which happens only if the errors are tolerated.
+        if not rejected:
             self.flush()
 
     def flush(self) -> None:
