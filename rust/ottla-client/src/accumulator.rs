@@ -53,7 +53,7 @@ pub struct Appended<'a, H> {
     pub handle: &'a H,
     /// The record's index in the batch.
     pub index: i32,
-    /// Whether a batch is now ready earlier than `next_ready_ms` last reported.
+    /// Whether this append made a batch ready earlier than the time that `next_ready_ms` last returned.
     pub is_earlier: bool,
 }
 
@@ -80,7 +80,7 @@ pub struct Accumulator<H> {
     by_name: HashMap<Arc<str>, usize>,
     last_topic: usize,
     buffered_bytes: usize,
-    /// The number of batches that are neither acknowledged nor failed, by serial.
+    /// The number of batches that are neither acknowledged nor failed, by batch serial number.
     live: BTreeMap<u64, u32>,
     next_serial: u64,
     is_exhausted: bool,
@@ -269,8 +269,8 @@ impl<H> Accumulator<H> {
         drained
     }
 
-    /// Like `drain`, for one partition of the last `append`'s topic. `accepts` must approve its leader and size in
-    /// bytes.
+    /// Like `drain`, but only for `partition` of the topic that was last appended to. The batch is returned only if
+    /// `accepts` returns true for its leader id and its size in bytes.
     pub fn drain_appended(
         &mut self,
         partition: i32,

@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn hashes_of_kafka() {
-        // the table of Kafka's own UtilsTest.testMurmur2
+        // The test vectors of Kafka's `UtilsTest.testMurmur2`.
         for (key, hash) in [
             ("21", -973_932_308),
             ("foobar", -790_332_482),

@@ -31,7 +31,7 @@ pub struct ProducerBatch<H> {
     /// The time of the first append, in ms of the caller's clock.
     pub created_ms: i64,
     pub(crate) not_before_ms: i64,
-    /// Increases with each new batch. Both halves of a split batch keep the original's serial.
+    /// A serial number that increases with each new batch. Both halves of a split batch keep the original's number.
     pub(crate) serial: u64,
     pub(crate) numbering: Option<Numbering>,
     /// Space for the header, followed by the uncompressed records.

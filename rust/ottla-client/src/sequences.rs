@@ -22,8 +22,8 @@ impl Sequences {
         self.next.clear();
     }
 
-    /// Assigns a batch's producer id, epoch and base sequence, and returns them. A retried batch keeps its earlier
-    /// ones.
+    /// Assigns a batch's producer id, epoch and base sequence, and returns them. A retried batch keeps the values of
+    /// its first attempt.
     pub fn number<H>(&mut self, batch: &mut ProducerBatch<H>) -> BatchOptions {
         if let (None, Some(producer)) = (batch.numbering, self.producer) {
             let next = self

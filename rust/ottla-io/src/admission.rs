@@ -8,11 +8,11 @@ const SECOND_MS: i64 = 1000;
 /// Limits across all listeners of a broker. Changing them does not close open connections.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// At this limit, accepting pauses until a connection closes.
+    /// Maximum number of open connections. At this limit, the broker accepts none until one closes.
     pub connections_max: usize,
-    /// At this limit, accepting pauses until the current second ends.
+    /// Maximum number of new connections per second. At this limit, the broker accepts none until the next second.
     pub connections_per_second_max: usize,
-    /// The limit per IP address. Further connections are closed immediately.
+    /// Maximum number of connections per IP address. Further connections are closed immediately.
     pub connections_per_ip_max: usize,
     /// Overrides of the per-IP limit for individual addresses.
     pub per_ip_overrides: HashMap<IpAddr, usize>,

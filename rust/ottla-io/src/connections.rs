@@ -30,7 +30,7 @@ use crate::transport::Transport;
 pub const WAKEUP: Token = Token(usize::MAX);
 const LISTENERS_MAX: usize = 1000;
 
-/// The most connections accepted in one time slice.
+/// Maximum number of connections accepted in one time slice.
 const ACCEPTS_PER_SLICE: usize = 64;
 /// How long accepting pauses after an OS error.
 const ACCEPT_BACKOFF_MS: i64 = 100;
@@ -51,11 +51,11 @@ pub struct Connection {
     pub listener: Option<Arc<str>>,
     /// The socket may be readable. Remembered because readiness events are edge-triggered.
     pub is_readable: bool,
-    /// The socket may be writable. Remembered for the same reason.
+    /// The socket may be writable. Remembered because readiness events are edge-triggered.
     pub is_writable: bool,
     /// Set while a file range of the output is being prefetched. Dropping it cancels the read.
     pub warming: Option<Arc<()>>,
-    /// The first output range was prefetched, so it is sent even if it is not in the page cache.
+    /// The first file range of the output was just prefetched, so it is sent without checking the page cache.
     pub is_warm: bool,
     /// The connection is in `Connections::ready`.
     pub is_ready: bool,
@@ -83,7 +83,7 @@ pub struct Connections {
     stopwatch: Instant,
     /// Connections that wait for a time slice, in the order in which they became ready.
     pub(crate) ready: VecDeque<SessionId>,
-    /// Connections that are not read because the queue is full.
+    /// Connections that are not read from because the control plane's notification queue is full.
     pub(crate) held_back: Vec<SessionId>,
     idle_check_ms: i64,
     /// Notifications for the control plane, collected until the lock is released.
@@ -447,8 +447,11 @@ impl Connections {
         self.core.close_session(session_id)
     }
 
-    /// Stops reading from all connections. Returns whether responses for accepted records are still pending. A producer
-    /// that gets no response retries, and after a restart only each producer's last batch is known.
+    /// Stops reading from all connections, at shutdown. Returns whether responses for accepted records are still
+    /// pending.
+    ///
+    /// The caller should wait for those responses. A producer that gets none retries, and after a restart the broker
+    /// can deduplicate only each producer's last batch.
     pub fn stop_receiving(&mut self) -> bool {
         self.is_input_stopped = true;
         self.listeners.clear();

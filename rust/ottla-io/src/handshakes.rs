@@ -79,7 +79,8 @@ impl Handshakes {
 }
 
 fn run(jobs: &Mutex<Receiver<Job>>, done: &Sender<Done>, wake: &dyn Fn()) {
-    // Connected clients go first when processors are scarce. Only Linux has a nice value for each thread.
+    // Lower this thread's priority, so that handshakes do not take CPU time from connected clients. Only Linux has a
+    // per-thread nice value.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::nice(5);
     loop {

@@ -15,7 +15,7 @@ pub enum Command {
     Reject(String),
     /// Close the connection immediately.
     Close,
-    /// Start none of its requests until this time (monotonic ms).
+    /// Do not start any of the connection's requests until this time (monotonic ms).
     Mute(i64),
     /// Reuse a response for all identical requests.
     CacheResponse(CachedResponse),

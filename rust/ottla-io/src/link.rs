@@ -9,9 +9,9 @@ use bytes::BytesMut;
 
 /// The connect timeout. `ReplicaFetchers::close` may block for this long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The smallest read.
+/// Minimum size of a socket read.
 const READ_BYTES: usize = 64 << 10;
-/// The largest response.
+/// Maximum size of a response frame.
 const FRAME_BYTES_MAX: usize = 1 << 30;
 
 /// A connection that is ready for requests.
@@ -77,7 +77,7 @@ impl Link {
             decrypt(tls, &self.encrypted[..read], &mut self.received)?;
             read
         } else {
-            // Zero only what one read is likely to fill: a large frame takes many.
+            // Zero only as many bytes as one read is likely to fill, because a large frame takes many reads.
             self.received.reserve(wanted + READ_BYTES / 4);
             let room = wanted.clamp(READ_BYTES / 4, 4 * READ_BYTES);
             self.received.resize(start + room, 0);

@@ -78,7 +78,8 @@ fn prepare(socket: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether connections have used up their descriptors. `newest` was the lowest free descriptor.
+/// Returns whether a new connection's descriptor, `newest`, is within the range reserved for logs. The OS assigns the
+/// lowest free descriptor, so all lower ones are in use.
 pub fn is_out_of_descriptors(newest: i32) -> bool {
     let Some(limit) = getrlimit(Resource::Nofile).current else {
         return false;

@@ -1,6 +1,7 @@
-//! Idle connections that the client thread lends to `send`, which then writes one small request itself.
+//! Idle connections that the client's background thread lends to the producer's `send`, which then writes one small
+//! request directly to the socket.
 //!
-//! The caller holds the GIL during every call. So no signal handler can cut a write in two, and the client thread
+//! The caller holds the GIL during every call, so no Python signal handler can interrupt a write, and the client thread
 //! cannot close a socket while `send` writes to it. See docs/decisions/client-thread.md.
 
 use std::os::fd::{BorrowedFd, RawFd};
@@ -12,10 +13,10 @@ use ottla_record::builder::BatchOptions;
 use ottla_record::compression::Compression;
 use rustix::net::{SendFlags, send};
 
-/// The client thread compresses and writes larger batches.
+/// Maximum size of a batch that `send` writes directly. The client thread compresses and writes larger batches.
 const BATCH_BYTES_MAX: usize = 16 << 10;
 
-/// A connection that may carry one request at a time.
+/// A connection that is lent to `send`. It has at most one request in flight.
 pub struct Loan<H> {
     node_id: i32,
     socket: RawFd,
@@ -25,7 +26,7 @@ pub struct Loan<H> {
     pub written: Option<Written<H>>,
 }
 
-/// The request that a loan has carried.
+/// A request that was written to a lent connection.
 pub struct Written<H> {
     /// The batch in the request.
     pub batch: ProducerBatch<H>,
@@ -35,9 +36,10 @@ pub struct Written<H> {
     pub rest: Vec<u8>,
 }
 
-/// Writes the batch that was just appended to, if it is due and its leader's connection is lent and unused.
+/// Sends the batch that received the last append, if the batch is ready and the connection to its leader is lent and
+/// idle.
 ///
-/// Returns false if the client thread has to be woken.
+/// Returns false if the client thread must be woken, because the request was not written completely.
 pub fn write_at_once<H>(
     loans: &mut [Loan<H>],
     accumulator: &mut Accumulator<H>,

@@ -22,8 +22,8 @@ use crate::wakeup::Wakeup;
 
 /// The maximum number of events per poll.
 const EVENTS_MAX: usize = 256;
-/// The time budget per iteration for connections woken by other work, and again for connections with ready sockets.
-/// After that the thread polls for new events.
+/// The time budget of each of an iteration's two phases: serving connections that were woken by other work, and serving
+/// connections with ready sockets. After that, the thread polls for new events.
 const ROUND_MAX: Duration = Duration::from_millis(1);
 
 struct Poller {
@@ -97,8 +97,8 @@ impl Plane {
         Ok(plane)
     }
 
-    /// Acquires the lock that the I/O thread holds while it serves a connection, for a fraction of a millisecond at
-    /// most. The caller must not hold anything that other threads wait for.
+    /// Acquires the lock on the connections. The I/O thread holds it while it serves one connection, for less than a
+    /// millisecond. The caller must not hold another lock that other threads wait for.
     pub fn lock(&self) -> MutexGuard<'_, Connections> {
         self.connections.lock()
     }
@@ -287,8 +287,8 @@ impl Plane {
         Some(Duration::from_millis(u64::try_from(left_ms).unwrap_or(0)))
     }
 
-    /// Processes a log writer's completions on the writer's thread, sending responses and serving delayed fetches. The
-    /// I/O thread is woken for the remaining work, and gets all of it if it is already busy.
+    /// Processes a log writer's completions on the writer's thread, sending responses and serving delayed fetches.
+    /// Wakes the I/O thread if work remains. If the lock is taken, all of the work is left to the I/O thread.
     fn process_completions(&self) {
         if !self.is_running.load(Ordering::Acquire) || self.is_paused.load(Ordering::Acquire) {
             return self.wakeup.wake();
@@ -313,7 +313,7 @@ impl Plane {
 }
 
 impl Connections {
-    /// Returns the connections that were woken by other work than their own socket.
+    /// Returns the connections that have work for a reason other than an event on their own socket.
     fn take_touched(&mut self, now: ottla_plane::data_plane::Now) -> Vec<SessionId> {
         let mut touched = self.core.poll(now);
         for (session_id, result) in self.prefetcher.drain() {
@@ -333,7 +333,8 @@ impl Connections {
         touched
     }
 
-    /// Sends the responses that a log writer's completions made ready. Returns whether the I/O thread has nothing left.
+    /// Sends the responses that a log writer's completions made ready. Returns true if no work is left for the I/O
+    /// thread.
     fn process_completions(&mut self) -> bool {
         let now = self.now();
         let mut is_done = true;

@@ -14,9 +14,10 @@ use ottla_plane::session::pipeline::ControlRequest;
 use ottla_record::types::TopicPartition;
 use parking_lot::Mutex;
 
-/// At this queue size, accepting pauses and connections that send control requests are not read.
+/// Maximum size of the queue. At this size, the broker stops accepting connections, and stops reading from those that
+/// send requests for the control plane.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The minimum accounted size of an entry.
+/// The minimum size that an entry counts toward `BYTES_MAX`.
 const ENTRY_BYTES: usize = 256;
 /// The maximum number of rejected connections reported between two calls of `take`. Later ones are dropped.
 const REJECTED_MAX: usize = 100;
@@ -89,7 +90,7 @@ impl Notifications {
     }
 }
 
-/// Filled by the I/O thread and by the writers, emptied by the control plane.
+/// The notification queue. The I/O thread and the log writers add to it, and the control plane drains it.
 #[derive(Debug)]
 pub struct Queue {
     notifications: Mutex<Notifications>,

@@ -167,7 +167,8 @@ impl ReplicaFetchers {
         Ok(())
     }
 
-    /// Steps each fetcher once when there are no threads. Returns how long all are idle unless a leader responds.
+    /// Steps each fetcher once, for use without threads. Returns the time until the next step is due if no leader
+    /// responds earlier.
     pub fn step(&self) -> Option<Duration> {
         let mut state = lock(&self.state);
         state.stepped.iter_mut().filter_map(FetcherThread::step).min()
@@ -206,7 +207,7 @@ impl Drop for ReplicaFetchers {
     }
 }
 
-/// All fetchers count time from here, because they share a throttle.
+/// The clock origin of all fetchers. They share a throttle, so they need the same clock.
 static STARTED: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
 
 #[derive(Debug)]
@@ -344,7 +345,8 @@ impl FetcherThread {
         Ok(true)
     }
 
-    /// Requests a link from the control plane once there is something to fetch. Returns the time until then.
+    /// Requests a link from the control plane if a fetch is due. If the next fetch is due later, returns the time to
+    /// wait.
     fn request_link(&mut self, requests: &LinkRequests, now_ms: i64) -> Option<Duration> {
         let mut wait = None;
         if self.requested.is_none()

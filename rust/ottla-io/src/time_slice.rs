@@ -9,15 +9,15 @@ use ottla_plane::data_plane::{Now, SessionId};
 use crate::connections::Connections;
 use crate::transfer::{Received, Sent};
 
-/// The most that one connection may receive in one time slice.
+/// Maximum bytes that one connection may receive in one time slice.
 const SLICE_BYTES_MAX: usize = 1024 * 1024;
 const SLICE_DURATION_MAX: Duration = Duration::from_micros(200);
 /// The number of requests handled between two clock checks.
 const REQUESTS_PER_STEP: usize = 8;
 /// Size of the buffer that all connections receive into.
 const SCRATCH_BYTES: usize = 256 * 1024;
-/// How many bytes are still read after a request that must wait, so that a disconnect is detected. A delayed fetch
-/// completes early if more are buffered.
+/// Maximum bytes buffered after a request that is waiting. Reading continues up to this limit so that a disconnect is
+/// detected. Above it, a delayed fetch completes early.
 const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a time slice ended.
@@ -66,7 +66,8 @@ impl Connections {
         is_done
     }
 
-    /// Work left from the previous slice comes first: it may have been all that blocked input.
+    /// Alternates between serving requests and receiving, until the connection has no work or its time slice ends.
+    /// Requests left from the previous slice are served first, because they may be blocking further input.
     fn exchange(&mut self, session_id: SessionId, now: Now) -> SliceEnd {
         if let Some(end_of_slice) = self.offload_handshake(session_id) {
             return end_of_slice;

@@ -15,9 +15,9 @@ use rustls::{ServerConfig, ServerConnection};
 use crate::link::{failure, move_plain_text};
 use crate::transfer::{Received, Sent};
 
-/// The most that one system call receives or sends.
+/// Maximum bytes that one system call receives or sends.
 const PIECE_BYTES: usize = 128 * 1024;
-/// The most that a handshake receives in one time slice.
+/// Maximum bytes that a handshake receives in one time slice.
 const HANDSHAKE_PIECE_BYTES: usize = 8 * 1024;
 /// The read-ahead size for a range that is not in the page cache.
 const AHEAD_BYTES: usize = 1024 * 1024;
@@ -26,7 +26,8 @@ const AHEAD_BYTES: usize = 1024 * 1024;
 #[derive(Debug)]
 pub struct Tls {
     connection: ServerConnection,
-    /// Bytes from the socket; rustls alone would read 4 KiB a call. An idle connection keeps no buffer.
+    /// Encrypted bytes read from the socket. Without this buffer, rustls would read only 4 KiB per call. An idle
+    /// connection releases the buffer.
     encrypted: Vec<u8>,
     /// How many of those bytes rustls has consumed.
     taken: usize,
@@ -67,7 +68,7 @@ fn is_busy(error: &io::Error) -> bool {
 impl Tls {
     pub fn new(config: Arc<ServerConfig>) -> io::Result<Self> {
         let mut connection = ServerConnection::new(config).map_err(io::Error::other)?;
-        connection.set_buffer_limit(None); // `send` bounds it
+        connection.set_buffer_limit(None); // `send` limits the buffered bytes itself
         Ok(Self {
             connection,
             encrypted: Vec::new(),
@@ -107,7 +108,7 @@ impl Tls {
                 break;
             }
         }
-        // A peer that connects and leaves without a byte is a health check, not a failure.
+        // A peer that disconnects without sending anything is a health check, so it is not reported as a failure.
         if self.is_over && self.connection.is_handshaking() && self.connection.protocol_version().is_some() {
             return Err(io::Error::other("the peer disconnected during the handshake"));
         }
@@ -215,7 +216,8 @@ impl Tls {
         }
     }
 
-    /// Encrypts the next piece of the output. Returns the reason if no other piece can follow.
+    /// Encrypts up to `PIECE_BYTES` of the output. Returns why sending must stop after that, or `None` if it can
+    /// continue.
     fn encrypt_piece(
         &mut self,
         output: &mut Output,

@@ -159,7 +159,7 @@ fn progress(result: rustix::io::Result<usize>) -> io::Result<Progress> {
     }
 }
 
-/// A piece of the output that goes into one call: in memory already, or read into the scratch buffer.
+/// A part of the output for one send call: either a buffer of the output, or file data in the scratch buffer.
 enum Piece<'a> {
     Memory(&'a [u8]),
     Scratch(Range<usize>),

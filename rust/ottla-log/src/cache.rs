@@ -149,7 +149,7 @@ impl Cache {
     }
 
     fn shrink(clock: &mut Clock, limit: usize) {
-        // Two sweeps suffice: the first clears the `used` flags. The newest entry stays.
+        // Two sweeps suffice, because the first clears the `used` flags. The last remaining entry is never evicted.
         let mut steps = 2 * clock.hand.len();
         while clock.total > limit && clock.hand.len() > 1 && steps > 0 {
             steps -= 1;

@@ -43,7 +43,7 @@ pub fn classify(
 ) -> io::Result<Verdict> {
     let mut head = [0; LOG_OVERHEAD + 5];
     let read = file.read_at(&mut head, bad_at)?;
-    // An interrupted write of this broker never leaves the start of another format, not even an incomplete one.
+    // An interrupted write by this broker never looks like the start of a batch in a newer format.
     if let Some(magic) = later_magic(&head[..read], next_offset) {
         return Ok(Verdict::Corrupt(format!(
             "this looks like format v{magic}, which a later version writes, and is left unchanged"
@@ -53,7 +53,7 @@ pub fn classify(
         return Ok(Verdict::Torn);
     };
     if after_power_failure {
-        // That batch may start inside the lost sector, because its offset and length have leading zeros.
+        // The valid batch may start inside the lost sector, because its offset and length have leading zeros.
         let mut start = [0; LOG_OVERHEAD];
         file.read_exact_at(&mut start, behind)?;
         if has_lost_sector(file, bad_at, behind + zeros_at_start(&start) as u64)? {
@@ -76,7 +76,8 @@ pub fn find_batch(
     let mut from = from;
     while from + (ENTRY_BYTES_MIN as u64) <= end {
         on_reached(from);
-        // Skip holes in the file. Every header has a non-zero length, so none starts further before the next data.
+        // Skip holes in the file. A header has a non-zero length field, so it starts fewer than `LOG_OVERHEAD` bytes
+        // before the next data.
         from = from.max(file.next_data(from)?.saturating_sub(LOG_OVERHEAD as u64 - 1));
         let len = usize::try_from(end.saturating_sub(from))
             .unwrap_or(usize::MAX)
@@ -187,8 +188,9 @@ fn is_near(entry: &[u8], next_offset: i64) -> bool {
     offset >= next_offset && offset - next_offset <= i64::from(i32::MAX)
 }
 
-/// Returns whether `from..end` contains a zeroed sector, or starts with zeros up to a sector boundary (a sector that
-/// last reached the disk when the file ended at `from`).
+/// Returns whether `from..end` contains a sector that a power failure lost: a whole sector of zeros, or zeros from
+/// `from` up to the next sector boundary. The latter is a sector that was last written to disk when the file ended at
+/// `from`.
 fn has_lost_sector(file: &dyn LogFile, from: u64, end: u64) -> io::Result<bool> {
     let sector = SECTOR_BYTES as u64;
     let mut rest = vec![0; (from.next_multiple_of(sector).min(end) - from) as usize];

@@ -141,7 +141,8 @@ pub struct IndexMark<E> {
 }
 
 impl<E: IndexEntry> IndexTail<E> {
-    /// Entries that remain in memory after others were dropped: 512 cover 2 MiB of log at the default interval.
+    /// Number of entries that stay in memory when older ones are evicted. 512 entries cover 2 MiB of log at the default
+    /// index interval.
     const KEPT_IN_MEMORY: usize = 512;
 
     /// Creates an index whose first `len` entries are in the file and end with `last`.

@@ -145,8 +145,8 @@ pub struct Log {
     gaps_noted_in: Option<u32>,
     /// The cleaner is swapping segments, so no segment may be removed.
     pub is_swapping: bool,
-    /// The ends of the appends above the high watermark, which may stop at any of them while followers lag. `None`
-    /// without followers: the high watermark then equals `visible`.
+    /// The end positions of the appends above the high watermark. While followers lag, the high watermark may stop at
+    /// any of these positions. `None` if there are no followers: the high watermark then equals `visible`.
     pub ends: Option<VecDeque<LogPosition>>,
 }
 
@@ -404,7 +404,7 @@ impl Log {
         let mut paths = Vec::new();
         let removed: Vec<ClosedSegment> = self.closed.drain(..count).collect();
         for closed in removed {
-            // Its indexes are never read again, so the sync need not wait for them.
+            // A removed segment's indexes are never read again, so queue its sync without waiting for them.
             if let Some(place) = self
                 .to_sync
                 .iter()
@@ -430,7 +430,7 @@ impl Log {
 
     /// Removes the segments that end at or below the log start offset.
     pub fn remove_segments_below_start(&mut self) {
-        // Keep the last segment that has a file until a newer segment has one.
+        // An empty active segment has no file yet. Keep the older segments until it has one.
         if self.is_swapping || self.active.size_bytes == 0 {
             return; // the next retention check retries
         }

@@ -40,7 +40,8 @@ pub struct LogDirOptions {
     pub fs: Arc<dyn LogFs>,
     /// The directory; created if absent.
     pub path: PathBuf,
-    /// Written to a new directory, or compared with that of an existing one. `directory_id` applies only to a new one.
+    /// The `meta.properties` to write to a new directory, or to compare with that of an existing one. `directory_id`
+    /// applies only to a new directory.
     pub meta: LogDirMeta,
     /// Called from the directory's threads, once per batch of completions. It must not block or call into the
     /// directory.
@@ -306,7 +307,7 @@ impl LogDir {
         self.queue.step_background_job()
     }
 
-    /// Wakes the owner to process completions, as the directory's threads do. Does not block.
+    /// Calls the waker, so that completions are processed. Non-blocking.
     pub fn wake(&self) {
         self.queue.wake_owner();
     }

@@ -362,8 +362,8 @@ impl ProducerState {
             if verification.supports_epoch_bump && info.base_sequence != 0 && entry.batches().is_empty() {
                 return Err(out_of_order(0));
             }
-            // This request overtook the one that started the verification and was rejected. Its records must not be
-            // skipped.
+            // An earlier batch started the verification and was rejected. Accepting this later batch would skip the
+            // earlier batch's records.
             if info.base_sequence > verification.lowest_sequence {
                 return Err(out_of_order(verification.lowest_sequence));
             }

@@ -317,7 +317,8 @@ impl Loader<'_> {
             kept += 1;
             next_offset = next_offset.max(segment.base_offset());
             if size_bytes == 0 {
-                // Otherwise the indexes of the lost records would be applied to new records.
+                // The segment is empty. Remove its indexes, or their entries for lost records would be applied to new
+                // records.
                 for suffix in [TimeEntry::SUFFIX, OffsetEntry::SUFFIX] {
                     remove_if_there(&*self.context.files.fs, &segment.path(suffix)).map_err(reading)?;
                 }
@@ -441,7 +442,8 @@ impl Loader<'_> {
                 written => written.map_err(Error::storage("invalidating a torn write"))?,
             }
         }
-        // Otherwise complete batches from the torn write could later be mistaken for the continuation of new appends.
+        // Sync the truncation. Otherwise complete batches from the torn write could reappear after newer appends and be
+        // mistaken for their continuation.
         file.truncate(bad_at)
             .and_then(|()| file.sync_data())
             .map_err(Error::storage("truncating a torn write"))?;

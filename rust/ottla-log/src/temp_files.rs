@@ -41,7 +41,7 @@ pub(crate) fn clear(files: &Files, dir: &Arc<Path>, notes: &mut Vec<String>) -> 
     if swaps.is_empty() {
         return Ok(names.into_iter().collect());
     }
-    // Remove the segments that the `.swap` files cover before renaming those.
+    // Remove the segments that the `.swap` files replace, before the `.swap` files get their final names.
     let (mut first, mut end) = (i64::MAX, i64::MIN);
     for name in &swaps {
         if let Some((base_offset, "log")) = name.strip_suffix(SWAP).and_then(parse_file_name) {

@@ -90,7 +90,7 @@ struct State {
     high_watermark: LogPosition,
     /// The high watermark that `on_completion` last reported.
     reported_high_watermark: i64,
-    /// The end offset visible to followers at that report.
+    /// The end offset visible to followers that `on_completion` last reported.
     reported_visible: i64,
     /// The target of a truncation in progress. Recovery does not treat the records after it as lost.
     truncating_at: Option<i64>,
@@ -177,7 +177,7 @@ impl State {
         }
     }
 
-    /// Records that the log ends at its written offset, so that `take_lost_tail` reports the loss.
+    /// Records that the appends after the written offset were lost, for `take_lost_tail` to report.
     fn record_lost_tail(&mut self, is_reloaded: bool) {
         let offset = self.log.written_offset;
         let before = self.cut.unwrap_or(LostTail { offset, is_reloaded });
@@ -397,7 +397,7 @@ impl Partition {
     pub fn append_state(&self, appended: &Appended) -> AppendState {
         let state = lock(&self.state);
         if !state.leader.is_leader || appended.leader_epoch < state.leader.led_since_epoch {
-            // Another leader's record may be at that offset now.
+            // Leadership changed since the append, so another leader's record may be at its offset now.
             return AppendState::Deposed;
         }
         if let Some(cut) = state.log.rollback_offset_of(appended.generation)
@@ -558,7 +558,8 @@ impl Partition {
                 state.log.request_sync();
             }
         }
-        // Not on the first tick: a producer that got no response may still retry records with old timestamps.
+        // Do not expire producers on the first tick after opening: a producer that got no response may still retry
+        // records with old timestamps.
         let checked_ms = *state.producers_checked_ms.get_or_insert(now_ms);
         if now_ms - checked_ms >= state.log.config.producer_id_expiration_check_interval_ms {
             state.producers_checked_ms = Some(now_ms);

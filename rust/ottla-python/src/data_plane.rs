@@ -338,7 +338,7 @@ impl DataPlane {
         };
         let opened = py.detach(|| {
             let partition_count = |dir| match self.log_dirs.len() {
-                1 => 0, // nothing to compare, and counting holds the lock for a long time
+                1 => 0, // with one log directory there is no choice, and counting holds the lock for a long time
                 _ => self.plane.lock().core.partition_count(dir),
             };
             let (opened, log_dir) = self

@@ -58,8 +58,9 @@ pub struct RecordAccumulator {
     loans: Mutex<Vec<Loan<Arc<Outcome>>>>,
     compression: Compression,
     started: Instant,
-    /// The last checkpoint, on the monotonic clock and on the wall clock. An append reads only the wall clock, which it
-    /// needs for the timestamp, because reading a clock costs as much as appending a short record.
+    /// When the producer last yielded to other tasks, on the monotonic clock and on the wall clock. Reading a clock
+    /// costs as much as appending a short record, so an append reads only the wall clock, which it needs for the
+    /// timestamp anyway.
     checkpoint_us: AtomicU64,
     checkpoint_wall_us: AtomicU64,
     unheard: Mutex<Vec<(Arc<Outcome>, i32)>>,
@@ -453,7 +454,7 @@ impl RecordAccumulator {
         };
         let (second_at, halves) = lock(&self.inner).split(&taken, half);
         for half in &halves {
-            // It is unknown which half the awaited records are in, so one awaited record counts for both halves.
+            // It is unknown which half holds the awaited records, so both halves inherit the whole count.
             half.awaited
                 .store(outcome.awaited.load(Ordering::Relaxed), Ordering::Relaxed);
         }

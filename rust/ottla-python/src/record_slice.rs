@@ -18,7 +18,7 @@ use crate::fetched::{Batch, ConsumerRecord};
 
 #[pyclass(frozen, module = "ottla._native")]
 pub struct RecordSlice {
-    /// No range is empty.
+    /// The records, as batches with non-empty ranges of record indexes.
     pub runs: Vec<(Arc<Batch>, Range<usize>)>,
 }
 

@@ -102,7 +102,8 @@ impl Quorum {
         self.is_among(self.voters())
     }
 
-    /// A removed voter campaigns until its removal is committed: it may have the only log that can win.
+    /// Returns whether this node may start an election. A removed voter may do so until its removal is committed,
+    /// because it may be the only node whose log is recent enough to win.
     pub(crate) fn may_campaign(&self) -> bool {
         let (history, log) = (&self.raft.store().history, &self.raft.raft.raft_log);
         let is_leaving = self.is_changing_voters()
@@ -113,7 +114,8 @@ impl Quorum {
         (self.is_voter() || is_leaving) && !wins_too_early && !self.is_installing()
     }
 
-    /// Handles a tick for a follower whose elections raft must not start, because raft does not know directory ids.
+    /// Handles a tick for a follower that raft must not make a candidate by itself. Raft does not know directory ids,
+    /// so `may_campaign` decides whether an election starts.
     pub(crate) fn tick_observer(&mut self) -> Result<(), QuorumError> {
         self.raft.raft.election_elapsed += 1;
         if !self.raft.raft.pass_election_timeout() {
@@ -186,7 +188,8 @@ impl Quorum {
         Ok(())
     }
 
-    /// Resets the progress of nodes whose directory changed: acknowledgements apply only to the disk that made them.
+    /// Resets the progress of nodes whose directory id changed, because a new disk lacks the entries that the old one
+    /// acknowledged.
     fn reset_replaced_disks(&mut self) {
         let mut directories = self.peers.clone();
         let recorded = self.voters().iter().filter(|voter| voter.directory_id != ANY_DIRECTORY);

@@ -102,7 +102,8 @@ impl Quorum {
         let last_epoch = found.table.epoch(found.table.last_index()).unwrap_or(0);
         let state = match found.state {
             Some(state) => state,
-            // A sole voter can only vote for itself. Any other voter might vote twice in one epoch.
+            // A missing state file is safe only with an empty log or a sole voter, which can only vote for itself. Any
+            // other voter might vote twice in one epoch.
             None if end_offset == 0 || lone => VoterState {
                 epoch: last_epoch,
                 ..VoterState::INITIAL
@@ -415,8 +416,8 @@ impl Quorum {
     }
 
     /// Reports that the connection to a voter closed, and returns whether that voter was the leader. If so, this node
-    /// stops rejecting candidates, which check-quorum would do for a whole election timeout. A leader that is still
-    /// alive is recognized again with its next message.
+    /// may vote for a candidate immediately. Raft's check-quorum rule would otherwise make it reject candidates for a
+    /// whole election timeout. A leader that is still alive is recognized again with its next message.
     ///
     /// # Errors
     /// `Failed`.

@@ -17,7 +17,7 @@ use crate::state::VoterState;
 use crate::store::Store;
 use crate::types::{CommittedBatch, Event, Outgoing};
 
-/// The wait for a snapshot's acknowledgement doubles this many times.
+/// Maximum number of times that the timeout of a snapshot transfer doubles after failures.
 const SNAPSHOT_FAILURES_COUNTED_MAX: u32 = 5;
 
 impl Quorum {
@@ -160,7 +160,7 @@ impl Quorum {
             if !self.next.fresh || !self.next.ops.is_empty() || self.in_flight.is_some() {
                 break;
             }
-            // nothing to write, and nothing before it is still being written
+            // There is nothing to write and no earlier job is running, so this work completes immediately.
             let batch = std::mem::take(&mut self.next);
             self.finish_quietly(batch);
         }

@@ -54,8 +54,8 @@ pub(crate) struct Recovered {
 }
 
 impl Recovered {
-    /// Applies the configured voters. A node with static voters rejects another quorum's log, because it must not
-    /// commit on its own.
+    /// Applies the configured voters. A node with static voters rejects a log that has a different voter set, because
+    /// the node could otherwise commit without that log's quorum.
     ///
     /// # Errors
     /// `InvalidConfig`.
@@ -250,7 +250,7 @@ impl Recovery<'_> {
                 }
                 Err(reason) => return Err(corrupt(segment_file_name(base_offset), position as u64, reason)),
             };
-            // copied: a slice would hold the whole segment's memory for one cached batch
+            // Copy the batch, because a slice would keep the whole segment in memory while the batch is cached.
             let batch = Bytes::copy_from_slice(&content[position..position + size]);
             if end_offset >= self.snapshot_end && BatchView::parse(&batch).is_ok_and(|view| view.is_control()) {
                 self.history.on_control_batch(row.end_offset, &batch);
@@ -373,7 +373,8 @@ impl Recovery<'_> {
         }
         match self.table.index_ending_at(end_offset) {
             Some(count) if self.table.epoch(count) == Some(meta.id.epoch) => {
-                // counted from 0 so far: `count` batches lie between the log's start and the snapshot's end
+                // Indexes were counted from 0 so far. Shift them to match the snapshot, whose end is `count` batches
+                // after the log's start.
                 self.table.base.index = meta.index.checked_sub(count).ok_or_else(|| {
                     let reason = format!("index {} in the header, {count} batches before its end", meta.index);
                     corrupt(meta.id.file_name(), 0, reason)

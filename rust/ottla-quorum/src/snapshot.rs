@@ -82,7 +82,7 @@ impl KraftRecords {
     pub(crate) fn record(&mut self, kind: ControlType, value: &Bytes) {
         if matches!(kind, ControlType::KraftVersion | ControlType::KraftVoters) {
             self.0.retain(|(known, _)| *known != kind);
-            // copied: a slice would hold the memory of a whole file
+            // Copy the value, because a slice would keep the whole file in memory.
             self.0.push((kind, Bytes::copy_from_slice(value)));
         }
     }

@@ -40,7 +40,7 @@ pub(crate) struct Store {
     roll_next: bool,
     pub history: VoterHistory,
     hard_state: HardState,
-    /// Oldest first. Metadata is kept only for the newest.
+    /// The snapshots, oldest first. Metadata is kept only for the newest.
     snapshots: Vec<SnapshotId>,
     newest: Option<SnapshotMeta>,
     snapshot_file: Option<(SnapshotId, Bytes)>,

@@ -85,7 +85,7 @@ impl Table {
         self.tail_bytes += batch.len();
         self.tail.push_back(batch);
         debug_assert!(self.tail.len() <= self.rows.len());
-        // during recovery everything pushed is on disk
+        // During recovery every pushed batch is already on disk, so any of them may be evicted.
         if cached_bytes < usize::MAX {
             self.evict(cached_bytes, self.last_index());
         }

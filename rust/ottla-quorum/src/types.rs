@@ -17,7 +17,7 @@ pub struct QuorumConfig {
     pub directory_id: DirectoryId,
     /// The voters to use until the log has a voter set (Kafka: `controller.quorum.voters`).
     pub voters: Vec<i32>,
-    /// Decides which voter campaigns first; the same on every voter.
+    /// The seed that decides which voter starts an election first. It must be the same on every voter.
     pub seed: u64,
     /// A follower starts an election after this many ticks without a leader (up to twice that, depending on its rank).
     pub election_ticks: usize,
@@ -144,9 +144,9 @@ pub enum Event {
 pub struct Work {
     /// Messages to send. They may be reordered or lost.
     pub messages: Vec<Outgoing>,
-    /// For the application, in order.
+    /// Events for the application, in order.
     pub events: Vec<Event>,
-    /// For [`LogWriter::run`], one at a time; then [`Quorum::on_persisted`].
+    /// The next job for [`LogWriter::run`]. Report its result with [`Quorum::on_persisted`]. Jobs run one at a time.
     pub job: Option<PersistJob>,
 }
 

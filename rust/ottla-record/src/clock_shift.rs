@@ -12,13 +12,15 @@ use crate::batch::TimestampType;
 use crate::compression::Compression;
 use crate::validate::{ProduceRejection, ValidateContext, ValidatedBatch, rebuild, validate_produce};
 
-/// Maximum age of a timestamp that counts as a reading of the host's clock. Producers buffer records for less time.
+/// A record timestamp up to this old is assumed to come from the host's clock, and is translated. Older ones are left
+/// unchanged. The limit exceeds the time that producers buffer records.
 const READING_AGE_MS_MAX: i64 = 10_000;
-/// The broker reads its clock once per iteration, so a record's timestamp may be ahead of it by this much.
+/// A record timestamp up to this far in the future is also translated, because the broker reads its clock only once per
+/// iteration.
 const READING_LEAD_MS_MAX: i64 = 500;
 
-/// The advances of the broker's clock relative to the host's, oldest first. Each is the host time at which it took
-/// effect, in Unix ms, and the broker's total lead from then on.
+/// The times at which a test advanced the broker's clock, oldest first. Each entry is the host time of the change, in
+/// Unix ms, and how far the broker's clock is ahead of the host's from then on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClockShift(pub Arc<[(i64, i64)]>);
 

@@ -103,7 +103,7 @@ impl Member for ClassicMember {
             (Asked::Join, code @ (0 | MEMBER_ID_REQUIRED)) => {
                 self.generation = answer.int32()?;
                 answer.string()?; // the protocol
-                answer.string()?; // the leader; only its response lists the members
+                answer.string()?; // the leader's id; only the leader's response lists the members
                 answer.string()?.clone_into(&mut self.id);
                 Ok(Wish::Ask(if code == 0 {
                     self.sync(&mut answer)?

@@ -28,7 +28,7 @@ pub struct LastRecord {
 #[derive(Debug)]
 pub(crate) struct Filter<'a> {
     pub(crate) map: &'a OffsetMap,
-    /// The map covers all offsets up to and including this one.
+    /// The offset map covers all offsets up to and including this one.
     pub(crate) latest_offset: i64,
     /// End offset of the round. The batch that ends there is retained, at least as a header, to preserve the offset.
     pub(crate) end_offset: i64,

@@ -111,7 +111,7 @@ pub enum JobStep {
 pub struct CleanJob {
     plan: CleanPlan,
     map: OffsetMap,
-    /// The map covers all offsets up to and including this one.
+    /// The offset map covers all offsets up to and including this one.
     latest_offset: i64,
     transactions: CleanedTransactions,
     phase: Phase,

@@ -126,9 +126,10 @@ impl Inventory {
         self.write_changed()
     }
 
-    /// Persists that this broker owns the log, with a recovery point. One call covers all open logs.
+    /// Records on disk that this broker wrote the log, by checkpointing its recovery point. One call covers all open
+    /// logs.
     ///
-    /// Only for such a log does startup treat a gap between segments as data loss.
+    /// Startup treats a gap between segments as data loss only in a log that was claimed.
     pub(crate) fn claim(&self, topic_partition: &TopicPartition) -> io::Result<()> {
         let state = lock(&self.state);
         let has_taken_over = state.has_taken_over();
@@ -176,7 +177,8 @@ impl Inventory {
         let is_known = {
             let mut state = lock(&self.state);
             state.found.insert(topic_partition.clone());
-            // Set the recovery point immediately, so that a row of 0 that `claim` finds is not removed later.
+            // Set the recovery point immediately. Otherwise `claim` could rely on an existing row of 0 that the next
+            // checkpoint removes.
             let cell = CheckpointCell::default();
             cell.set_recovery_point(0);
             state.cells.insert(topic_partition.clone(), Arc::new(cell));

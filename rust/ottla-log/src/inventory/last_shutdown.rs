@@ -44,7 +44,7 @@ impl Inventory {
         let (fs, storage) = (&self.fs, Error::storage);
         let is_clean = match fs.remove_file(&self.path.join(CLEAN_SHUTDOWN_FILE)) {
             Ok(()) => {
-                // Otherwise a power failure could restore the marker.
+                // Sync the removal, or a power failure could restore the marker.
                 fs.sync_dir(&self.path)
                     .map_err(storage("removing the clean-shutdown marker"))?;
                 true
@@ -136,8 +136,8 @@ impl Inventory {
         let _ = self.note();
     }
 
-    /// Writes `BOOT_ID_FILE`. It names the current boot once every log that an earlier boot may have torn is checked.
-    /// From then on, a process crash requires only a check of the tails.
+    /// Writes `BOOT_ID_FILE`. The file holds the current boot id only after all logs that an earlier boot may have left
+    /// torn have been checked. From then on, recovery from a process crash needs to check only the tail of each log.
     pub(crate) fn note(&self) -> Result<()> {
         let _replacing = lock(&self.replacing);
         self.write_note().map_err(Error::storage("writing the boot id"))

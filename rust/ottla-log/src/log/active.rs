@@ -64,7 +64,8 @@ pub struct ActiveSegment {
     pub(crate) snapshot_at: u32,
     /// Offset of the snapshot taken within this segment. The next snapshot replaces it.
     pub(crate) inner_snapshot: Option<i64>,
-    /// An offset and three index lengths. The lengths are confirmed once the written offset exceeds that offset.
+    /// The index flush in progress: an offset, and the lengths of the three indexes. The index entries are known to be
+    /// in their files once the written offset exceeds that offset.
     pub(super) flush_in_flight: Option<(i64, usize, usize, usize)>,
 }
 

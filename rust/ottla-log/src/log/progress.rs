@@ -7,9 +7,9 @@ use super::{Log, LogParts, LogPosition};
 use crate::segment::Segment;
 use crate::writer::{BackgroundJob, LogIo, Work};
 
-/// Number of ended generations retained, for appends whose outcome is still queried.
+/// Number of ended generations to remember, because callers may still query the outcome of their appends.
 const ROLLBACKS_MAX: usize = 16;
-/// Maximum number of append ends retained above the high watermark.
+/// Maximum number of end positions in `Log::ends`.
 const ENDS_MAX: usize = 4096;
 
 impl Log {
@@ -76,8 +76,8 @@ impl Log {
             }
         }
         if let Some(ends) = self.ends.as_mut().filter(|ends| ends.len() > ENDS_MAX) {
-            // Drop every second end but keep the last: a follower that lags far advances the high watermark in larger
-            // steps.
+            // Drop every second position, but keep the last. With a follower that lags this far, the high watermark
+            // then advances in larger steps.
             let len = ends.len();
             let mut place = 0;
             ends.retain(|_| {
@@ -88,7 +88,7 @@ impl Log {
         self.visible.offset > before
     }
 
-    /// Removes the append ends at or below `offset`, and returns the last of them.
+    /// Removes the end positions at or below `offset` from `ends`, and returns the last one removed.
     pub fn take_end(&mut self, offset: i64) -> Option<LogPosition> {
         let ends = self.ends.as_mut()?;
         let count = ends.partition_point(|end| end.offset <= offset);

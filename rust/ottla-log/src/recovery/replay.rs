@@ -38,8 +38,8 @@ impl Loader<'_> {
         let is_complete = read_epochs.is_some() || next_offset == log_start_offset;
         let mut epochs = read_epochs.unwrap_or_default();
         let read = epochs.clone();
-        // Batches below the log start offset are replayed as long as they are in a file. Otherwise a producer would
-        // keep the stale state of an older snapshot.
+        // Batches below the log start offset are also replayed if they are still in a segment file. Otherwise a
+        // producer would keep the stale state of an older snapshot.
         let segments: Vec<(Arc<Segment>, u64)> = closed
             .iter()
             .map(|closed| (Arc::clone(&closed.segment), closed.size_bytes))

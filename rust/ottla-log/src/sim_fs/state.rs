@@ -100,7 +100,7 @@ impl State {
         let moved: Vec<PathBuf> = names.keys().filter(|path| path.starts_with(from)).cloned().collect();
         for path in moved {
             if let (Some(node), Ok(rest)) = (names.remove(&path), path.strip_prefix(from)) {
-                // Joining an empty rest would add a slash.
+                // Joining an empty path would add a trailing slash.
                 let target = if rest.as_os_str().is_empty() {
                     to.to_path_buf()
                 } else {

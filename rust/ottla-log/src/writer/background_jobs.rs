@@ -62,7 +62,8 @@ impl WriteQueue {
                     is_done
                 }
                 None if background_jobs.stopping => return,
-                // Probe here, not in the writer: coordinators keep writing to a full disk, so it may never be idle.
+                // Probe here, not in the writer: coordinators keep writing to a full disk, so the writer may never be
+                // idle.
                 None if self.is_full() => {
                     let waited = self
                         .background_jobs_changed

@@ -115,9 +115,11 @@ pub(crate) enum Work {
     Remove { path: PathBuf },
     /// Remove files from the log by renaming them. The deletion, which can be slow, runs in the background.
     Retire(Vec<PathBuf>),
-    /// Finish a roll, after the segment's last index entries. If the recovery point is already at the segment's end,
-    /// startup after a power failure would not check it, so its indexes are synced before the next segment exists. The
-    /// log's first roll also claims the log (`Inventory::claim`).
+    /// Finish a roll, after the segment's last index entries are written.
+    ///
+    /// If the recovery point is already at the segment's end, startup after a power failure would not check the
+    /// segment, so its indexes are synced before the next segment is created. A log's first roll also calls
+    /// `Inventory::claim`.
     Settle(TopicPartition, Arc<Segment>),
     /// Sync everything written so far.
     Sync,

@@ -228,7 +228,7 @@ impl DataPlane {
             let response = match id {
                 Err(code) => PartitionResponse::error(partition.partition, code),
                 Ok(id) if self.is_throttled(id, limits.replica_id, now) => {
-                    // The follower still receives errors and a diverging epoch.
+                    // A throttled follower gets no records, but still receives errors and a diverging epoch.
                     match self.read_one(id, partition, 0, false, limits, None) {
                         Some((response, _)) => response,
                         None => self.read_nothing(id, partition, limits.isolation),
@@ -304,7 +304,8 @@ impl DataPlane {
                 ..PartitionResponse::error(wanted.partition, error_code)
             };
             if is_follower && error_code == OFFSET_OUT_OF_RANGE {
-                // Saves the follower a separate request to find out where to restart.
+                // Include the leader's offsets, so that the follower needs no separate request to find where to
+                // restart.
                 let offsets = entry.partition.offsets();
                 response.high_watermark = offsets.high_watermark;
                 response.log_start_offset = offsets.log_start_offset;

@@ -31,7 +31,7 @@ pub(super) struct Cold {
     pub min_one: bool,
 }
 
-/// Maximum number of lookups in flight. Above it, a fetch only waits for its deadline.
+/// Maximum number of lookups in flight. At this limit, a fetch starts no lookup and waits until its deadline.
 const IN_FLIGHT_MAX: usize = 10_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

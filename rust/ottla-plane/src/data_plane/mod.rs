@@ -250,14 +250,16 @@ impl DataPlane {
         };
         let has_left = session.input_ended();
         match session.parked() {
-            // A disk read is in flight. Without waiting for it, such a client would get only empty responses.
+            // Wait for the disk read in flight. Otherwise a client that pipelines requests would get only empty
+            // responses.
             Some((_, parked)) if parked.has_lookups_in_flight() && !has_left => parked.own_deadline_ms = now.now_ms,
             Some((slot_id, _)) => self.complete_fetch(session_id, slot_id, now),
             None => {}
         }
     }
 
-    /// Completes a follower's parked fetch if another request follows it, which signals new partitions to fetch.
+    /// Completes a follower's parked fetch if another request is buffered after it. A follower sends such a request
+    /// when it has new partitions to fetch.
     fn complete_follower_fetch_early(&mut self, session_id: SessionId, now: Now) {
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;

@@ -177,7 +177,8 @@ impl DataPlane {
         } else {
             self.on_fetch(session_id, request, now);
         }
-        // Trim only after serving: a request that lost some of its decisions would repeat its query forever.
+        // Trim the cache only after serving the request. If the request's own decisions were evicted first, it would
+        // repeat its query forever.
         if let Some(principal) = principal {
             self.permissions.trim(principal);
         }

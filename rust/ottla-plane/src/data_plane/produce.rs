@@ -56,8 +56,8 @@ const INTERNAL_TOPICS: [&str; 4] = [
 /// whole receive buffer alive until they are written.
 const KEEP_BYTES_MIN: usize = 32 * 1024;
 
-/// Lower bound of a Produce request's timeout. A Kafka leader writes before the timeout starts, so a producer with a
-/// timeout of 0 still expects its records to be written.
+/// Lower bound of a Produce request's timeout. Apache Kafka appends the records before it starts the timeout, so a
+/// producer with a timeout of 0 still expects its records to be written.
 const TIMEOUT_MS_MIN: i64 = 1000;
 
 impl DataPlane {

@@ -199,7 +199,7 @@ impl DataPlane {
         self.deadlines.insert((until_ms, session_id, NO_SLOT));
     }
 
-    /// Unmutes the connection if an expired deadline is its mute deadline, and returns whether it was.
+    /// Handles an expired deadline: if it marks the end of a mute, unmutes the connection and returns `true`.
     pub(super) fn unmute(&mut self, session_id: SessionId, slot_id: u64) -> bool {
         if slot_id != NO_SLOT {
             return false;

@@ -15,7 +15,7 @@ use crate::session::fetch::PartitionResponse;
 use crate::session::fetch_session::Fetch;
 use crate::session::waiting::FetchLimits;
 
-/// The slowest link that keeps a follower in sync by Kafka's defaults: a response of 10 MiB in 30 seconds.
+/// The lowest throughput at which a follower stays in sync with Kafka's defaults: a 10 MiB response in 30 seconds.
 const SLOW_LINK_BYTES_PER_MS: usize = 350;
 
 /// Called when `take_isr_changes` has changes to return.
@@ -207,7 +207,8 @@ impl DataPlane {
             })
     }
 
-    /// Charges a response to the replication quota, and allows the follower time to receive it.
+    /// Charges a response to the replication quota. Also adds the response's transfer time to the follower's last fetch
+    /// time, so that a follower on a slow link does not count as silent.
     pub(super) fn record_replicated(&mut self, fetch: &Fetch, read: &[PartitionResponse], replica_id: i32, now: Now) {
         if let Some(last_fetch_ms) = self.replication.last_fetch_ms.get_mut(&replica_id) {
             let bytes: usize = read.iter().map(PartitionResponse::records_bytes).sum();

@@ -217,7 +217,7 @@ impl Followers {
         if fetch_offset >= leader_end_offset {
             follower.last_caught_up_ms = follower.last_caught_up_ms.max(now_ms);
         } else if fetch_offset >= follower.leader_end_offset {
-            // It has everything that the leader had at its previous fetch.
+            // The follower has every record that the leader had at the time of the follower's previous fetch.
             follower.last_caught_up_ms = follower.last_caught_up_ms.max(follower.last_fetch_ms);
         }
         follower.log_end_offset = fetch_offset;
@@ -271,8 +271,8 @@ impl Followers {
         true
     }
 
-    /// Expires the lag time of silent followers immediately, if enough other replicas are in sync to continue without
-    /// them. The leader alone is never enough.
+    /// Treats followers that stopped fetching as lagging at once, without waiting for the lag time. Applies only if
+    /// enough other replicas are in sync to continue without them, including at least one follower.
     pub fn expire_silent(&mut self, silence: Silence<'_>, min_insync_replicas: i32) {
         let heard = self.all.iter().filter(|each| each.is_in_isr && !silence.covers(each));
         if 1 + heard.count() >= self.required(min_insync_replicas).max(2) {

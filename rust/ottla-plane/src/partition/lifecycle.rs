@@ -67,7 +67,8 @@ impl Partition {
             },
             log_start_offset: io.cell.log_start_offset.load(Ordering::Relaxed),
             recovery_point: io.cell.recovery_point(),
-            // A log that this broker has rolled has a recovery point.
+            // This broker checkpoints a recovery point when it first rolls a log. A compacted log without one may have
+            // been cleaned by another program.
             may_have_gaps: is_foreign || (config.cleanup_policy.compact && !io.cell.has_recovery_point()),
             wall_ms,
             recoveries: &dir.recoveries,
@@ -185,7 +186,7 @@ impl Partition {
             )
         };
         self.dir.wait_written(&io);
-        // In case the broker restarts before this recovery finishes.
+        // Record the failure on disk, in case the broker restarts before this recovery finishes.
         self.dir.inventory.record_rejected(&self.topic_partition);
         io.on_truncate();
         io.cell.has_sync_failed.store(false, Ordering::Release);
@@ -424,7 +425,8 @@ fn refuse(dir: &LogDir, context: &LoadContext<'_>, error: &Error) {
     dir.inventory.record_rejected(context.topic_partition);
 }
 
-/// Recovers a log found at startup. A log that may have gaps is synced to its end, so any later gap means data loss.
+/// Recovers a log found at startup. If the log may have valid offset gaps, it is synced and its recovery point moves to
+/// its end, so that a later recovery can treat any gap above that point as data loss.
 fn load_found(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo) -> Result<(LogParts, RecoveryReport)> {
     if dir.inventory.needs_rewrite(context.topic_partition) {
         repair::rewrite_unsynced(&dir.files, context.dir, context.recovery_point)?;

@@ -49,7 +49,7 @@ impl<T> Replaceable<T> {
         last
     }
 
-    /// The caller holds the partition's maintenance lock.
+    /// Replaces the value. The caller must hold the partition's maintenance lock.
     fn replace(&self, value: T) {
         self.last().next.get_or_init(|| Box::new(Self::new(value)));
     }
@@ -206,7 +206,8 @@ impl LogMove {
         Ok(cell)
     }
 
-    /// Files that still change in place are copied only while the partition `is_paused`.
+    /// Copies about `bytes_max` bytes to the future directory. Files that can still change in place are copied only
+    /// while the partition is paused (`is_paused`).
     fn copy_files(&mut self, bytes_max: u64, is_paused: bool) -> io::Result<u64> {
         let (generation, active, segments) = {
             let log = &lock(&self.partition.state).log;

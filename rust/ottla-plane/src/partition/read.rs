@@ -205,7 +205,7 @@ impl Partition {
             let (next_base_offset, segment) = (plan.next_base_offset, Arc::clone(&plan.segment));
             match self.execute(reach, plan, from, max_bytes, min_one) {
                 Ok(Ok(result)) => return Ok(result),
-                // Nothing is left at the end of this segment.
+                // This segment has no records at or above the offset, so continue with the next segment.
                 Ok(Err(head)) => match next_base_offset {
                     Some(next) => {
                         self.warn_of_gap(from, next);
@@ -380,7 +380,7 @@ impl Partition {
             Some(entries) => segment.flushed_offset_index(files, entries),
         };
         let found = match plan.start {
-            // Only the file name indicates a batch at position 0, so validate its header.
+            // Position 0 was inferred only from the segment's file name, so validate the batch header there.
             Place::At(0) => Walk::within(reach, &*file, 0, bound).next_header()?.map(|_| 0),
             Place::At(position) => Some(position).filter(|position| *position < bound),
             Place::From(position) => find_offset(reach, &*file, position, bound, offset)?,

@@ -55,7 +55,7 @@ pub struct FollowerFetch {
     pub broker_epoch: i64,
     /// Its log start offset.
     pub log_start_offset: i64,
-    /// It has every record before this offset.
+    /// The follower has every record before this offset.
     pub fetch_offset: i64,
     /// Epoch of its last record; -1 for none.
     pub last_fetched_epoch: i32,

@@ -20,7 +20,8 @@ const SESSION_ERRORS: [i16; 3] = [70, 71, 106];
 const BACKOFF_MS_MIN: i64 = 10;
 /// A throttled partition checks the quota again after this time.
 const THROTTLED_MS: i64 = 50;
-/// Session id and epoch of the empty, sessionless fetch that makes the leader complete the parked one before it.
+/// Session id and epoch of a fetch without a session. `nudge` sends such a fetch, with no partitions, to make the
+/// leader complete the parked fetch.
 const NO_SESSION: (i32, i32) = (0, -1);
 
 /// Replica fetcher settings, under Kafka's configuration keys.
@@ -113,7 +114,7 @@ struct Followed {
 #[derive(Debug)]
 struct InFlight {
     correlation_id: i32,
-    /// The request only makes the leader complete the previous one.
+    /// The request was sent by `nudge`, only to make the leader complete the previous fetch.
     is_nudge: bool,
 }
 
@@ -421,7 +422,7 @@ fn apply_response(
             let result = if answer.log_start_offset > ours.log_end_offset {
                 partition.truncate_fully_and_start_at(answer.log_start_offset, leader_epoch, wall_ms)
             } else if answer.high_watermark < ours.log_end_offset {
-                // The leader was elected without having all records.
+                // The leader was elected without having all of this follower's records, so truncate to match it.
                 let end = EpochEndOffset {
                     leader_epoch: i32::MAX,
                     end_offset: answer.high_watermark.max(answer.log_start_offset),

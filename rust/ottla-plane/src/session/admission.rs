@@ -3,13 +3,13 @@
 /// Identifies a principal and client address in the permission cache. Python assigns ids from 1.
 pub type PrincipalId = u32;
 
-/// The requests that a connection may have served without Python.
+/// Which of a connection's requests the data plane may serve without Python.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Admission {
     /// Everything: there is no authorizer, or it allows this principal everything.
     #[default]
     Everything,
-    /// What the permission table grants.
+    /// The requests that the cached authorization decisions allow for this principal.
     Granted(PrincipalId),
     /// The peer has presented a certificate, and Python has yet to resolve its principal.
     Unidentified,

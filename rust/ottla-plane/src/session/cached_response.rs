@@ -11,8 +11,8 @@ use super::header::RequestHeader;
 const NOT_GIVEN: i64 = i64::MIN;
 const WITHDRAWN: i64 = i64::MIN + 1;
 
-/// The last use of a cached response, shared by the session and the control plane without a lock. A withdrawn response is
-/// never sent again, and withdrawing it reports every earlier use.
+/// When a cached response was last sent. The session and the control plane share this value without a lock. After
+/// `withdraw`, the response is never sent again, so the time that `withdraw` returns is final.
 #[derive(Debug)]
 pub struct CacheUse(AtomicI64);
 

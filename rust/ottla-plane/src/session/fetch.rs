@@ -362,7 +362,7 @@ impl FrameWriter {
         self.out.set_i32(0, size as i32);
         let mut bytes = self.out.into_bytes();
         let mut chunks = Vec::new();
-        // Back to front, so that each tail is split off once.
+        // Split the buffer from back to front, so that each byte is copied at most once.
         for (position, (_, partition)) in self.splices.into_iter().zip(partitions).rev() {
             if partition.records.is_empty() {
                 continue;

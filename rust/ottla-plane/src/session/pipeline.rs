@@ -136,14 +136,14 @@ pub struct Session {
     pub(crate) muted_until_ms: Option<i64>,
     /// The peer's authentication and authorization state.
     pub(crate) admission: Admission,
-    /// The principal to authorize; `None` allows everything. It outlasts the admission, because a held request is still
-    /// served after the peer's SASL session has expired.
+    /// The principal to authorize; `None` allows everything. It is kept when `admission` is revoked, because a held
+    /// request is still served after the peer's SASL session has expired.
     pub(crate) principal: Option<PrincipalId>,
     /// The response that is repeated without involving Python.
     cached_response: Option<Box<CachedResponse>>,
     /// The last request was Produce or Fetch.
     is_served_here: bool,
-    /// The request pending in Python waits for other clients.
+    /// The request that Python is handling is one of `WAITING_FOR_OTHERS`: its response depends on other clients.
     waits_for_others: bool,
     close_reason: Option<String>,
     end_of_input: bool,
@@ -287,7 +287,8 @@ impl Session {
             && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
     }
 
-    /// Returns the next request if it is complete and may start. A request for Python already has its slot.
+    /// Returns the next request if it is complete and may start. For a request that Python handles, this call also
+    /// reserves the slot in the response queue.
     pub fn next_step(&mut self, now_ms: i64) -> Option<Step> {
         if self.close_reason.is_some() || !(self.may_start() || self.frames.is_refused()) {
             return None;

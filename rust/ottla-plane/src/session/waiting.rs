@@ -118,7 +118,8 @@ pub struct PendingProduce {
 }
 
 /// Minimum wait for disk lookups if a fetch has no other data, regardless of its `max_wait_ms`. Kafka waits for the
-/// disk without limit. Here the client fetches again after this time, so its other requests can use the connection.
+/// disk without limit. Ottla responds after this time, so that the client's other requests on the connection are not
+/// blocked, and the client then fetches again.
 const LOOKUP_WAIT_MS_MIN: i64 = 5000;
 /// Maximum wait for disk lookups if a fetch already has enough data. Without this wait, partitions that always need a
 /// lookup would starve until the others have nothing left to read.

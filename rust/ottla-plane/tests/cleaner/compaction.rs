@@ -146,7 +146,7 @@ fn dirty_ratio_and_max_lag_decide_when_it_is_due() {
         bench.put(&[(&number.to_string(), Some(&"v".repeat(300)))]);
     }
     bench.fill();
-    bench.clean(WALL_MS); // all of it is dirty
+    bench.clean(WALL_MS); // the whole log is dirty
     bench.put(&[("0", Some("2"))]);
     bench.fill();
     bench.fill();

@@ -141,7 +141,7 @@ fn an_emptied_log_goes_on_where_it_was_after_a_crash() {
     assert_eq!(partition.delete_old_segments(WALL_MS + 60_000).unwrap(), 3);
     rest(&dir, &partition);
     drop((partition, dir));
-    // No checkpoint has the log start offset.
+    // Restart without a checkpoint of the log start offset.
     let (dir, partition) = life();
     let offsets = partition.offsets();
     assert_eq!((offsets.log_start_offset, offsets.log_end_offset), (3, 3));

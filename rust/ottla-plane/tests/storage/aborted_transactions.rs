@@ -91,7 +91,7 @@ fn no_room_at_any_write_leaves_what_the_markers_tell() {
 fn run_transactions(log: &Fixture, producers: Range<i64>) -> usize {
     let mut lost = 0;
     for producer_id in producers {
-        log.settle(); // settle again, so that a full disk is detected as free
+        log.settle(); // settle again, so that the writer detects that the disk has free space
         let end = log.partition.offsets().log_end_offset;
         let plain = |()| append_plain(&log.partition);
         let _ = log

@@ -267,7 +267,7 @@ fn corruption_followed_by_legacy_messages_is_not_a_torn_write() {
     assert_eq!(fs.read(Path::new(LOG)).unwrap(), bytes);
 }
 
-/// Apache Kafka 4.3.1 truncates it instead.
+/// Apache Kafka 4.3.1 differs here: it truncates a batch in an unknown format.
 #[test]
 fn a_format_to_come_is_left_alone_and_named() {
     let later = [
@@ -352,7 +352,7 @@ fn a_tail_of_zeros_is_cut() {
     assert_eq!(read(&partition.unwrap(), 0, 1 << 20), bytes);
 }
 
-/// Apache Kafka also keeps them: it does not check that offsets are contiguous.
+/// Apache Kafka also accepts such gaps, because it does not check that offsets are contiguous.
 #[test]
 fn gaps_of_a_topic_that_was_compacted_once_are_no_loss() {
     let batch_at = |base_offset| {

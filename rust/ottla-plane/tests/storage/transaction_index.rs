@@ -175,7 +175,7 @@ fn only_rows_that_can_have_been_are_sane() {
     assert!(!zeros.is_sane(0));
 }
 
-/// A closed segment's index was written completely, so one that ends within a row may have lost more than that row.
+/// A closed segment's transaction index was once complete. If it now ends within a row, later rows may be missing too.
 #[test]
 fn half_a_row_of_a_closed_segment_has_all_made_anew() {
     let fs = SimFs::new(1);

@@ -276,7 +276,8 @@ fn transactions_survive_every_kind_of_restart() {
         log.restart(crash);
         assert_eq!(log.last_stable_offset(), end + 1);
         assert_eq!(log.aborted(0), expected, "after {crash:?} once more");
-        // The long-running transaction overlaps every read. The others overlap it if they ended at or after its offset.
+        // The long-running transaction overlaps every read. Each of the others overlaps a read if it ended at or after
+        // the read's offset.
         for offset in 0..end {
             let overlapping: Vec<_> = expected
                 .iter()

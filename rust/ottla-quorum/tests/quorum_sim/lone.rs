@@ -151,7 +151,8 @@ pub fn flip_everywhere() -> (u64, u64) {
                     harmless += 1;
                 }
                 Err(QuorumError::Corrupt { file, reason, .. }) => {
-                    // no checksum covers a batch's epoch: only the batch after it shows that it is too high
+                    // No checksum covers a batch's epoch. An epoch that is too high is detected only at the next batch,
+                    // which may be in another file.
                     let named = path.file_name().unwrap().to_str() == Some(&*file);
                     assert!(
                         named || reason.contains("epoch"),

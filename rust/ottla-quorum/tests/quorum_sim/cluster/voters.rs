@@ -64,7 +64,7 @@ impl Cluster {
             return false;
         };
         self.crash(at);
-        // Its connections close too.
+        // The node's connections close too, so drop its messages in flight.
         self.schedule.retain(|event| match &event.0.3 {
             What::Message { to, bytes } => {
                 *to != at && message::decode(bytes).unwrap().from != message::raft_id(at as i32)
