@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_waits_until_it_has_lingered() {
+    fn a_batch_waits_for_its_linger_time() {
         let mut out = accumulator(10);
         assert!(add(&mut out, 1, 100));
         assert_eq!(out.next_ready_ms(false), Some(110));
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn order_survives_a_retry_and_what_was_sent_takes_no_more() {
+    fn a_retry_keeps_order_and_a_sent_batch_does_not_grow() {
         let mut out = accumulator(0);
         add(&mut out, 1, 0);
         let first = out.drain(0, false).remove(0);
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_runs_out_and_comes_back() {
+    fn a_full_buffer_rejects_records_until_memory_is_released() {
         let mut out = accumulator(1_000);
         for _ in 0..4 {
             add(&mut out, 1_000, 0);
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_is_gone_takes_nothing() {
+    fn a_deleted_topic_rejects_records() {
         let mut out = accumulator(0);
         out.set_leaders("t", &[]);
         assert_eq!(
@@ -567,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn halves_take_the_place_of_a_batch_that_is_too_large() {
+    fn an_oversized_batch_is_replaced_by_its_halves() {
         let mut out = accumulator(0);
         for bytes in [1, 2, 3] {
             add(&mut out, bytes, 0);

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn records_below_the_fetch_offset_and_a_cut_batch_are_passed_over() {
+    fn records_below_the_fetch_offset_and_a_truncated_batch_are_skipped() {
         for codec in Codec::ALL {
             let mut data = batch(10, -1, codec);
             data.extend(batch(12, -1, codec));
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn corruption_stops_before_its_batch() {
+    fn decoding_stops_before_a_corrupt_batch() {
         let mut data = batch(10, -1, Codec::None);
         data.extend(batch(12, -1, Codec::None));
         *data.last_mut().unwrap() ^= 1;

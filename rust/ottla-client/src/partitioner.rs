@@ -30,7 +30,7 @@ mod tests {
     use super::murmur2;
 
     #[test]
-    fn hashes_of_kafka() {
+    fn hashes_match_kafka() {
         // The test vectors of Kafka's `UtilsTest.testMurmur2`.
         for (key, hash) in [
             ("21", -973_932_308),

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_are_those_of_the_builder_and_halves_hold_what_the_whole_did() {
+    fn batches_match_the_builder_and_splitting_keeps_all_records() {
         let headers = [(&b"h"[..], None), (b"i", Some(&b"x"[..]))];
         let record = |(i, value): (i64, &'static [u8])| NewRecord {
             timestamp_ms: 50 - i,

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_keeps_its_numbers_under_a_new_id_and_does_not_pass_them_on() {
+    fn a_batch_keeps_its_sequences_under_a_new_producer_id_and_they_are_not_reused() {
         let (mut sequences, mut second) = (Sequences::default(), batch(0));
         assert_eq!(number(&mut sequences, &mut batch(0)), (-1, -1));
         sequences.restart(7, 0);
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_refused_batch_gives_its_numbers_back_and_they_wrap() {
+    fn sequences_are_reused_only_after_a_rejection_and_wrap_around() {
         let mut sequences = Sequences::default();
         sequences.restart(7, 0);
         sequences.next.insert(("t".into(), 0), i32::MAX);

@@ -111,7 +111,7 @@ mod tests {
     const THERE: IpAddr = IpAddr::V6(std::net::Ipv6Addr::LOCALHOST);
 
     #[test]
-    fn nobody_is_accepted_past_the_limit_until_one_ends() {
+    fn accepting_pauses_at_the_limit_until_a_connection_closes() {
         let mut admission = Admission::default();
         admission.limits.connections_max = 2;
         for _ in 0..2 {
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_are_accepted_in_each_second() {
+    fn the_connection_rate_is_limited_per_second() {
         let mut admission = Admission::default();
         admission.limits.connections_per_second_max = 1;
         assert_eq!(admission.capacity(500), Capacity::Now);

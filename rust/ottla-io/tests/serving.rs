@@ -187,7 +187,7 @@ impl Client {
 }
 
 #[test]
-fn who_produces_and_who_consumes_do_not_notice_that_the_control_plane_is_busy() {
+fn produce_and_fetch_are_served_while_the_control_plane_is_busy() {
     let broker = Broker::start();
     for number in 0..20 {
         // New connections are served too.
@@ -215,7 +215,7 @@ fn who_produces_and_who_consumes_do_not_notice_that_the_control_plane_is_busy() 
 }
 
 #[test]
-fn a_fetch_that_finds_nothing_is_answered_when_its_time_is_over() {
+fn an_empty_fetch_completes_at_its_deadline() {
     let broker = Broker::start();
     let mut consumer = broker.connect();
     let fetch = Fetch {
@@ -232,7 +232,7 @@ fn a_fetch_that_finds_nothing_is_answered_when_its_time_is_over() {
 }
 
 #[test]
-fn what_stands_behind_a_control_request_waits_for_its_answer() {
+fn requests_after_a_control_request_wait_for_its_response() {
     let broker = Broker::start();
     let mut client = broker.connect();
     client.send(
@@ -263,7 +263,7 @@ fn what_stands_behind_a_control_request_waits_for_its_answer() {
 }
 
 #[test]
-fn a_watermark_is_known_before_the_request_of_whoever_was_told_of_it() {
+fn the_high_watermark_is_reported_before_the_next_request_of_an_acknowledged_client() {
     let broker = Broker::start();
     let id = broker.partition.id();
     broker.plane.lock().core.watch(id, true);
@@ -283,7 +283,7 @@ fn a_watermark_is_known_before_the_request_of_whoever_was_told_of_it() {
 }
 
 #[test]
-fn requests_that_are_left_in_the_queue_are_told_of_again() {
+fn requests_left_in_the_queue_trigger_another_wakeup() {
     let broker = Broker::start();
     let mut clients: Vec<_> = (0..10).map(|_| broker.connect()).collect();
     for client in &mut clients {
@@ -317,7 +317,7 @@ fn two_brokers_in_one_process_serve_side_by_side() {
 }
 
 #[test]
-fn nobody_is_accepted_past_a_limit() {
+fn connections_above_a_limit_are_not_accepted() {
     let broker = Broker::start();
     let limit = |connections_max, connections_per_ip_max| {
         broker.plane.lock().set_limits(Limits {
@@ -348,7 +348,7 @@ fn nobody_is_accepted_past_a_limit() {
 }
 
 #[test]
-fn who_must_say_who_he_is_is_served_only_then() {
+fn a_client_is_served_only_after_authentication() {
     let broker = Broker::start_with(Admission::Nothing);
     let mut client = broker.connect();
     client.send(
@@ -367,7 +367,7 @@ fn who_must_say_who_he_is_is_served_only_then() {
 }
 
 #[test]
-fn nothing_is_taken_from_who_is_muted_until_that_is_over() {
+fn a_muted_connection_is_not_served_until_the_mute_ends() {
     let broker = Broker::start();
     let mut client = broker.connect();
     client.send(&control_request_frame(1));
@@ -382,7 +382,7 @@ fn nothing_is_taken_from_who_is_muted_until_that_is_over() {
 }
 
 #[test]
-fn who_waits_for_nothing_is_closed_after_a_while() {
+fn an_idle_connection_is_closed() {
     let broker = Broker::start();
     let (mut idle, mut waiting) = (broker.connect(), broker.connect());
     idle.produce(1);
@@ -401,7 +401,7 @@ fn who_waits_for_nothing_is_closed_after_a_while() {
 }
 
 #[test]
-fn nonsense_ends_one_connection_with_a_reason() {
+fn malformed_input_closes_one_connection_with_a_reason() {
     let broker = Broker::start();
     let (mut client, mut other) = (broker.connect(), broker.connect());
     client.send(b"GET / HTTP/1.1\r\n\r\n");
@@ -412,7 +412,7 @@ fn nonsense_ends_one_connection_with_a_reason() {
 }
 
 #[test]
-fn whoever_wants_the_lock_has_it_soon_while_clients_never_stop() {
+fn the_lock_is_acquired_quickly_under_continuous_load() {
     let broker = Broker::start();
     let mut threads = Vec::new();
     for _ in 0..4 {
@@ -445,7 +445,7 @@ fn whoever_wants_the_lock_has_it_soon_while_clients_never_stop() {
 }
 
 #[test]
-fn without_the_thread_an_owner_steps_with_clocks_of_his_own() {
+fn without_the_thread_the_caller_steps_with_a_manual_clock() {
     let plane = Plane::new(|waker| {
         let dirs = vec![log_dir(Arc::clone(&waker))];
         Ok::<_, std::io::Error>(DataPlane::new(Options::default(), dirs, Validator::new(0, waker)?))

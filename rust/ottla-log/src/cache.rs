@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cleared_while_it_is_fetched_is_for_those_alone_who_asked_before() {
+    fn a_value_cleared_during_its_fetch_goes_only_to_earlier_callers() {
         let slot = Slot::default();
         let fetched = slot.get_or_fetch(|| {
             assert_eq!(slot.peek(), None, "nobody waits for the disk");

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_taken_once_and_given_away_when_the_disk_is_full() {
+    fn the_reserve_file_is_created_once_and_released_when_the_disk_is_full() {
         let dir = Path::new("/d");
         let fs = disk(16 << 20);
         for _ in 0..2 {
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn it_leaves_what_is_reserved_and_nothing_of_itself_where_it_does_not_fit() {
+    fn the_reserve_file_is_not_created_if_it_does_not_fit() {
         let dir = Path::new("/d");
         let fs = disk(RESERVE_FILE_BYTES as u64 + RESERVED_BYTES - 1);
         assert!(!take(&fs, dir, RESERVED_BYTES).expect("nothing to do"));

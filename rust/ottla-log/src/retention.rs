@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn time_counts_from_the_newest_record_of_a_segment() {
+    fn a_segment_is_as_old_as_its_newest_record() {
         let kept_for = |retention_ms, wall_ms| count_deletable(&segments(4), &config(retention_ms, -1), 0, 40, wall_ms);
         assert_eq!(kept_for(5_000, 6_000), 0);
         assert_eq!(kept_for(5_000, 6_001), 1);
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn size_deletes_only_while_the_rest_is_large_enough() {
+    fn size_retention_deletes_only_while_the_remaining_log_is_large_enough() {
         let left_with = |retention_bytes| count_deletable(&segments(4), &config(-1, retention_bytes), 0, 40, 0);
         assert_eq!(left_with(400), 0);
         assert_eq!(left_with(301), 0);
@@ -110,13 +110,13 @@ mod tests {
     }
 
     #[test]
-    fn nothing_above_the_high_watermark_goes() {
+    fn nothing_above_the_high_watermark_is_deleted() {
         assert_eq!(count_deletable(&segments(4), &config(0, -1), 0, 29, i64::MAX), 2);
         assert_eq!(count_deletable(&segments(4), &config(-1, 0), 0, 9, i64::MAX), 0);
     }
 
     #[test]
-    fn what_is_below_the_log_start_goes_under_every_policy() {
+    fn segments_below_the_log_start_are_deleted_under_every_policy() {
         let cleanup_policy = CleanupPolicy {
             delete: false,
             compact: true,
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_of_unknown_age_stops_time() {
+    fn time_retention_stops_at_a_segment_of_unknown_age() {
         let mut segments = segments(3);
         segments[1].newest_ms = None;
         assert_eq!(count_deletable(&segments, &config(0, -1), 0, 30, i64::MAX), 1);

@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn several_are_looked_for_at_once_and_from_end_to_end() {
+    fn several_expressions_are_matched_at_once_against_the_whole_text() {
         let expressions = Expressions::new(["topic.*", "a|top", ".*-1"]).unwrap();
         assert_eq!(expressions.matching("topic-1"), [0, 2]);
         assert_eq!(expressions.matching("top"), [1]);
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_crate_reads_otherwise_means_what_it_means_to_kafka() {
+    fn syntax_that_differs_in_the_regex_crate_follows_kafka() {
         for (expression, yes, no) in [
             (r"\d+", "12", "١"),
             ("[a&&b]+", "a&b", "c"),
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_have_much_memory() {
+    fn the_memory_of_an_expression_is_bounded() {
         assert_eq!(
             Expressions::new([r"((\pL{1000}){1000}){1000}"]).unwrap_err(),
             ExpressionError::TooLarge

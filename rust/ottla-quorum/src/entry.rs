@@ -160,7 +160,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn values_survive(values in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..300), 1..40)) {
+        fn values_round_trip(values in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..300), 1..40)) {
             let values: Vec<Bytes> = values.into_iter().map(Bytes::from).collect();
             let batch = data_batch(7, 3, 99, &values);
             let view = BatchView::parse(&batch).unwrap();

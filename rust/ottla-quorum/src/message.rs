@@ -340,13 +340,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_encoded_is_decoded(message in messages()) {
+        fn messages_round_trip(message in messages()) {
             let bytes = encode(&message).unwrap();
             prop_assert_eq!(decode(&bytes).unwrap(), message);
         }
 
         #[test]
-        fn every_cut_is_refused(message in messages(), cut in any::<prop::sample::Index>()) {
+        fn every_truncation_is_rejected(message in messages(), cut in any::<prop::sample::Index>()) {
             let bytes = encode(&message).unwrap();
             let cut = cut.index(bytes.len());
             prop_assert!(decode(&bytes.slice(..cut)).is_err());

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_kafkas() {
+    fn file_names_match_kafka() {
         let id = SnapshotId {
             end_offset: 42,
             epoch: 7,
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn kafkas_own_are_read_and_its_voters_handed_on() {
+    fn kafka_snapshots_are_read_and_their_voters_are_preserved() {
         let id = SnapshotId {
             end_offset: 1070,
             epoch: 1,
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_and_every_flipped_byte_is_noticed() {
+    fn every_truncation_and_every_flipped_byte_is_detected() {
         let bytes = encode(&meta(9), &[Bytes::from_static(b"one"), Bytes::from_static(b"two")]);
         for cut in 0..bytes.len() {
             assert!(decode(meta(9).id, &bytes.slice(..cut)).is_err(), "cut at {cut}");

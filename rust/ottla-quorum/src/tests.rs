@@ -91,7 +91,7 @@ fn file(dir: &Path, name: &str) -> Arc<dyn ottla_log::fs::LogFile> {
 }
 
 #[test]
-fn a_lone_voter_leads_at_once_and_commits_what_it_wrote() {
+fn a_sole_voter_leads_immediately_and_commits_its_writes() {
     let dir = Dir::new("lone");
     let mut lone = Lone::open(&dir.0);
     assert!(lone.events.contains(&Event::Claimed { epoch: 1 }));
@@ -150,7 +150,7 @@ fn a_restart_replays_in_a_higher_epoch() {
 }
 
 #[test]
-fn the_log_behind_snapshots_goes_and_indexes_stay_right() {
+fn the_log_before_snapshots_is_deleted_and_indexes_stay_correct() {
     let dir = Dir::new("snapshot");
     let config = QuorumConfig {
         cached_bytes: 0,
@@ -210,7 +210,7 @@ fn a_corrupt_newest_snapshot_is_replaced_by_the_previous_one_and_the_log() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_but_synced_data_must_be_there() {
+fn a_torn_tail_is_truncated_but_synced_data_must_be_present() {
     let dir = Dir::new("torn");
     let mut lone = Lone::open(&dir.0);
     lone.propose(&["a"]);
@@ -232,7 +232,7 @@ fn a_torn_tail_is_cut_but_synced_data_must_be_there() {
 }
 
 #[test]
-fn corruption_in_the_middle_is_rejected_and_named() {
+fn corruption_in_the_middle_is_rejected_and_reported() {
     let dir = Dir::new("damage");
     let mut lone = Lone::open(&dir.0);
     lone.propose(&["a"]);
@@ -249,7 +249,7 @@ fn corruption_in_the_middle_is_rejected_and_named() {
 }
 
 #[test]
-fn of_another_programs_log_only_a_torn_write_is_cut() {
+fn only_a_torn_write_is_truncated_from_a_foreign_log() {
     let dir = Dir::new("foreign");
     let mut lone = Lone::open(&dir.0);
     lone.propose(&["a"]);
@@ -278,7 +278,7 @@ fn of_another_programs_log_only_a_torn_write_is_cut() {
 }
 
 #[test]
-fn only_an_active_leader_takes_proposals() {
+fn only_an_active_leader_accepts_proposals() {
     let dir = Dir::new("follower");
     let config = QuorumConfig::new(1, vec![1, 2, 3]);
     let (mut quorum, _writer, _) = Quorum::open(Arc::new(RealFs), &dir.0, &config, 0).unwrap();

@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_stop_at_a_cut_tail_and_say_where() {
+    fn iteration_stops_at_a_truncated_tail_and_reports_its_position() {
         let mut bytes = batch(b"one");
         bytes.extend_from_slice(&batch(b"two")[..20]);
         let mut batches = Batches::new(&bytes);
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_headers_are_refused() {
+    fn impossible_headers_are_rejected() {
         let mut bytes = batch(b"");
         bytes[LENGTH_AT..LENGTH_AT + 4].copy_from_slice(&(-1i32).to_be_bytes());
         assert_eq!(

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_change_is_no_marker() {
+    fn a_leader_change_is_not_a_marker() {
         let change = LeaderChange {
             leader_id: 1,
             voters: vec![1, 2],

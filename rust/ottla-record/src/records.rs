@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_by_hand() {
+    fn a_hand_encoded_record_is_read() {
         let body = [0, 4, 6, 2, b'k', 1, 4, 2, b'a', 2, b'b', 2, b'c', 1];
         let payload = [&[body.len() as u8 * 2][..], &body].concat();
         let mut records = Records::new(&payload, 1);

@@ -332,7 +332,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_do_not_matter(
+        fn chunk_boundaries_do_not_affect_the_result(
             (payload, count) in payloads(),
             sizes in proptest::collection::vec(1usize..120, 1..6),
         ) {
@@ -340,7 +340,7 @@ mod tests {
         }
 
         #[test]
-        fn corruption_is_found_as_by_reading(
+        fn scanning_detects_the_same_corruption_as_reading(
             (mut payload, count) in payloads(),
             count_change in -1i32..=1,
             corruption in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),

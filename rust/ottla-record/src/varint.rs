@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_bytes_are_refused() {
+    fn too_many_bytes_are_rejected() {
         assert_eq!(read_i32(&[0x80, 0x80, 0x80, 0x80, 0x80, 0x01], &mut 0), None);
         assert_eq!(read_i64(&[0xff; 11], &mut 0), None);
         assert_eq!(read_i32(&[], &mut 3), None);

@@ -455,7 +455,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_that_the_message_cannot_hold_is_refused_before_anything_is_allocated() {
+    fn a_count_that_the_message_cannot_hold_is_rejected_before_anything_is_allocated() {
         let mut writer = Writer::default();
         writer.i32(i32::MAX);
         writer.raw(&[0; 100]);
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn a_varint_above_32_bits_is_refused() {
+    fn a_varint_above_32_bits_is_rejected() {
         assert_eq!(Reader::new(&[0xff, 0xff, 0xff, 0xff, 0x0f]).uvarint(), Ok(u32::MAX));
         assert_eq!(
             Reader::new(&[0xff, 0xff, 0xff, 0xff, 0x1f]).uvarint(),
@@ -496,7 +496,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_back(
+        fn written_values_are_read_back(
             flexible: bool, a: i8, b: i16, c: i32, d: i64, e: u32, text in ".{0,40}", null: bool, id: [u8; 16],
         ) {
             let mut writer = Writer::default();

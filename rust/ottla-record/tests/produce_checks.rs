@@ -118,7 +118,7 @@ fn our_code(row: &Row) -> &'static str {
 }
 
 #[test]
-fn every_answer_is_that_of_kafka() {
+fn every_response_matches_kafka() {
     let mut wrong = Vec::new();
     for row in rows() {
         let result = validate_produce(BytesMut::from(&row.records[..]), &row.context);
@@ -145,7 +145,7 @@ fn every_answer_is_that_of_kafka() {
 }
 
 #[test]
-fn what_is_stored_is_what_kafka_stores() {
+fn stored_batches_match_kafka() {
     for row in rows().filter(|row| row.code == "0" && our_code(row) == "0") {
         let mut batch = validate_produce(BytesMut::from(&row.records[..]), &row.context).unwrap();
         batch.stamp(row.base_offset, 0);
@@ -196,7 +196,7 @@ fn what_is_stored_is_what_kafka_stores() {
 }
 
 #[test]
-fn offsets_out_of_order_are_put_right() {
+fn out_of_order_offsets_are_corrected() {
     let mut seen = 0;
     for row in rows().filter(|row| row.name.starts_with("offset delta")) {
         let batch = validate_produce(BytesMut::from(&row.records[..]), &row.context).unwrap();

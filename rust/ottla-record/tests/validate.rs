@@ -52,7 +52,7 @@ fn fixed(codec: Codec) -> TopicCompression {
 
 proptest! {
     #[test]
-    fn no_bytes_make_it_panic_and_what_passes_is_readable(
+    fn validation_never_panics_and_accepted_batches_are_readable(
         codec in proptest::sample::select(&Codec::ALL[..]),
         topic_codec in proptest::option::of(proptest::sample::select(&Codec::ALL[..])),
         corruption in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..5),
@@ -84,7 +84,7 @@ proptest! {
 }
 
 #[test]
-fn bytes_are_kept_where_the_codec_is() {
+fn bytes_are_unchanged_if_the_codec_is_unchanged() {
     for codec in Codec::ALL {
         let sent = batch(codec, 3);
         let bytes = BytesMut::from(&sent[..]);
@@ -102,7 +102,7 @@ fn bytes_are_kept_where_the_codec_is() {
 }
 
 #[test]
-fn a_thousand_bad_records_are_named_and_all_are_counted() {
+fn a_thousand_invalid_records_are_listed_and_all_are_counted() {
     let records = (0..5000).map(|_| NewRecord {
         timestamp_ms: NOW_MS + 7_200_000,
         ..NewRecord::default()

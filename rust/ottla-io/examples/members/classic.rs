@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn joins_with_the_id_that_it_is_given_syncs_and_joins_again_after_a_rebalance() {
+    fn joins_with_the_assigned_id_syncs_and_rejoins_after_a_rebalance() {
         let mut member = ClassicMember::new("group", "topic");
         let first = member.enter();
         let Ok(Wish::Ask(second)) = member.take(&joined(MEMBER_ID_REQUIRED, -1, "", &[])) else {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_with_any_other_error() {
+    fn fails_on_any_other_error() {
         let mut member = ClassicMember::new("group", "topic");
         member.enter();
         assert_eq!(member.take(&joined(16, -1, "", &[])), Err("error code 16".into()));

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn says_at_once_what_it_has_given_up_and_taken() {
+    fn acknowledges_revoked_and_assigned_partitions_immediately() {
         let mut member = ConsumerMember::new("group", "topic", 0);
         member.enter();
         let Ok(Wish::Ask(took)) = member.take(&told(1, Some(&[0, 1, 2]))) else {

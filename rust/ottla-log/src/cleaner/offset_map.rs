@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_map_still_takes_the_rest_of_a_batch() {
+    fn a_full_map_still_accepts_the_rest_of_a_batch() {
         let mut map = OffsetMap::new(10 * ENTRY_BYTES);
         for number in 0..12u32 {
             assert_eq!(map.is_full(), number >= 10);

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_notified_is_so_once_however_often() {
+    fn one_clear_resets_any_number_of_notifications() {
         let (write, read) = UnixStream::pair().expect("descriptors");
         write.set_nonblocking(true).expect("a socket");
         read.set_nonblocking(true).expect("a socket");

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_in_sync_must_have_what_is_committed() {
+    fn a_commit_waits_for_all_in_sync_replicas() {
         let mut followers = led_by_1(&[1, 2, 3]);
         assert_eq!(followers.replicated_offset(10, 1), Some(-1));
         followers.on_fetch(2, 12, (0, 10), 10, 5);
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_counts_before_the_controller_says_so_and_who_leaves_until_then() {
+    fn joining_and_leaving_followers_count_until_the_controller_decides() {
         let mut followers = led_by_1(&[1, 3]);
         followers.on_fetch(3, 13, (0, 10), 10, 5);
         followers.on_fetch(2, 12, (0, 10), 10, 5);

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_greedy_replica_gets_the_rate_and_others_are_free() {
+    fn a_throttled_replica_is_held_to_the_rate_and_others_are_unlimited() {
         let (throttled, free) = ((TopicId([1; 16]), 0), (TopicId([1; 16]), 1));
         let throttle = Throttle::default();
         throttle.set(1000.0, [throttled].into());

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_received_behind_the_rest_of_its_frame_is_not_copied() {
+    fn contiguous_chunks_of_a_frame_are_not_copied() {
         let mut shared = BytesMut::with_capacity(1000);
         let mut reader = FrameReader::new(1000);
         shared.extend_from_slice(&[0, 0, 0, 200]);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_follows_what_arrives_and_not_what_is_announced() {
+    fn memory_grows_with_received_bytes_not_with_the_declared_size() {
         let mut reader = FrameReader::new(100 << 20);
         let mut announced = vec![0_u8; 20_000];
         announced[..4].copy_from_slice(&(100_u32 << 20).to_be_bytes());
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_rest_does_not_hold_the_chunk_it_came_in() {
+    fn a_small_remainder_does_not_keep_its_receive_buffer_alive() {
         for rest in [&[][..], &[0, 0, 0, 9, 1]] {
             let mut shared = BytesMut::with_capacity(1000);
             let mut reader = FrameReader::new(1000);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_out_of_range_are_refused() {
+    fn sizes_out_of_range_are_rejected() {
         let refused = |size: i32| feed(&mut FrameReader::new(1000), &size.to_be_bytes(), &[4]);
         assert_eq!(refused(-1), Err(FrameError::Negative { size: -1 }));
         assert_eq!(

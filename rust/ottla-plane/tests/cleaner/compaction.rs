@@ -32,7 +32,7 @@ fn only_the_newest_record_of_a_key_stays_at_its_offset() {
 }
 
 #[test]
-fn the_next_round_compares_with_what_was_cleaned_before() {
+fn the_next_round_also_compacts_previously_cleaned_records() {
     let mut bench = Bench::new("rounds", compacted());
     bench.put(&[("a", Some("1")), ("b", Some("1"))]);
     bench.fill();
@@ -45,7 +45,7 @@ fn the_next_round_compares_with_what_was_cleaned_before() {
 }
 
 #[test]
-fn small_segments_become_one() {
+fn small_segments_are_merged() {
     let mut bench = Bench::new("group", compacted());
     for round in 0..12 {
         bench.put(&[("a", Some(&"v".repeat(200))), ("b", Some(&round.to_string()))]);
@@ -97,7 +97,7 @@ fn a_tombstone_outlives_its_first_cleaning_by_delete_retention() {
 }
 
 #[test]
-fn records_without_a_key_go() {
+fn records_without_a_key_are_removed() {
     let mut bench = Bench::new(
         "keyless",
         LogConfig {
@@ -135,7 +135,7 @@ fn the_active_segment_and_young_records_are_left_alone() {
 }
 
 #[test]
-fn dirty_ratio_and_max_lag_decide_when_it_is_due() {
+fn dirty_ratio_and_max_lag_decide_when_cleaning_is_due() {
     let config = LogConfig {
         min_cleanable_dirty_ratio: 0.5,
         max_compaction_lag_ms: 60_000,
@@ -185,7 +185,7 @@ fn nothing_beyond_the_last_stable_offset_is_cleaned() {
 }
 
 #[test]
-fn aborted_records_go_whatever_their_key_and_replace_nothing() {
+fn aborted_records_are_removed_and_supersede_nothing() {
     let mut bench = Bench::new(
         "aborted",
         LogConfig {

@@ -149,7 +149,7 @@ fn one_round(fs: &SimFs) -> Result<()> {
 }
 
 #[test]
-fn a_failing_call_costs_a_round_and_no_record() {
+fn an_io_error_fails_the_round_but_loses_no_record() {
     let (prepared, expected) = prepared();
     let operations = [
         Operation::Write,
@@ -240,7 +240,7 @@ fn a_full_disk_stops_the_cleaner_and_nothing_else() {
 }
 
 #[test]
-fn deleting_truncating_or_trimming_a_log_under_the_cleaner_is_harmless() {
+fn deleting_truncating_or_trimming_a_log_during_cleaning_is_harmless() {
     let (prepared, _) = prepared();
     for interference in ["delete", "truncate", "trim"] {
         for steps in 0..40 {

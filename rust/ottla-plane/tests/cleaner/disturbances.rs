@@ -33,7 +33,7 @@ fn readers_of_a_replaced_segment_are_not_disturbed() {
 }
 
 #[test]
-fn a_round_given_up_leaves_nothing() {
+fn an_abandoned_round_leaves_no_files() {
     let mut bench = Bench::new("given-up", compacted());
     for number in 0..10 {
         bench.put(&[("a", Some(&"v".repeat(100))), (&number.to_string(), Some("1"))]);
@@ -158,7 +158,7 @@ fn a_compacted_directory_of_another_broker_keeps_its_segments() {
 }
 
 #[test]
-fn a_topic_made_anew_is_all_dirty_after_a_restart() {
+fn a_recreated_topic_is_entirely_dirty_after_a_restart() {
     let scratch = Scratch::new("anew");
     let config = || LogConfig {
         delete_retention_ms: 0,

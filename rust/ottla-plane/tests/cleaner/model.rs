@@ -318,7 +318,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn compaction_keeps_what_counts(ops in ops(), seed: u64) {
+    fn compaction_matches_the_model(ops in ops(), seed: u64) {
         let mut machine = Machine::new(seed);
         for op in &ops {
             machine.run(op);

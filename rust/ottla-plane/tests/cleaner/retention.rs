@@ -34,7 +34,7 @@ fn config() -> LogConfig {
 }
 
 #[test]
-fn old_segments_go_with_all_their_files() {
+fn old_segments_are_deleted_with_all_their_files() {
     let scratch = Scratch::new("retention-time");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let partition = open(&dir, "t", config());
@@ -69,7 +69,7 @@ fn open_without_a_name(scratch: &Scratch) -> Vec<String> {
 }
 
 #[test]
-fn removed_segments_give_their_room_back() {
+fn removed_segments_free_their_disk_space() {
     let scratch = Scratch::new("retention-room");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let partition = open(&dir, "t", config());
@@ -90,7 +90,7 @@ fn removed_segments_give_their_room_back() {
 }
 
 #[test]
-fn a_quiet_log_is_emptied_and_goes_on() {
+fn an_idle_log_is_emptied_and_accepts_new_appends() {
     let scratch = Scratch::new("retention-all");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let partition = open(&dir, "t", config());
@@ -125,7 +125,7 @@ fn a_quiet_log_is_emptied_and_goes_on() {
 }
 
 #[test]
-fn an_emptied_log_goes_on_where_it_was_after_a_crash() {
+fn an_emptied_log_keeps_its_end_offset_after_a_crash() {
     let scratch = Scratch::new("retention-crash");
     let life = || {
         let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
@@ -151,7 +151,7 @@ fn an_emptied_log_goes_on_where_it_was_after_a_crash() {
 }
 
 #[test]
-fn size_counts_the_active_segment() {
+fn size_retention_counts_the_active_segment() {
     let scratch = Scratch::new("retention-size");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let partition = open(
@@ -207,7 +207,7 @@ fn records_without_timestamps_stay_while_their_segment_is_written() {
 }
 
 #[test]
-fn a_log_start_inside_a_segment_keeps_it() {
+fn the_segment_that_contains_the_log_start_is_kept() {
     let scratch = Scratch::new("retention-start");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let partition = open(

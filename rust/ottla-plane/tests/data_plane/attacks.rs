@@ -26,7 +26,7 @@ fn compressed(value: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_small_payload_that_expands_far_is_checked_by_a_worker() {
+fn a_highly_compressed_payload_is_checked_by_a_worker() {
     let mut world = World::new();
     let id = world.create("t", 0);
     let client = world.connect();
@@ -47,7 +47,7 @@ fn a_small_payload_that_expands_far_is_checked_by_a_worker() {
 }
 
 #[test]
-fn what_expands_beyond_the_topics_limit_is_refused_by_the_worker() {
+fn the_worker_rejects_a_batch_that_expands_beyond_the_topic_limit() {
     let mut world = World::new();
     let mut rules = ProduceRules::default();
     assert_eq!(rules.set("max.message.bytes", "4096").ok(), Some(true));
@@ -64,7 +64,7 @@ fn what_expands_beyond_the_topics_limit_is_refused_by_the_worker() {
 }
 
 #[test]
-fn workers_take_turns_between_requests() {
+fn workers_serve_requests_round_robin() {
     let mut world = World::new();
     let topics: Vec<String> = (0..20).map(|n| format!("t{n}")).collect();
     for topic in &topics {
@@ -96,7 +96,7 @@ fn workers_take_turns_between_requests() {
 }
 
 #[test]
-fn many_small_compressed_batches_of_one_request_belong_to_a_worker() {
+fn many_small_compressed_batches_in_one_request_are_checked_by_a_worker() {
     let mut world = World::new();
     let topics: Vec<String> = (0..9).map(|n| format!("t{n}")).collect();
     let ids: Vec<_> = topics.iter().map(|topic| world.create(topic, 0)).collect();
@@ -118,7 +118,7 @@ fn many_small_compressed_batches_of_one_request_belong_to_a_worker() {
 }
 
 #[test]
-fn requests_for_too_many_partitions_end_the_connection() {
+fn requests_for_too_many_partitions_close_the_connection() {
     let empty: Vec<(i32, &[u8])> = vec![(0, &[]); 100_000];
     let topics = vec![("t", 0); 50_001]; // each with one partition
     let fetch = Fetch {
@@ -139,7 +139,7 @@ fn requests_for_too_many_partitions_end_the_connection() {
 }
 
 #[test]
-fn a_fetch_with_much_behind_it_does_not_wait() {
+fn a_fetch_completes_early_when_later_requests_fill_the_buffer() {
     let mut world = World::new();
     world.create("t", 0);
     let client = world.connect();
@@ -158,7 +158,7 @@ fn a_fetch_with_much_behind_it_does_not_wait() {
 }
 
 #[test]
-fn a_client_that_takes_no_answers_is_idle_and_one_that_waits_for_them_is_not() {
+fn a_client_is_idle_with_unread_responses_but_not_with_pending_ones() {
     let mut world = World::new();
     world.create("t", 0);
     let client = world.connect();

@@ -62,7 +62,7 @@ fn of(topics: &[(&str, &[i64])]) -> Vec<(String, Vec<i64>)> {
 }
 
 #[test]
-fn what_is_not_in_memory_is_looked_up_by_the_readers_of_its_directory() {
+fn uncached_data_is_looked_up_by_the_readers_of_its_directory() {
     for max_wait_ms in [0, 500] {
         let (mut world, client) = chilled();
         let request = Fetch {
@@ -93,7 +93,7 @@ fn what_is_not_in_memory_is_looked_up_by_the_readers_of_its_directory() {
 }
 
 #[test]
-fn what_is_in_memory_hardly_waits_for_a_disk() {
+fn a_fetch_with_cached_data_waits_only_briefly_for_a_disk() {
     let (mut world, client) = chilled();
     world.send(client, &fetch(&[("b", 0)]));
     world.settle();
@@ -114,7 +114,7 @@ fn what_is_in_memory_hardly_waits_for_a_disk() {
 }
 
 #[test]
-fn new_records_come_beside_a_disk_that_does_not_answer() {
+fn new_records_are_returned_while_another_disk_is_stalled() {
     let (mut world, consumer) = chilled();
     let producer = world.connect();
     world.send(consumer, &fetch(&[("a", 0), ("b", 3)]));
@@ -133,7 +133,7 @@ fn new_records_come_beside_a_disk_that_does_not_answer() {
 }
 
 #[test]
-fn a_fetch_waits_for_its_disk_for_some_seconds_and_the_next_one_goes_on_with_it() {
+fn a_fetch_times_out_on_a_slow_disk_and_the_next_one_shares_its_lookup() {
     let (mut world, client) = chilled();
     world.send(client, &fetch(&[("a", 0)]));
     world.wait(LOOKUP_WAIT_MS - 1);
@@ -148,7 +148,7 @@ fn a_fetch_waits_for_its_disk_for_some_seconds_and_the_next_one_goes_on_with_it(
 }
 
 #[test]
-fn a_fetch_gets_what_was_looked_up_for_it_even_if_it_is_forgotten_again() {
+fn a_fetch_gets_its_lookup_result_even_if_the_data_is_evicted_again() {
     let (mut world, client) = chilled();
     world.send(client, &fetch(&[("a", 0)]));
     assert!(world.dirs[0].readers().step());
@@ -172,7 +172,7 @@ fn a_lookup_that_fails_is_an_error_and_the_next_fetch_tries_again() {
 }
 
 #[test]
-fn who_leaves_while_it_is_looked_up_is_forgotten() {
+fn a_disconnect_during_a_lookup_leaves_no_state() {
     let (mut world, client) = chilled();
     world.send(client, &fetch(&[("a", 0)]));
     world.plane.close_session(client);
@@ -184,7 +184,7 @@ fn who_leaves_while_it_is_looked_up_is_forgotten() {
 }
 
 #[test]
-fn a_partition_that_goes_away_meanwhile_is_answered_for() {
+fn a_fetch_completes_if_its_partition_is_removed_during_a_lookup() {
     let (mut world, client) = chilled();
     let (id, now) = (world.plane.find("a", 0).expect("served").0, world.now());
     world.send(client, &fetch(&[("a", 0)]));
@@ -195,7 +195,7 @@ fn a_partition_that_goes_away_meanwhile_is_answered_for() {
 }
 
 #[test]
-fn min_bytes_are_waited_for_beyond_what_was_looked_up() {
+fn a_fetch_still_waits_for_min_bytes_after_a_lookup() {
     let (mut world, consumer) = chilled();
     let producer = world.connect();
     let batch_bytes = one_record(b"v").len() as i32;
@@ -213,7 +213,7 @@ fn min_bytes_are_waited_for_beyond_what_was_looked_up() {
 }
 
 #[test]
-fn aborted_transactions_in_files_hold_up_nothing_for_good() {
+fn a_transaction_index_on_disk_does_not_starve_a_partition() {
     let (mut world, client) = chilled();
     let id = world.plane.find("a", 0).expect("served").0;
     world.plane.verify_transactions(false);
@@ -266,7 +266,7 @@ fn aborted_transactions_in_files_hold_up_nothing_for_good() {
 }
 
 #[test]
-fn once_it_is_looked_up_a_fetch_waits_as_long_as_it_says() {
+fn after_a_lookup_a_fetch_waits_until_its_own_deadline() {
     for max_wait_ms in [0, 300] {
         let (mut world, client) = chilled();
         let request = Fetch {
@@ -290,7 +290,7 @@ fn once_it_is_looked_up_a_fetch_waits_as_long_as_it_says() {
 }
 
 #[test]
-fn what_there_is_comes_when_its_time_is_over_whatever_is_being_looked_up() {
+fn available_data_is_returned_at_the_deadline_despite_pending_lookups() {
     let (mut world, consumer) = chilled();
     let producer = world.connect();
     let request = Fetch {
@@ -310,7 +310,7 @@ fn what_there_is_comes_when_its_time_is_over_whatever_is_being_looked_up() {
 }
 
 #[test]
-fn what_comes_while_it_is_looked_up_counts() {
+fn records_appended_during_a_lookup_count_toward_min_bytes() {
     let (mut world, consumer) = chilled();
     let producer = world.connect();
     let request = Fetch {
@@ -328,7 +328,7 @@ fn what_comes_while_it_is_looked_up_counts() {
 }
 
 #[test]
-fn a_rest_that_needs_an_index_is_looked_up_with_it() {
+fn a_read_limited_by_the_remaining_bytes_loads_its_index() {
     let (mut world, client) = chilled();
     let batch_bytes = one_record(b"v").len() as i32;
     let request = Fetch {

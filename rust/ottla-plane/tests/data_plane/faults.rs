@@ -13,7 +13,7 @@ const REQUEST_TIMED_OUT: i16 = 7;
 const KAFKA_STORAGE_ERROR: i16 = 56;
 
 #[test]
-fn a_full_disk_refuses_what_waits_and_heals_by_itself() {
+fn a_full_disk_rejects_pending_appends_and_recovers_automatically() {
     let mut world = World::new();
     world.create("t", 0);
     let (client, consumer) = (world.connect(), world.connect());
@@ -78,7 +78,7 @@ fn a_full_disk_refuses_what_waits_and_heals_by_itself() {
 }
 
 #[test]
-fn an_io_error_answers_everything_that_waits_for_the_partition_and_only_that() {
+fn an_io_error_fails_only_the_pending_requests_of_its_partition() {
     let mut world = World::with(2, Options::default());
     let id = world.create("bad", 0);
     world.create("good", 1);
@@ -125,7 +125,7 @@ fn an_io_error_answers_everything_that_waits_for_the_partition_and_only_that() {
 }
 
 #[test]
-fn a_stalled_disk_holds_up_its_own_replies_in_their_order() {
+fn a_stalled_disk_delays_only_its_own_responses_and_keeps_their_order() {
     let mut world = World::with(2, Options::default());
     world.create("slow", 0);
     world.create("fast", 1);
@@ -153,7 +153,7 @@ fn a_stalled_disk_holds_up_its_own_replies_in_their_order() {
 }
 
 #[test]
-fn a_partition_removed_while_appends_wait_answers_them() {
+fn removing_a_partition_fails_its_pending_appends() {
     let mut world = World::new();
     let id = world.create("t", 0);
     let client = world.connect();
@@ -166,7 +166,7 @@ fn a_partition_removed_while_appends_wait_answers_them() {
 }
 
 #[test]
-fn what_was_written_before_the_disk_was_full_is_synced_and_acknowledged() {
+fn records_written_before_the_disk_was_full_are_synced_and_acknowledged() {
     let config = LogConfig {
         flush_messages: 1,
         segment_bytes: 300,
@@ -189,7 +189,7 @@ fn what_was_written_before_the_disk_was_full_is_synced_and_acknowledged() {
 }
 
 #[test]
-fn a_producer_repeats_what_was_written_before_the_disk_stalled_and_failed() {
+fn a_producer_retries_records_written_before_the_disk_stalled_and_failed() {
     let config = LogConfig {
         segment_bytes: 300,
         ..LogConfig::default()

@@ -37,7 +37,7 @@ fn records_are_returned_from_the_batch_that_holds_the_offset() {
 }
 
 #[test]
-fn the_first_batch_comes_whole_and_later_partitions_keep_to_the_rest() {
+fn the_first_batch_is_returned_whole_and_later_partitions_get_the_remaining_bytes() {
     let (mut world, client) = filled(3);
     world.create("u", 0);
     for n in 0..2 {
@@ -130,7 +130,7 @@ fn a_fetch_sees_nothing_that_is_not_written() {
 }
 
 #[test]
-fn at_its_deadline_a_fetch_returns_what_there_is() {
+fn at_its_deadline_a_fetch_returns_the_available_data() {
     let (mut world, client) = filled(1);
     world.send(
         client,
@@ -175,7 +175,7 @@ fn an_error_ends_the_wait_at_once() {
 }
 
 #[test]
-fn nothing_behind_a_waiting_fetch_is_started() {
+fn no_request_starts_while_an_earlier_fetch_is_parked() {
     let (mut world, client) = filled(0);
     let fetch = Fetch {
         topics: &[("t", 0)],
@@ -188,7 +188,7 @@ fn nothing_behind_a_waiting_fetch_is_started() {
 }
 
 #[test]
-fn a_fetch_of_a_partition_that_goes_away_is_answered() {
+fn removing_a_partition_completes_its_parked_fetches() {
     let (mut world, client) = filled(1);
     let id = world.plane.find("t", 0).expect("served").0;
     world.send(
@@ -207,7 +207,7 @@ fn a_fetch_of_a_partition_that_goes_away_is_answered() {
 }
 
 #[test]
-fn a_new_leader_epoch_answers_waiting_fetches() {
+fn a_new_leader_epoch_completes_parked_fetches() {
     let (mut world, client) = filled(1);
     let id = world.plane.find("t", 0).expect("served").0;
     world.send(
@@ -225,7 +225,7 @@ fn a_new_leader_epoch_answers_waiting_fetches() {
 }
 
 #[test]
-fn a_fetch_of_a_client_that_ends_its_side_is_answered_at_once() {
+fn a_half_close_completes_a_parked_fetch_immediately() {
     let (mut world, client) = filled(0);
     let fetch = Fetch {
         topics: &[("t", 0)],
@@ -249,7 +249,7 @@ fn a_fetch_of_a_client_that_ends_its_side_is_answered_at_once() {
 }
 
 #[test]
-fn one_append_answers_all_who_wait_for_it_in_one_poll() {
+fn one_append_completes_all_parked_fetches_in_one_poll() {
     let (mut world, producer) = filled(0);
     let consumers: Vec<_> = (0..50).map(|_| world.connect()).collect();
     for consumer in &consumers {
@@ -273,7 +273,7 @@ fn one_append_answers_all_who_wait_for_it_in_one_poll() {
 }
 
 #[test]
-fn an_incremental_fetch_that_waits_answers_only_what_changed() {
+fn a_parked_incremental_fetch_returns_only_changes() {
     let (mut world, client) = filled(1);
     world.create("u", 0);
     let producer = world.connect();
@@ -315,7 +315,7 @@ fn an_incremental_fetch_that_waits_answers_only_what_changed() {
 }
 
 #[test]
-fn an_isolation_level_that_does_not_exist_is_refused() {
+fn an_invalid_isolation_level_is_rejected() {
     let (mut world, client) = filled(1);
     let mut request = Fetch {
         topics: &[("t", 0)],

@@ -143,7 +143,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_never_panic_and_cost_no_more_memory_than_they_are(
+    fn arbitrary_bytes_never_panic_and_use_no_more_memory_than_their_size(
         start in vec(asked(), 0..3),
         noise in vec((any::<prop::sample::Index>(), any::<u8>()), 0..8),
         tail in vec(any::<u8>(), 0..64),
@@ -183,7 +183,7 @@ proptest! {
 }
 
 #[test]
-fn a_frame_that_announces_more_than_it_sends_costs_what_it_sends() {
+fn an_incomplete_frame_uses_memory_only_for_its_received_bytes() {
     let mut world = World::new();
     let client = world.connect();
     world.send(client, &(100_u32 << 20).to_be_bytes());
@@ -198,7 +198,7 @@ fn a_frame_that_announces_more_than_it_sends_costs_what_it_sends() {
 }
 
 #[test]
-fn a_malformed_request_ends_the_connection_after_the_answers_before_it() {
+fn a_malformed_request_closes_the_connection_after_earlier_responses() {
     let mut world = World::new();
     world.create("a", 0);
     let client = world.connect();
@@ -218,7 +218,7 @@ fn a_malformed_request_ends_the_connection_after_the_answers_before_it() {
 }
 
 #[test]
-fn versions_that_do_not_exist_end_the_connection() {
+fn unsupported_versions_close_the_connection() {
     for (key, version) in [(0, 2), (0, 14), (1, 3), (1, 19)] {
         let mut world = World::new();
         let client = world.connect();

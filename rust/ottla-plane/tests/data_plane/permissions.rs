@@ -24,7 +24,7 @@ fn waiting(world: &mut World, topics: &[(&str, i64)]) -> SessionId {
 }
 
 #[test]
-fn a_refused_topic_stays_refused_while_the_fetch_waits_for_a_disk() {
+fn an_unauthorized_topic_stays_rejected_while_the_fetch_waits_for_a_disk() {
     let (mut world, producer) = chilled();
     world.send(producer, &produce(1, "b", &one_record(b"secret")));
     world.settle();
@@ -39,7 +39,7 @@ fn a_refused_topic_stays_refused_while_the_fetch_waits_for_a_disk() {
 }
 
 #[test]
-fn a_waiting_fetch_gets_no_records_by_a_permission_that_was_cleared() {
+fn a_parked_fetch_gets_no_records_after_its_permission_is_cleared() {
     for is_cleared in [false, true] {
         let (mut world, producer) = chilled();
         let client = waiting(&mut world, &[("a", 3)]);

@@ -23,7 +23,7 @@ fn an_append_is_acknowledged_when_it_is_written() {
 }
 
 #[test]
-fn what_is_written_is_passed_on_and_moves_of_watched_partitions_are_told() {
+fn write_completions_are_processed_and_watched_high_watermarks_are_reported() {
     let mut world = World::new();
     world.create("t", 0);
     let watched = world.create("watched", 0);
@@ -71,7 +71,7 @@ fn acks_0_has_no_response_and_an_error_closes_the_connection() {
 }
 
 #[test]
-fn whole_requests_are_refused_with_kafkas_codes() {
+fn invalid_requests_are_rejected_with_kafkas_error_codes() {
     let mut world = World::new();
     world.create("t", 0);
     world.create("__consumer_offsets", 0);
@@ -94,7 +94,7 @@ fn whole_requests_are_refused_with_kafkas_codes() {
 }
 
 #[test]
-fn one_partition_refused_does_not_keep_others_out() {
+fn a_rejected_partition_does_not_affect_the_others() {
     let mut world = World::new();
     let id = world.create("t", 0);
     let client = world.connect();
@@ -146,7 +146,7 @@ fn pipelined_requests_keep_their_order_and_do_not_wait_for_one_another() {
 }
 
 #[test]
-fn what_stands_behind_a_produce_sees_it() {
+fn a_request_after_a_produce_sees_its_records() {
     let mut world = World::new();
     world.create("t", 0);
     let client = world.connect();
@@ -200,7 +200,7 @@ fn the_timeout_ends_the_wait_but_not_before_a_second() {
 }
 
 #[test]
-fn a_full_tail_makes_producers_wait_and_nobody_else() {
+fn a_full_tail_blocks_only_producers() {
     let mut world = World::with(
         2,
         Options {
@@ -236,7 +236,7 @@ fn a_full_tail_makes_producers_wait_and_nobody_else() {
 }
 
 #[test]
-fn a_connection_that_closes_while_it_waits_for_room_is_forgotten() {
+fn a_connection_that_closes_while_waiting_for_space_leaves_no_state() {
     let mut world = World::with(
         1,
         Options {
@@ -324,7 +324,7 @@ fn records_sent_with_acks_0_before_the_client_left_are_kept() {
 
 /// Matches Apache Kafka 4.3.1.
 #[test]
-fn a_client_that_ended_only_its_own_side_gets_its_answers() {
+fn a_half_closed_client_still_gets_its_responses() {
     let mut world = World::new();
     world.create("t", 0);
     let client = world.connect();
@@ -358,7 +358,7 @@ fn transactional_records_need_a_transactional_id() {
 }
 
 #[test]
-fn a_topics_rules_hold_for_its_records() {
+fn topic_rules_apply_to_produced_records() {
     let mut world = World::new();
     let mut rules = ProduceRules::default();
     for (key, value) in [

@@ -417,7 +417,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn what_was_acknowledged_outlasts_every_storm(ops in proptest::collection::vec(op(), 1..150)) {
+    fn acknowledged_records_survive_random_faults(ops in proptest::collection::vec(op(), 1..150)) {
         let mut storm = Storm::new();
         for op in &ops {
             storm.run(op);

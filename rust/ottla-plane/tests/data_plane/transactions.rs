@@ -126,7 +126,7 @@ impl Bench {
 }
 
 #[test]
-fn the_coordinator_is_asked_once_a_transaction_and_partition() {
+fn verification_runs_once_per_transaction_and_partition() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0)), ("u", &batch(0, 0))]);
     let asked = bench.asked().expect("both partitions are new to it");
@@ -155,7 +155,7 @@ fn the_coordinator_is_asked_once_a_transaction_and_partition() {
 }
 
 #[test]
-fn a_partition_that_is_not_part_of_the_transaction_is_refused_alone() {
+fn only_the_partition_outside_the_transaction_is_rejected() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0)), ("u", &batch(0, 0))]);
     let asked = bench.asked().expect("asked");
@@ -166,7 +166,7 @@ fn a_partition_that_is_not_part_of_the_transaction_is_refused_alone() {
 }
 
 #[test]
-fn an_answer_about_a_transaction_that_ended_meanwhile_counts_no_more() {
+fn a_verification_is_invalid_if_its_transaction_ended_meanwhile() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0))]);
     let asked = bench.asked().expect("asked");
@@ -179,7 +179,7 @@ fn an_answer_about_a_transaction_that_ended_meanwhile_counts_no_more() {
 }
 
 #[test]
-fn the_marker_of_one_transaction_takes_nothing_from_the_question_about_the_next() {
+fn a_marker_does_not_invalidate_the_verification_of_the_next_transaction() {
     for (marker_epoch, transaction_version, expected) in [(1, 2, (0, 2)), (0, 0, (48, -1)), (2, 2, (48, -1))] {
         let mut bench = Bench::new();
         assert_eq!(bench.produced(ADDS, &batch(0, 0)), (0, 0));
@@ -193,7 +193,7 @@ fn the_marker_of_one_transaction_takes_nothing_from_the_question_about_the_next(
 }
 
 #[test]
-fn a_repeated_batch_leaves_its_question_to_the_next_one() {
+fn the_verification_of_a_duplicate_batch_applies_to_the_next_batch() {
     // As in Kafka 4.3.1.
     let mut bench = Bench::new();
     assert_eq!(bench.produced(ADDS, &batch(0, 0)), (0, 0));
@@ -204,7 +204,7 @@ fn a_repeated_batch_leaves_its_question_to_the_next_one() {
 }
 
 #[test]
-fn requests_behind_one_that_is_asked_about_keep_their_order() {
+fn requests_after_one_under_verification_keep_their_order() {
     let mut bench = Bench::new();
     bench.send(ADDS, &[("t", &batch(0, 0))]);
     bench.send(ADDS, &[("t", &batch(0, 1))]);
@@ -216,7 +216,7 @@ fn requests_behind_one_that_is_asked_about_keep_their_order() {
 }
 
 #[test]
-fn a_second_request_does_not_jump_over_a_refused_first() {
+fn a_second_request_does_not_overtake_a_rejected_first() {
     for version in [OLD, ADDS] {
         let mut bench = Bench::new();
         bench.send(version, &[("t", &batch(0, 0))]);
@@ -234,13 +234,13 @@ fn a_second_request_does_not_jump_over_a_refused_first() {
 }
 
 #[test]
-fn only_producers_whose_epoch_rises_must_start_at_zero() {
+fn only_producers_that_bump_their_epoch_must_start_at_zero() {
     assert_eq!(Bench::new().produced(OLD, &batch(0, 5)), (0, 0));
     assert_eq!(Bench::new().produced(ADDS, &batch(0, 5)), (45, -1));
 }
 
 #[test]
-fn markers_of_version_two_bear_a_higher_epoch() {
+fn markers_of_transaction_version_2_have_a_higher_epoch() {
     let mut bench = Bench::new();
     assert_eq!(bench.produced(ADDS, &batch(3, 0)), (0, 0));
     assert_eq!(
@@ -259,7 +259,7 @@ fn markers_of_version_two_bear_a_higher_epoch() {
 }
 
 #[test]
-fn records_outside_of_an_open_transaction_are_refused() {
+fn records_outside_of_an_open_transaction_are_rejected() {
     let mut bench = Bench::new();
     assert_eq!(bench.produced(OLD, &batch(0, 0)), (0, 0));
     assert_eq!(bench.produced(OLD, &batch_of(PRODUCER, 0, 1, false)), (48, -1));
@@ -288,7 +288,7 @@ fn transactional_records_need_an_id_and_one_producer() {
 }
 
 #[test]
-fn older_clients_are_not_asked_about_where_that_is_switched_off() {
+fn older_clients_are_not_verified_if_verification_is_disabled() {
     let mut bench = Bench::new();
     bench.world.plane.verify_transactions(false);
     bench.send(OLD, &[("t", &batch(0, 0))]);
@@ -300,7 +300,7 @@ fn older_clients_are_not_asked_about_where_that_is_switched_off() {
 }
 
 #[test]
-fn a_connection_may_go_while_the_coordinator_is_asked() {
+fn a_connection_may_close_during_verification() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0))]);
     let asked = bench.asked().expect("asked");
@@ -310,7 +310,7 @@ fn a_connection_may_go_while_the_coordinator_is_asked() {
 }
 
 #[test]
-fn what_a_producer_sent_before_it_left_is_still_appended() {
+fn records_sent_before_a_disconnect_are_still_appended() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0))]);
     let asked = bench.asked().expect("asked");
@@ -323,7 +323,7 @@ fn what_a_producer_sent_before_it_left_is_still_appended() {
 }
 
 #[test]
-fn a_partition_may_go_while_the_coordinator_is_asked() {
+fn a_partition_may_be_removed_during_verification() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0)), ("u", &batch(0, 0))]);
     let asked = bench.asked().expect("asked");
@@ -334,7 +334,7 @@ fn a_partition_may_go_while_the_coordinator_is_asked() {
 }
 
 #[test]
-fn a_marker_wakes_who_waits_for_committed_records() {
+fn a_marker_wakes_read_committed_fetches() {
     for (marker_type, aborted) in [(MarkerType::Commit, vec![]), (MarkerType::Abort, vec![(PRODUCER, 0)])] {
         let mut bench = Bench::new();
         let (reader, impatient) = (bench.world.connect(), bench.world.connect());

@@ -69,7 +69,7 @@ fn nothing_acknowledged_is_lost() {
 }
 
 #[test]
-fn a_seed_says_everything() {
+fn the_same_seed_gives_the_same_run() {
     let (first, second) = (run(7, None), run(7, None));
     assert_eq!((first.trace, first.now_ms), (second.trace, second.now_ms));
 }

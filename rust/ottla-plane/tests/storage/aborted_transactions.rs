@@ -14,7 +14,7 @@ use super::transactions::{Fixture, told_by_markers};
 
 /// Writes enough index rows that the older ones are evicted from memory and exist only in the file.
 #[test]
-fn a_reader_is_told_of_what_overlaps_its_read_wherever_the_rows_are() {
+fn a_read_reports_overlapping_aborted_transactions_from_memory_and_files() {
     for segment_bytes in [1 << 20, 60_000] {
         let log = Fixture::new(segment_bytes);
         let mut expected = Vec::new();
@@ -50,7 +50,7 @@ fn a_reader_is_told_of_what_overlaps_its_read_wherever_the_rows_are() {
 /// The reported aborted transactions must match the markers after a transient disk-full error at any write, with or
 /// without a later crash.
 #[test]
-fn no_room_at_any_write_leaves_what_the_markers_tell() {
+fn aborted_transactions_match_the_markers_after_a_full_disk_at_any_write() {
     for (number, suffix) in ["log", "txnindex", "timeindex", ".index", ""].into_iter().enumerate() {
         let mut hit = 0;
         for after in 0..60 {

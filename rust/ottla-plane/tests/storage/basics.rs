@@ -21,7 +21,7 @@ fn small_segments() -> LogConfig {
 }
 
 #[test]
-fn what_is_written_is_read_again_also_after_a_clean_restart() {
+fn written_records_are_readable_before_and_after_a_clean_restart() {
     let scratch = Scratch::new("restart");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     assert_eq!(dir.last_shutdown(), LastShutdown::PowerFailed);
@@ -79,7 +79,7 @@ fn what_is_written_is_read_again_also_after_a_clean_restart() {
 }
 
 #[test]
-fn a_directory_serves_one_process() {
+fn a_directory_is_locked_by_one_process() {
     let scratch = Scratch::new("lock");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let second = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap_err();
@@ -113,7 +113,7 @@ fn the_writer_thread_wakes_its_owner() {
 }
 
 #[test]
-fn the_writer_passes_on_what_it_has_written_and_holds_nothing_meanwhile() {
+fn the_writer_calls_the_completion_handler_without_holding_a_lock() {
     let scratch = Scratch::new("passing-on");
     let (sender, passed_on) = std::sync::mpsc::channel();
     let mut options = dir_options(Arc::new(RealFs), &scratch.0);
@@ -137,7 +137,7 @@ fn the_writer_passes_on_what_it_has_written_and_holds_nothing_meanwhile() {
 }
 
 #[test]
-fn a_place_for_a_partition_is_made_in_what_still_is_the_log_directory_and_taken_back() {
+fn a_partition_directory_is_created_only_in_a_formatted_log_directory_and_can_be_removed() {
     let scratch = Scratch::new("place");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let (wanted, place) = (topic_partition("t", 0), scratch.0.join("t-0"));
@@ -159,7 +159,7 @@ fn a_place_for_a_partition_is_made_in_what_still_is_the_log_directory_and_taken_
 }
 
 #[test]
-fn what_stands_in_a_partitions_place_is_held() {
+fn an_existing_partition_directory_is_registered() {
     let scratch = Scratch::new("held-place");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let wanted = topic_partition("t", 0);
@@ -169,7 +169,7 @@ fn what_stands_in_a_partitions_place_is_held() {
 }
 
 #[test]
-fn what_a_disk_has_lost_is_told_of() {
+fn loss_of_synced_data_is_reported() {
     let scratch = Scratch::new("lost");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let partition = open(&dir, "t", LogConfig::default());

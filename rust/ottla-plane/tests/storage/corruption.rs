@@ -59,7 +59,7 @@ fn assert_corrupt_at<T: std::fmt::Debug>(found: Result<T>, batch: usize) {
 }
 
 #[test]
-fn a_reader_at_a_batch_whose_length_went_bad_is_told_so() {
+fn reading_a_batch_with_a_corrupt_length_reports_corruption() {
     for batch in [0, 1, 7] {
         // Flip the lowest bit and the sign bit of the length's most significant byte.
         for bit in [0, 7] {

@@ -15,7 +15,7 @@ use ottla_record::types::Isolation;
 use super::support::{Producer, WALL_MS, append, batch, commit, consume, logs, open, open_as_leader, open_dir, settle};
 
 #[test]
-fn leader_epochs_are_remembered_and_tell_where_histories_part() {
+fn leader_epochs_are_persisted_and_show_where_logs_diverge() {
     let fs = SimFs::new(1);
     let mut dir = open_dir(&fs);
     let mut partition = open(&dir, "t", LogConfig::default());
@@ -101,7 +101,7 @@ fn leader_epochs_are_remembered_and_tell_where_histories_part() {
 }
 
 #[test]
-fn the_latest_offset_is_not_told_before_the_epoch_has_begun_for_all() {
+fn the_latest_offset_is_unavailable_until_the_new_epoch_is_committed() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(&dir, "t", LogConfig::default());
@@ -133,7 +133,7 @@ fn the_latest_offset_is_not_told_before_the_epoch_has_begun_for_all() {
 }
 
 #[test]
-fn records_below_the_log_start_are_gone_and_their_files_too() {
+fn records_below_the_log_start_are_deleted_with_their_files() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(
@@ -222,7 +222,7 @@ fn flush_ms_and_flush_messages_sync() {
 }
 
 #[test]
-fn what_waits_for_a_sync_does_not_wait_for_ever_when_the_setting_goes() {
+fn appends_waiting_for_a_sync_complete_when_the_flush_setting_is_removed() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(&dir, "t", LogConfig::default());
@@ -240,7 +240,7 @@ fn what_waits_for_a_sync_does_not_wait_for_ever_when_the_setting_goes() {
 }
 
 #[test]
-fn indexes_that_left_memory_are_found_in_their_files() {
+fn evicted_index_entries_are_read_from_their_files() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(
@@ -307,7 +307,7 @@ fn indexes_that_left_memory_are_found_in_their_files() {
 }
 
 #[test]
-fn a_producer_of_old_records_is_not_forgotten_as_soon_as_a_partition_is_opened() {
+fn a_producer_of_old_records_does_not_expire_as_soon_as_a_partition_is_opened() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let config = LogConfig {
@@ -341,7 +341,7 @@ fn a_producer_of_old_records_is_not_forgotten_as_soon_as_a_partition_is_opened()
 }
 
 #[test]
-fn sequences_wrap_and_idle_producers_are_forgotten() {
+fn sequences_wrap_and_idle_producers_expire() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(
@@ -466,7 +466,7 @@ fn readers_do_not_touch_the_indexes_of_a_segment_that_is_still_being_written() {
 }
 
 #[test]
-fn a_replica_keeps_the_gaps_that_it_copied_of_a_topic_that_is_compacted_no_more() {
+fn a_replica_keeps_replicated_gaps_after_compaction_is_disabled() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(&dir, "t", LogConfig::default());

@@ -43,7 +43,7 @@ fn expect_refusal(partition: &Partition, last_offset: i64) {
 }
 
 #[test]
-fn a_log_that_forgot_acknowledged_records_comes_back_only_if_it_may() {
+fn a_log_that_lost_acknowledged_records_reopens_only_if_loss_is_allowed() {
     for (_, dir, partition) in logs_that_forgot() {
         settle(&dir, &[&partition]);
         expect_refusal(&partition, RECORDS - 1);
@@ -65,7 +65,7 @@ fn a_truncation_does_not_hide_a_sync_that_failed_meanwhile() {
 }
 
 #[test]
-fn a_start_checks_all_of_a_log_that_was_not_recovered() {
+fn startup_fully_checks_a_log_that_was_not_recovered() {
     for is_stopped in [false, true] {
         for (fs, dir, partition) in logs_that_forgot() {
             settle(&dir, &[&partition]);
@@ -87,7 +87,7 @@ fn a_start_checks_all_of_a_log_that_was_not_recovered() {
 }
 
 #[test]
-fn a_start_checks_all_logs_after_a_stop_whose_sync_failed() {
+fn startup_checks_all_logs_after_a_shutdown_whose_sync_failed() {
     for fs in (0..20).map(SimFs::new) {
         let dir = open_dir(&fs);
         let partition = open(&dir, "t", LogConfig::default());
@@ -104,7 +104,7 @@ fn a_start_checks_all_logs_after_a_stop_whose_sync_failed() {
 }
 
 #[test]
-fn a_start_knows_of_a_failed_sync_that_the_owner_never_heard_of() {
+fn startup_detects_a_failed_sync_whose_completion_was_never_processed() {
     for (fs, _dir, _partition) in logs_that_forgot() {
         fs.restart(Crash::ProcessDies);
         let dir = open_dir(&fs);
@@ -114,7 +114,7 @@ fn a_start_knows_of_a_failed_sync_that_the_owner_never_heard_of() {
 }
 
 #[test]
-fn a_start_knows_of_a_sync_that_failed_while_the_start_before_opened_other_logs() {
+fn startup_detects_a_sync_that_failed_while_the_previous_startup_opened_other_logs() {
     for fs in (0..20).map(SimFs::new) {
         let dir = open_dir(&fs);
         for topic in ["t", "unopened"] {
@@ -136,7 +136,7 @@ fn a_start_knows_of_a_sync_that_failed_while_the_start_before_opened_other_logs(
 }
 
 #[test]
-fn a_start_knows_of_a_sync_that_failed_in_a_truncation() {
+fn startup_detects_a_sync_that_failed_during_a_truncation() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(&dir, "t", LogConfig::default());
@@ -151,7 +151,7 @@ fn a_start_knows_of_a_sync_that_failed_in_a_truncation() {
 
 /// After a failed sync, the kernel may mark pages as clean that are only in memory.
 #[test]
-fn a_start_writes_again_what_a_failed_log_had_not_synced() {
+fn startup_rewrites_the_unsynced_data_of_a_failed_log() {
     for (fs, _dir, _partition) in logs_that_forgot() {
         fs.restart(Crash::ProcessDies);
         fs.inject(fault(".log", Operation::Sync, Effect::Fails(libc::EIO)));
@@ -161,7 +161,7 @@ fn a_start_writes_again_what_a_failed_log_had_not_synced() {
 }
 
 #[test]
-fn a_log_goes_offline_before_the_note_of_its_failed_sync_is_written() {
+fn a_log_goes_offline_before_its_failed_sync_is_recorded_on_disk() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(&dir, "t", small_segments());

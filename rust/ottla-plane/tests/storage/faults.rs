@@ -81,7 +81,7 @@ pub fn check_prefix(partition: &Partition) {
 }
 
 #[test]
-fn a_full_disk_refuses_appends_and_heals_without_a_restart() {
+fn a_full_disk_rejects_appends_and_recovers_without_a_restart() {
     // Vary the free space, so that the disk fills up in log, index, snapshot and epoch files, within a batch, and at a
     // roll.
     for room in (0..4000).step_by(13) {
@@ -169,7 +169,7 @@ fn the_process_dies_while_the_disk_is_full() {
 }
 
 #[test]
-fn internal_topics_may_use_the_room_that_is_kept_back() {
+fn internal_topics_may_use_the_reserved_space() {
     let fs = SimFs::new(1);
     let mut options = dir_options(Arc::new(fs.clone()), Path::new("/log"));
     options.reserved_bytes = 1 << 20;
@@ -195,7 +195,7 @@ fn internal_topics_may_use_the_room_that_is_kept_back() {
 }
 
 #[test]
-fn an_error_of_the_disk_takes_the_log_offline_until_it_is_recovered() {
+fn a_disk_error_takes_the_log_offline_until_it_is_recovered() {
     for (operation, flush_messages) in [
         (Operation::Write, i64::MAX),
         (Operation::Write, 1),
@@ -356,7 +356,7 @@ fn last_log(fs: &SimFs) -> PathBuf {
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_reported() {
+fn a_torn_tail_is_truncated_and_reported() {
     for cut in 1..=60 {
         let fs = SimFs::new(cut);
         crashed(&fs);
@@ -420,7 +420,7 @@ fn corruption_followed_by_valid_batches_fences_the_partition() {
 }
 
 #[test]
-fn a_lost_sync_is_found_out_after_a_power_failure_at_the_latest() {
+fn a_lost_sync_is_detected_after_a_power_failure_at_the_latest() {
     for seed in 0..50 {
         let fs = SimFs::new(seed);
         let dir = open_dir(&fs);
@@ -459,7 +459,7 @@ fn a_lost_sync_is_found_out_after_a_power_failure_at_the_latest() {
 }
 
 #[test]
-fn whoever_rests_on_the_log_appends_nothing_before_he_has_heard_what_it_lost() {
+fn a_coordinator_cannot_append_until_it_has_taken_the_lost_tail() {
     for (errno, is_reloaded) in [(libc::ENOSPC, false), (libc::EIO, true)] {
         let fs = SimFs::new(1);
         let dir = open_dir(&fs);
@@ -499,7 +499,7 @@ fn whoever_rests_on_the_log_appends_nothing_before_he_has_heard_what_it_lost() {
 }
 
 #[test]
-fn without_file_descriptors_appends_are_refused_and_the_log_goes_on() {
+fn without_file_descriptors_appends_are_rejected_and_the_log_stays_online() {
     for seed in 0..10 {
         let fs = SimFs::new(seed);
         let dir = open_dir(&fs);

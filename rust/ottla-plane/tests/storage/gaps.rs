@@ -81,7 +81,7 @@ fn expect_foreign_whole(dir: &Arc<LogDir>, config: LogConfig) {
 }
 
 #[test]
-fn a_power_failure_leaves_no_hole_in_a_young_compacted_log() {
+fn a_power_failure_leaves_no_gap_in_a_new_compacted_log() {
     for config_before in [compacted(), small_segments()] {
         for fs in (0..40).map(SimFs::new) {
             let dir = open_dir(&fs);
@@ -93,7 +93,7 @@ fn a_power_failure_leaves_no_hole_in_a_young_compacted_log() {
 }
 
 #[test]
-fn a_failed_sync_leaves_no_hole_in_a_compacted_log_that_no_checkpoint_knew() {
+fn a_failed_sync_leaves_no_gap_in_a_compacted_log_without_a_checkpoint() {
     for fs in (0..40).map(SimFs::new) {
         let dir = open_dir(&fs);
         let partition = open(&dir, "t", compacted());
@@ -110,7 +110,7 @@ fn a_failed_sync_leaves_no_hole_in_a_compacted_log_that_no_checkpoint_knew() {
 }
 
 #[test]
-fn a_log_rolls_only_once_a_checkpoint_knows_it() {
+fn a_log_rolls_only_after_it_is_checkpointed() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(&dir, "t", compacted());
@@ -145,7 +145,7 @@ fn an_early_checkpoint_keeps_the_gaps_of_a_foreign_log() {
 }
 
 #[test]
-fn a_second_start_keeps_the_gaps_of_a_foreign_directory() {
+fn a_second_startup_keeps_the_gaps_of_a_foreign_directory() {
     for crash in [Crash::ProcessDies, Crash::PowerFails] {
         for failing in [None, Some(Operation::Read), Some(Operation::Sync)] {
             let fs = foreign_directory(1);
@@ -164,14 +164,14 @@ fn a_second_start_keeps_the_gaps_of_a_foreign_directory() {
 }
 
 #[test]
-fn a_foreign_log_is_cut_behind_a_gap() {
+fn a_foreign_log_can_be_truncated_after_a_gap() {
     let partition = open(&open_dir(&foreign_directory(1)), "foreign", LogConfig::default());
     partition.truncate_to(16, WALL_MS).unwrap();
     assert_eq!(partition.offsets().log_end_offset, 14);
 }
 
 #[test]
-fn a_power_failure_leaves_no_hole_in_a_new_log_beside_a_foreign_one() {
+fn a_power_failure_leaves_no_gap_in_a_new_log_next_to_a_foreign_one() {
     for fs in (0..40).map(foreign_directory) {
         let dir = open_dir(&fs);
         fill(&dir, &open(&dir, "t", small_segments()));

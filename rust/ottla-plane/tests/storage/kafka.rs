@@ -158,7 +158,7 @@ fn a_directory_that_kafka_closed_needs_no_scan_and_serves_its_records() {
 }
 
 #[test]
-fn indexes_made_anew_have_the_bytes_of_kafkas() {
+fn rebuilt_indexes_match_kafkas_byte_for_byte() {
     let (scratch, options) = copy("kafka-rebuild");
     for (name, _) in indexes(&scratch.0.join("golden-0")) {
         fs::remove_file(scratch.0.join("golden-0").join(name)).unwrap();
@@ -219,7 +219,7 @@ fn a_directory_that_kafka_did_not_close_is_recovered() {
 }
 
 #[test]
-fn a_snapshot_has_the_bytes_of_kafkas() {
+fn a_snapshot_matches_kafkas_byte_for_byte() {
     let content = fs::read(golden().join("golden-0").join(format!("{:020}.snapshot", 60))).unwrap();
     let state = ProducerState::decode_snapshot(&content, WALL_MS, i64::MAX).unwrap();
     assert_eq!((state.len(), state.encode_snapshot()), (1, content));

@@ -76,7 +76,7 @@ fn shown(partition: &Partition, max_bytes: usize) -> (Vec<(i64, u8, u32, bool)>,
 }
 
 #[test]
-fn a_long_log_of_few_keys_is_one_short_answer() {
+fn a_long_log_of_few_keys_takes_one_short_read() {
     let batches: Vec<_> = (0..2000)
         .map(|number| (vec![(number as u8 % 4, number)], false))
         .collect();
@@ -89,7 +89,7 @@ fn a_long_log_of_few_keys_is_one_short_answer() {
 }
 
 #[test]
-fn a_batch_stays_as_long_as_one_of_its_keys() {
+fn a_batch_is_kept_until_all_its_keys_are_superseded() {
     let batches = [vec![(1, 1), (2, 2), (1, 3)], vec![(1, 4)], vec![(3, 5), (2, 6)]].map(|rows| (rows, false));
     let keys_left = |count: usize| {
         let (found, _) = shown(&log_of(&batches[..count]), 1000);
@@ -104,7 +104,7 @@ proptest! {
 
     /// The final state must equal that of a full read, and every transactional record must be included.
     #[test]
-    fn nothing_that_counts_is_left_out(
+    fn latest_values_and_transactional_records_are_never_skipped(
         batches in prop::collection::vec((prop::collection::vec((0_u8..6, any::<u32>()), 1..4), prop::bool::weighted(0.2)), 1..60),
         max_bytes in 1_usize..2000,
     ) {

@@ -18,7 +18,7 @@ use super::support::{
 };
 
 #[test]
-fn a_deleted_partition_leaves_nothing_and_may_come_again() {
+fn a_deleted_partition_leaves_no_files_and_can_be_recreated() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     for _ in 0..3 {
@@ -69,7 +69,7 @@ fn a_partition_without_a_topic_is_discarded() {
 }
 
 #[test]
-fn a_directory_of_another_node_is_refused() {
+fn a_directory_of_another_node_is_rejected() {
     let fs = SimFs::new(1);
     open_dir(&fs).close().unwrap();
     let mut options = dir_options(Arc::new(fs.clone()), Path::new("/log"));
@@ -80,7 +80,7 @@ fn a_directory_of_another_node_is_refused() {
 }
 
 #[test]
-fn a_directory_of_an_earlier_topic_of_the_same_name_is_refused() {
+fn a_directory_of_an_earlier_topic_of_the_same_name_is_rejected() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     open(&dir, "t", LogConfig::default());
@@ -206,7 +206,7 @@ fn cut_file(fs: &SimFs, size_bytes: usize) {
 }
 
 #[test]
-fn a_clean_stop_in_an_earlier_boot_counts_only_if_the_log_ends_where_it_was_synced() {
+fn a_clean_shutdown_in_an_earlier_boot_counts_only_if_the_log_ends_at_its_recovery_point() {
     let fs = stopped_before_a_boot(3);
     let dir = open_dir(&fs);
     assert_eq!(dir.last_shutdown(), LastShutdown::CleanEarlierBoot);
@@ -231,7 +231,7 @@ fn a_clean_stop_in_an_earlier_boot_counts_only_if_the_log_ends_where_it_was_sync
 }
 
 #[test]
-fn what_is_written_in_place_of_lost_records_does_not_count_as_synced() {
+fn records_that_replace_lost_ones_do_not_count_as_synced() {
     let fs = stopped_before_a_boot(3);
     cut_file(&fs, 2 * BATCH_BYTES);
     let dir = open_dir(&fs);
@@ -290,7 +290,7 @@ fn every_startup_rejects_a_corrupt_partition_until_it_is_repaired() {
 }
 
 #[test]
-fn checkpoints_that_several_threads_ask_for_are_whole_and_never_go_back() {
+fn concurrent_checkpoints_are_complete_and_never_regress() {
     let scratch = Scratch::new("checkpoints-together");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let partitions: Vec<_> = (0..4)
@@ -316,7 +316,7 @@ fn checkpoints_that_several_threads_ask_for_are_whole_and_never_go_back() {
 }
 
 #[test]
-fn a_sync_from_before_a_truncation_does_not_vouch_for_what_is_appended_behind_it() {
+fn a_sync_queued_before_a_truncation_does_not_cover_later_appends() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let config = LogConfig {

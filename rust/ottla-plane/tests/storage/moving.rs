@@ -90,7 +90,7 @@ fn fail_once(fs: &SimFs, operation: Operation, after: u32) {
 }
 
 #[test]
-fn a_partition_serves_on_after_any_failure_of_its_move() {
+fn a_partition_is_still_served_after_any_failure_of_its_move() {
     for operation in [
         Operation::Write,
         Operation::Sync,
@@ -124,7 +124,7 @@ fn a_partition_serves_on_after_any_failure_of_its_move() {
 }
 
 #[test]
-fn a_failed_truncation_asks_for_recovery() {
+fn a_failed_truncation_requests_recovery() {
     let fs = SimFs::new(1);
     let [dir, _] = dirs(&fs);
     let partition = open(&dir, "t", config());

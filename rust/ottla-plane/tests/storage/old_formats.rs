@@ -167,7 +167,7 @@ fn check_lookups(partition: &Partition) {
 }
 
 #[test]
-fn every_record_is_kept_found_by_time_and_appended_behind() {
+fn legacy_records_are_kept_and_found_by_time_and_appends_follow_them() {
     let bytes = segment();
     let small_index = LogConfig {
         index_interval_bytes: 100,
@@ -226,7 +226,7 @@ fn every_record_is_kept_found_by_time_and_appended_behind() {
 }
 
 #[test]
-fn indexes_of_a_closed_segment_are_made_from_old_messages() {
+fn indexes_of_a_closed_segment_are_built_from_legacy_messages() {
     let fs = SimFs::new(1);
     let bytes = segment();
     plant(&fs, &bytes);
@@ -246,7 +246,7 @@ fn indexes_of_a_closed_segment_are_made_from_old_messages() {
 }
 
 #[test]
-fn a_torn_old_message_is_cut_and_nothing_else() {
+fn only_the_torn_legacy_message_is_truncated() {
     let bytes = segment();
     let torn = message(1, 0, 26, T, Some(b"k"), &[b'v'; 50]);
     for cut in [1, 16, 17, 25, 40, torn.len() - 1] {
@@ -269,7 +269,7 @@ fn corruption_followed_by_legacy_messages_is_not_a_torn_write() {
 
 /// Apache Kafka 4.3.1 differs here: it truncates a batch in an unknown format.
 #[test]
-fn a_format_to_come_is_left_alone_and_named() {
+fn a_future_format_is_reported_and_left_unchanged() {
     let later = [
         &26_i64.to_be_bytes()[..],
         &60_i32.to_be_bytes(),
@@ -329,7 +329,7 @@ fn compaction_keeps_the_newest_of_each_key_whatever_its_format() {
 }
 
 #[test]
-fn retention_and_deleted_records_go_by_old_messages() {
+fn retention_and_record_deletion_apply_to_legacy_messages() {
     let config = LogConfig {
         retention_ms: 1000,
         ..LogConfig::default()
@@ -346,7 +346,7 @@ fn retention_and_deleted_records_go_by_old_messages() {
 }
 
 #[test]
-fn a_tail_of_zeros_is_cut() {
+fn a_tail_of_zeros_is_truncated() {
     let bytes = segment();
     let (_fs, _dir, partition) = planted(&[&bytes[..], &vec![0; 9 << 20]].concat(), LogConfig::default());
     assert_eq!(read(&partition.unwrap(), 0, 1 << 20), bytes);
@@ -354,7 +354,7 @@ fn a_tail_of_zeros_is_cut() {
 
 /// Apache Kafka also accepts such gaps, because it does not check that offsets are contiguous.
 #[test]
-fn gaps_of_a_topic_that_was_compacted_once_are_no_loss() {
+fn gaps_in_a_formerly_compacted_topic_are_not_data_loss() {
     let batch_at = |base_offset| {
         let options = BatchOptions {
             base_offset,

@@ -22,7 +22,7 @@ fn batch_of(producer_id: i64, timestamp: i64, is_transactional: bool) -> BatchIn
 }
 
 #[test]
-fn a_flood_of_producer_ids_ends_with_their_time_and_gives_its_memory_back() {
+fn a_flood_of_producer_ids_expires_and_frees_its_memory() {
     let mut state = ProducerState::default();
     for producer_id in 0..IDS {
         state.apply(&batch_of(producer_id, WALL_MS, false));

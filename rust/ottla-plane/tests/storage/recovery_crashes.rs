@@ -289,7 +289,7 @@ fn a_crash_in_the_recovery_from_a_power_failure_of_a_topic_that_syncs_each_appen
 
 /// A torn batch may lack only trailing zeros, and a power failure can extend a file with zeros.
 #[test]
-fn a_torn_write_that_was_cut_never_becomes_whole() {
+fn a_truncated_torn_write_never_becomes_valid() {
     let open_all = |fs: &SimFs| {
         let dir = LogDir::open(&dir_options(Arc::new(fs.clone()), Path::new(DIR)))?;
         let partition = try_open(&dir, "t", LogConfig::default())?;

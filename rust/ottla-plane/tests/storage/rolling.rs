@@ -9,7 +9,7 @@ use ottla_plane::partition::Partition;
 use super::support::{WALL_MS, append, batch, commit, consume, logs, open, open_dir, settle};
 
 #[test]
-fn time_rolls_by_the_records_own_clock() {
+fn time_based_rolling_uses_record_timestamps() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(
@@ -64,7 +64,7 @@ fn jitter_spreads_the_rolls_and_stays_the_same_for_a_segment() {
 }
 
 #[test]
-fn no_jitter_is_longer_than_a_segment_lasts() {
+fn jitter_never_exceeds_segment_ms() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let config = LogConfig {
@@ -103,7 +103,7 @@ fn a_full_index_rolls() {
 }
 
 #[test]
-fn a_batch_larger_than_a_segment_is_refused() {
+fn a_batch_larger_than_a_segment_is_rejected() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(

@@ -33,7 +33,7 @@ fn check_whole(fs: &SimFs, history: &History, context: &dyn Fn() -> String) {
 }
 
 #[test]
-fn rows_below_the_producer_snapshot_outlive_a_crash_while_one_is_added_behind_them() {
+fn rows_below_the_producer_snapshot_survive_a_crash_while_another_is_appended() {
     let fs = SimFs::new(1);
     let mut history = History::default();
     for is_last in [false, true] {
@@ -92,7 +92,7 @@ fn rows_below_the_producer_snapshot_outlive_a_crash_while_one_is_added_behind_th
 }
 
 #[test]
-fn rows_of_zeros_are_made_anew() {
+fn zeroed_rows_are_rebuilt() {
     let fs = SimFs::new(1);
     let mut history = History::default();
     let dir = open_dir(&fs);
@@ -142,7 +142,7 @@ fn rows_of_zeros_are_made_anew() {
 }
 
 #[test]
-fn only_rows_that_can_have_been_are_sane() {
+fn only_plausible_rows_are_sane() {
     let row = |first_offset, last_offset, last_stable_offset| AbortedTxnRow {
         producer_id: 1,
         first_offset,
@@ -177,7 +177,7 @@ fn only_rows_that_can_have_been_are_sane() {
 
 /// A closed segment's transaction index was once complete. If it now ends within a row, later rows may be missing too.
 #[test]
-fn half_a_row_of_a_closed_segment_has_all_made_anew() {
+fn a_partial_row_in_a_closed_segment_rebuilds_the_whole_index() {
     let fs = SimFs::new(1);
     let mut history = History::default();
     let dir = open_dir(&fs);

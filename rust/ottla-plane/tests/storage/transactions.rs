@@ -206,7 +206,7 @@ fn an_empty_transactions_marker_changes_nothing_but_the_epoch() {
 }
 
 #[test]
-fn producers_and_coordinators_of_the_past_are_fenced() {
+fn stale_producers_and_coordinators_are_fenced() {
     let log = Fixture::new(1 << 20);
     log.write(1, 0);
     assert!(matches!(
@@ -325,7 +325,7 @@ pub fn told_by_markers(partition: &Partition) -> (Vec<(i64, i64)>, i64) {
 }
 
 #[test]
-fn a_crash_in_any_change_leaves_what_the_markers_tell() {
+fn transaction_state_matches_the_markers_after_a_crash_in_any_change() {
     let run = |fs: &SimFs| -> Result<(), Error> {
         let dir = LogDir::open(&dir_options(Arc::new(fs.clone()), Path::new("/log")))?;
         let config = LogConfig {
@@ -397,7 +397,7 @@ fn a_crash_in_any_change_leaves_what_the_markers_tell() {
 }
 
 #[test]
-fn deleted_records_of_an_open_transaction_hold_nothing_back_but_the_rest_does() {
+fn only_undeleted_records_of_an_open_transaction_hold_back_the_last_stable_offset() {
     let log = Fixture::new(1 << 20);
     log.write(1, 0);
     log.write(1, 1);
@@ -417,7 +417,7 @@ fn deleted_records_of_an_open_transaction_hold_nothing_back_but_the_rest_does() 
 }
 
 #[test]
-fn a_coordinators_batches_are_never_taken_for_repeated_ones() {
+fn coordinator_batches_are_never_treated_as_duplicates() {
     let log = Fixture::new(1 << 20);
     let commit = || {
         let options = BatchOptions {
@@ -486,7 +486,7 @@ fn a_transaction_whose_first_batch_was_lost_is_verified_again() {
 }
 
 #[test]
-fn a_producer_is_not_forgotten_while_its_transaction_is_open() {
+fn a_producer_does_not_expire_while_its_transaction_is_open() {
     let mut log = Fixture::new(1 << 20);
     log.config.producer_id_expiration_ms = 1000;
     log.partition.configure(log.config.clone());
@@ -511,7 +511,7 @@ fn a_producer_is_not_forgotten_while_its_transaction_is_open() {
 }
 
 #[test]
-fn batches_are_read_whole_and_with_what_became_of_their_transactions() {
+fn batches_are_read_whole_with_the_outcome_of_their_transactions() {
     let log = Fixture::new(1 << 20);
     log.write(1, 0); // 0
     log.write(2, 0); // 1

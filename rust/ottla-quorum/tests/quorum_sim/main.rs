@@ -110,7 +110,7 @@ fn a_lost_connection_to_the_leader_elects_the_next_one_before_any_time_out() {
 }
 
 #[test]
-fn a_seed_says_everything() {
+fn the_same_seed_gives_the_same_run() {
     let (first, second) = (run(7, 3), run(7, 3));
     assert_eq!(
         (first.trace, first.events, first.now_ms),
@@ -119,14 +119,14 @@ fn a_seed_says_everything() {
 }
 
 #[test]
-fn a_lone_voter_survives_a_crash_at_every_single_change_of_its_disk() {
+fn a_sole_voter_survives_a_crash_at_every_disk_change() {
     let crashes = lone::crash_everywhere();
     println!("{crashes} crashes");
     assert!(crashes > 200);
 }
 
 #[test]
-fn a_flipped_bit_anywhere_is_harmless_or_refused_by_name() {
+fn a_flipped_bit_anywhere_is_harmless_or_reported_with_its_file() {
     let (harmless, refused) = lone::flip_everywhere();
     println!("{refused} flips refused, {harmless} harmless");
     // Most bytes are in snapshots, and either snapshot can be replaced by the other one and the log.

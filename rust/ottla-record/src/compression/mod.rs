@@ -300,7 +300,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn what_was_compressed_is_decompressed(
+        fn compression_round_trips(
             seed in proptest::collection::vec(any::<u8>(), 0..300),
             repeats in 0usize..2000,
             codec in proptest::sample::select(&Codec::ALL[..]),
@@ -312,7 +312,7 @@ mod tests {
         }
 
         #[test]
-        fn pieces_make_the_same_stream_content(
+        fn chunked_writes_decompress_to_the_same_content(
             pieces in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40_000), 0..6),
             codec in proptest::sample::select(&Codec::ALL[..]),
         ) {
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_are_checked_and_do_something() {
+    fn levels_are_validated_and_take_effect() {
         let text: Vec<u8> = (0..40_000u32)
             .flat_map(|i| (i * i % 977).to_string().into_bytes())
             .collect();

@@ -244,7 +244,7 @@ fn written(shape: &Shape<Vec<Value>>, message: &Value) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_back(plain in message(false), flexible in message(true), cut: prop::sample::Index) {
+    fn written_values_are_read_back(plain in message(false), flexible in message(true), cut: prop::sample::Index) {
         for (message, is_flexible) in [(plain, false), (flexible, true)] {
             let shape = everything(is_flexible);
             let bytes = written(&shape, &message);
@@ -257,7 +257,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(bytes: Vec<u8>) {
+    fn any_bytes_are_read_or_rejected(bytes: Vec<u8>) {
         for is_flexible in [false, true] {
             let _ = read(&everything(is_flexible), &mut Reader::new(&bytes), &Values);
         }
@@ -265,7 +265,7 @@ proptest! {
 }
 
 #[test]
-fn the_items_of_tagged_fields_count_with_the_others() {
+fn items_in_tagged_fields_count_toward_the_item_limit() {
     let numbers = || Field {
         is_array: true,
         ..field("numbers", Kind::Signed(1))
@@ -333,7 +333,7 @@ fn unknown_tagged_fields_count_as_items() {
 }
 
 #[test]
-fn what_the_wire_has_no_place_for_is_refused() {
+fn values_too_large_for_their_wire_type_are_rejected() {
     let refused = |kind, value| {
         let shape = Shape::new(vec![Value::Null], vec![field("it", kind)], false);
         let message = Value::Struct(RefCell::new(vec![value]));

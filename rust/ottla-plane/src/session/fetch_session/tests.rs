@@ -101,7 +101,7 @@ fn an_incremental_response_carries_only_what_changed() {
 }
 
 #[test]
-fn the_last_stable_offset_alone_is_no_change() {
+fn a_change_of_only_the_last_stable_offset_is_not_sent() {
     let mut client = Client::with_slots(10);
     let id = client.open(1);
     let response = client.fetch((id, 1), vec![], &[], |p| PartitionResponse {
@@ -129,7 +129,7 @@ fn after_an_error_the_partition_is_sent_once_more() {
 }
 
 #[test]
-fn partitions_are_added_changed_and_forgotten() {
+fn partitions_are_added_updated_and_removed() {
     let mut client = Client::with_slots(10);
     let id = client.open(2);
     let response = client.fetch((id, 1), vec![want(7, 0), want(1, 9)], &[0], at(5));
@@ -169,7 +169,7 @@ fn epochs_must_follow_one_another_and_wrap_to_1() {
 }
 
 #[test]
-fn unknown_ids_and_mixed_ways_of_naming_are_refused() {
+fn unknown_session_ids_and_mixed_topic_names_and_ids_are_rejected() {
     let mut client = Client::with_slots(10);
     let id = client.open(1);
     assert_eq!(client.fetch((id ^ 1, 1), vec![], &[], at(5)).error_code, ID_NOT_FOUND);
@@ -203,7 +203,7 @@ fn epochs_0_and_minus_1_close_the_session_that_they_name() {
 }
 
 #[test]
-fn a_session_that_forgets_everything_is_gone() {
+fn a_session_without_partitions_is_closed() {
     let mut client = Client::with_slots(10);
     let id = client.open(1);
     let response = client.fetch((id, 1), vec![], &[0], at(5));
@@ -232,7 +232,7 @@ fn a_partition_named_twice_counts_once_with_its_last_entry() {
 }
 
 #[test]
-fn a_full_cache_answers_without_a_session_until_one_is_idle_for_two_minutes() {
+fn a_full_cache_creates_no_session_until_one_is_idle_for_two_minutes() {
     let mut client = Client::with_slots(1);
     let old = client.open(1);
     client.now_ms = EVICTION_MS;
@@ -244,7 +244,7 @@ fn a_full_cache_answers_without_a_session_until_one_is_idle_for_two_minutes() {
 }
 
 #[test]
-fn an_old_session_gives_way_only_to_one_of_at_least_its_size() {
+fn an_old_session_is_evicted_only_for_one_of_at_least_its_size() {
     let mut client = Client::with_slots(1);
     let old = client.open(3);
     client.now_ms = EVICTION_MS + 1;
@@ -254,7 +254,7 @@ fn an_old_session_gives_way_only_to_one_of_at_least_its_size() {
 }
 
 #[test]
-fn sessions_hold_so_many_partitions_together_and_no_more() {
+fn the_total_number_of_cached_partitions_is_bounded() {
     let mut client = Client::with_slots(1000);
     let size = SESSION_PARTITIONS_MAX as i32;
     for _ in 0..CACHED_PARTITIONS_MAX / SESSION_PARTITIONS_MAX {

@@ -64,7 +64,7 @@ const API_VERSIONS: i16 = 18;
 const JOIN_GROUP: i16 = 11;
 
 #[test]
-fn nothing_behind_an_owed_request_is_decoded_before_its_reply() {
+fn no_request_is_decoded_while_a_control_request_is_pending() {
     let mut session = session_with(&[request(API_VERSIONS, 1), request(API_VERSIONS, 2)]);
     let first = owed(&mut session);
     assert_eq!((first.correlation_id, first.client_id.as_deref()), (1, Some("c")));
@@ -75,7 +75,7 @@ fn nothing_behind_an_owed_request_is_decoded_before_its_reply() {
 }
 
 #[test]
-fn replies_leave_in_the_order_of_the_requests() {
+fn responses_are_sent_in_request_order() {
     let mut session = session_with(&[request(PRODUCE, 1), request(PRODUCE, 2), request(PRODUCE, 3)]);
     let slots: Vec<u64> = (1..=3).map(|_| native(&mut session)).collect();
     session.complete(slots[2], vec![Chunk::Bytes(vec![0, 0, 0, 3])]);
@@ -86,7 +86,7 @@ fn replies_leave_in_the_order_of_the_requests() {
 }
 
 #[test]
-fn other_requests_wait_until_every_produce_before_them_is_answered() {
+fn other_requests_wait_until_all_earlier_produce_requests_complete() {
     let mut session = session_with(&[request(PRODUCE, 1), request(PRODUCE, 2), request(FETCH, 3)]);
     let first = native(&mut session);
     let second = native(&mut session);
@@ -101,7 +101,7 @@ fn other_requests_wait_until_every_produce_before_them_is_answered() {
 }
 
 #[test]
-fn a_client_that_takes_no_answers_is_read_no_further() {
+fn a_client_that_does_not_read_responses_is_not_read_from() {
     let mut session = session_with(&[request(API_VERSIONS, 1)]);
     session.output().push(Chunk::Bytes(vec![0; OUTPUT_BYTES_MAX]));
     assert!(session.next_step(5).is_none());
@@ -145,7 +145,7 @@ fn bad_frames_and_headers_close_the_connection_with_a_reason() {
 }
 
 #[test]
-fn answers_that_were_made_before_a_refusal_still_leave() {
+fn responses_before_a_rejected_request_are_still_sent() {
     let mut session = session_with(&[request(API_VERSIONS, 1), request(API_VERSIONS, 2)]);
     let first = owed(&mut session);
     session.reply(first.request_id, Some(&[0, 0, 0, 1]));
@@ -158,7 +158,7 @@ fn answers_that_were_made_before_a_refusal_still_leave() {
 }
 
 #[test]
-fn what_was_sent_before_the_end_of_input_is_still_served() {
+fn requests_sent_before_the_end_of_input_are_still_served() {
     let mut session = session_with(&[request(PRODUCE, 1), request(PRODUCE, 2)]);
     session.end_of_input();
     assert!(!session.is_finished());
@@ -176,7 +176,7 @@ fn what_was_sent_before_the_end_of_input_is_still_served() {
 }
 
 #[test]
-fn only_what_waits_for_other_clients_is_given_up_at_the_end_of_input() {
+fn only_requests_that_wait_for_other_clients_are_abandoned_at_the_end_of_input() {
     for (api_key, is_answered) in [(API_VERSIONS, true), (JOIN_GROUP, false)] {
         let mut session = session_with(&[request(api_key, 1)]);
         let asked = owed(&mut session);
@@ -259,7 +259,7 @@ fn withdrawing_a_cached_response_stops_it_and_returns_its_last_use() {
 }
 
 #[test]
-fn who_must_say_who_he_is_first_has_nothing_served_here_before() {
+fn no_request_is_served_natively_before_authentication() {
     let mut session = session_with(&[request(PRODUCE, 1), request(FETCH, 2), request(FETCH, 3)]);
     session.admission = Admission::Nothing;
     for _ in 0..2 {
