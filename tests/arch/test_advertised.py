@@ -23,7 +23,7 @@ def handled() -> dict[ApiKey, type]:
     return found
 
 
-def test_advertised_is_exactly_what_is_handled() -> None:
+def test_advertised_apis_are_exactly_the_handled_apis() -> None:
     with ottla.embedded() as broker:
         handlers = broker.server.handlers
         assert {api: type(handlers[api].__self__) for api in handlers.versions() if api not in NATIVE} == handled()

@@ -78,7 +78,7 @@ def native_importers() -> set[str]:
     return users
 
 
-def test_native_module_is_used_by_few() -> None:
+def test_few_modules_use_the_native_module() -> None:
     assert native_importers() <= NATIVE_USERS
 
 

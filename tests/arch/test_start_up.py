@@ -32,7 +32,7 @@ def test_a_broker_starts_without_the_libraries_that_explain_a_command_line() -> 
     assert found == []
 
 
-def test_a_plain_command_imports_no_more_than_it_needs() -> None:
+def test_a_simple_command_imports_only_what_it_needs() -> None:
     """Imports are most of what a command costs: Trio, Pydantic and Rich alone take longer than all that is here."""
     program = (
         "import sys; sys.argv[1:] = ['topics', 'list', '-b', '127.0.0.1:1']\n"

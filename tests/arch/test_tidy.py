@@ -40,7 +40,7 @@ def length(path: Path, text: str) -> int:
     return lines
 
 
-def test_files_are_cut_by_noun() -> None:
+def test_files_stay_within_the_line_limit() -> None:
     lengths = {name(path): length(path, text) for path in SOURCES if not is_generated(text := path.read_text())}
     too_long = {file: lines for file, lines in lengths.items() if lines > LONGER.get(file, LINES_MAX)}
     assert not too_long, f"longer than {LINES_MAX} lines; cut by noun: {too_long}"
@@ -55,7 +55,7 @@ def test_files_are_cut_by_noun() -> None:
         (r"except[^:\n]*:\s*(#[^\n]*)?\n\s*pass\b", "an error is handled or goes on; contextlib.suppress names it"),
     ],
 )
-def test_no(pattern: str, reason: str) -> None:
+def test_sources_contain_no_forbidden_pattern(pattern: str, reason: str) -> None:
     found = [
         f"{name(path)}:{text.count(chr(10), 0, match.start()) + 1}"
         for path in SOURCES

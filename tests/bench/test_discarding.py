@@ -32,7 +32,7 @@ def request(version: int, *, transactional_id: str | None, client_id: str | None
 @pytest.mark.parametrize("transactional_id", [None, "", "transactions" * 20])
 @pytest.mark.parametrize("client_id", [None, "perf-producer-client"])
 @pytest.mark.parametrize("size", [0, 127, 128, 70_000])
-def test_every_partition_of_a_request_is_answered(
+def test_every_partition_of_a_request_gets_a_response(
     transactional_id: str | None, client_id: str | None, size: int
 ) -> None:
     frame = answer(request(VERSION, transactional_id=transactional_id, client_id=client_id, records=b"r" * size))

@@ -17,7 +17,7 @@ def loop(second: int, done: int) -> str:
 END = '{"transactionalId":"t","stage":"ShutdownComplete","time":"2026/11/28 12:18:59:000","totalProcessed":1000}\n'
 
 
-def test_copying_is_timed_from_the_first_transaction_to_the_beginning_of_the_last() -> None:
+def test_copying_is_timed_from_the_first_transaction_to_the_start_of_the_last() -> None:
     # The first report is repeated until the consumer has records; the last one waits for the clients to be closed.
     out = loop(1, 0) + loop(9, 0) + loop(11, 400) + loop(12, 400) + loop(13, 800) + END
     assert copied(out, 1000) == (200.0, 3)
@@ -48,6 +48,6 @@ def test_sharing_is_timed_from_the_first_records_on() -> None:
 @pytest.mark.parametrize(
     "out", [HEAD + whole(1000), HEAD + interval(7, 10.0) + interval(9, 50.0) + HEAD + whole(999), ""]
 )
-def test_a_share_consumer_that_got_too_little_is_an_error(out: str) -> None:
+def test_a_share_consumer_that_received_too_few_records_is_an_error(out: str) -> None:
     with pytest.raises(RuntimeError, match="ShareConsumerPerformance"):
         shared(out, 1000)

@@ -6,5 +6,5 @@ from bench.profile import PROFILED
 from bench.scenarios import SCENARIOS
 
 
-def test_every_profiled_load_is_one_of_the_bench() -> None:
+def test_every_profiled_load_is_a_benchmark_load() -> None:
     assert set(PROFILED) <= {scenario.name for scenario in SCENARIOS}

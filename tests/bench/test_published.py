@@ -18,7 +18,7 @@ def run(circumstances: str, **ottla: float) -> Published:
     return Published(runs=runs, limit={"sendfile": len(ottla)}, nothing={}, kafka=kafka, ottla=figures)
 
 
-def test_a_load_that_was_measured_again_has_both_brokers_figures_of_that_run() -> None:
+def test_a_remeasured_load_takes_both_brokers_figures_from_the_new_run() -> None:
     found = run("on Monday", idle=1, joins=2, commits=3).renewed(run("on Tuesday", joins=9))
     assert found.ottla == {"idle": {"ms": 1}, "joins": {"ms": 9}, "commits": {"ms": 3}}
     assert found.kafka["joins"] == {"ms": 18}
@@ -26,12 +26,12 @@ def test_a_load_that_was_measured_again_has_both_brokers_figures_of_that_run() -
     assert found.circumstances() == "Measured on Monday. Measured again, on Tuesday: joins."
 
 
-def test_a_run_of_which_nothing_is_left_is_not_named() -> None:
+def test_a_fully_superseded_run_is_not_listed() -> None:
     found = run("on Monday", idle=1).renewed(run("on Tuesday", joins=2)).renewed(run("on Wednesday", joins=3))
     assert found.circumstances() == "Measured on Monday. Measured again, on Wednesday: joins."
 
 
-def test_runs_that_are_alike_are_named_together() -> None:
+def test_equivalent_runs_are_listed_together() -> None:
     found = (
         run("on Monday", idle=1, joins=2, commits=3)
         .renewed(run("on Monday", joins=2))
@@ -40,12 +40,12 @@ def test_runs_that_are_alike_are_named_together() -> None:
     assert found.circumstances() == "Measured on Monday. Measured again, in the same way: joins; idle."
 
 
-def test_what_is_written_is_read_back(tmp_path: Path) -> None:
+def test_written_results_are_read_back(tmp_path: Path) -> None:
     found = run("on Monday", idle=1).renewed(run("on Tuesday", joins=2))
     found.write(tmp_path / "figures.json")
     assert Published.read(tmp_path / "figures.json") == found
 
 
-def test_the_first_page_has_the_figures_that_are_published() -> None:
+def test_the_first_page_shows_the_published_figures() -> None:
     readme = (ROOT / "README.md").read_text()
     assert readme == replaced(readme, "figures", for_readme(Published.read(ROOT / "docs" / "performance.json")))

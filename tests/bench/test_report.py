@@ -37,7 +37,7 @@ def test_without_kafka_only_absolute_goals_are_judged() -> None:
     assert [(row.reached, row.ratio) for row in found] == [(None, None), (False, None)]
 
 
-def test_what_is_farthest_from_its_goal_comes_first() -> None:
+def test_results_are_sorted_by_distance_from_their_goal() -> None:
     found = rows(
         [scenario(Goal("near", absolute_max=10), Goal("far", absolute_max=10), Goal("done", absolute_max=10))],
         {},
@@ -53,14 +53,14 @@ def test_the_limit_is_compared_where_it_was_measured() -> None:
     assert text.splitlines()[2:] == ["| sendfile | 0.20 | 1000 B records | 0.50 | 2.5 |"]
 
 
-def test_the_load_is_compared_with_what_it_is_without_a_broker_that_keeps_records() -> None:
+def test_the_load_is_compared_with_a_broker_that_discards_records() -> None:
     text = distance_from_load({"load": {"speed": 40.0}}, {}, {"load": {"speed": 30.0, "cost": 1.0}})
     assert text.splitlines()[2:] == ["| load | speed |  | 30 | 40 | 0.75 |"]
     text = distance_from_load({"load": {"speed": 40.0}}, {"load": {"speed": 20.0}}, {"load": {"speed": 40.0}})
     assert text.splitlines()[2:] == ["| load | speed | 20 | 40 | 40 | 1.00 |"]
 
 
-def test_figures_go_where_the_page_has_a_place_for_them() -> None:
+def test_figures_are_inserted_at_the_placeholders_of_the_page() -> None:
     page = "before\n<!-- figures -->\nold\n<!-- /figures -->\nafter\n"
     assert replaced(page, "figures", "new\n") == "before\n<!-- figures -->\nnew\n<!-- /figures -->\nafter\n"
     with pytest.raises(ValueError, match="no place"):

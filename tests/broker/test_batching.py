@@ -20,7 +20,7 @@ from ottla.errors import ErrorCode, KafkaError
 from tests.broker.groups.group_fakes import FakeCoordinator
 
 
-def test_what_is_to_be_done_before_the_end_is_done_once_all_have_come() -> None:
+def test_callbacks_run_when_the_outermost_batch_ends() -> None:
     notes: list[str] = []
     request_batch = RequestBatch()
     request_batch.before_end(partial(notes.append, "at once"))
@@ -37,7 +37,7 @@ def _fail_after(act: Callable[[], None]) -> None:
     raise RuntimeError("a bug")
 
 
-def test_what_the_others_have_led_to_is_done_also_where_one_fails() -> None:
+def test_callbacks_run_even_if_a_request_in_the_batch_fails() -> None:
     notes: list[str] = []
     request_batch = RequestBatch()
     with pytest.raises(RuntimeError), request_batch:
@@ -46,7 +46,7 @@ def test_what_the_others_have_led_to_is_done_also_where_one_fails() -> None:
     assert notes == ["first", "at once"]
 
 
-def test_what_requests_that_come_together_write_is_appended_and_followed_up_once() -> None:
+def test_writes_of_batched_requests_are_appended_and_post_processed_once() -> None:
     notes: list[str] = []
     request_batch = RequestBatch()
 
@@ -79,7 +79,7 @@ def test_what_requests_that_come_together_write_is_appended_and_followed_up_once
 
 
 @pytest.mark.parametrize("comes_alone", [True, False])
-def test_who_asked_is_told_when_the_shard_breaks_by_what_follows(comes_alone: bool) -> None:
+def test_waiters_get_an_error_when_post_processing_breaks_the_shard(comes_alone: bool) -> None:
     """The write is in the log, but the shard that tracked its waiters is gone."""
     is_broken = False
     request_batch = RequestBatch()

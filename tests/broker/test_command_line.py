@@ -15,7 +15,7 @@ def no_variables(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTTLA_LOG_RETENTION_MS", "1000")
 
 
-def test_without_options_a_broker_has_a_place_and_an_address() -> None:
+def test_without_options_a_broker_has_a_default_directory_and_address() -> None:
     assert parse([]) == {
         "log.retention.ms": "1000",
         "log.dirs": "./ottla-data",
@@ -23,7 +23,7 @@ def test_without_options_a_broker_has_a_place_and_an_address() -> None:
     }
 
 
-def test_later_ones_win(tmp_path: Path) -> None:
+def test_later_options_win(tmp_path: Path) -> None:
     file = tmp_path / "server.properties"
     file.write_text("listeners=PLAINTEXT://:1\nlog.dirs=/file\nlog.retention.ms=1\nnum.partitions=2\n")
     settings = parse(["--config", str(file), "--set", "num.partitions=3", "--set", "node.id=7", "-d", "/option"])
@@ -47,7 +47,7 @@ def test_later_ones_win(tmp_path: Path) -> None:
         (["--host", "0.0.0.0", "-p5"], "0.0.0.0:5"),
     ],
 )
-def test_an_address_is_a_listener(options: list[str], listener: str) -> None:
+def test_an_address_becomes_a_listener(options: list[str], listener: str) -> None:
     assert parse(options)["listeners"] == f"PLAINTEXT://{listener}"
 
 
@@ -69,7 +69,7 @@ def test_an_address_is_a_listener(options: list[str], listener: str) -> None:
         ["--config", "."],
     ],
 )
-def test_what_must_be_explained_is_not_guessed(options: list[str]) -> None:
+def test_ambiguous_input_is_not_guessed(options: list[str]) -> None:
     with pytest.raises(UsageError):
         parse(options)
 
@@ -82,5 +82,5 @@ def test_what_must_be_explained_is_not_guessed(options: list[str]) -> None:
         ("SSL://:9092", "SSL://:7"),  # rejected later, instead of serving without encryption
     ],
 )
-def test_another_port_leaves_the_other_listeners_and_their_protocols(configured: str, listeners: str) -> None:
+def test_changing_the_port_keeps_the_other_listeners_and_their_protocols(configured: str, listeners: str) -> None:
     assert parse(["--set", f"listeners={configured}", "--port", "7"])["listeners"] == listeners

@@ -59,12 +59,12 @@ def serve(monkeypatch: pytest.MonkeyPatch, **ways: Any) -> int:
     return trio.run(foreground.serve, {})
 
 
-def test_a_stop_in_order(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_clean_shutdown(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     assert serve(monkeypatch) == 0
     assert capsys.readouterr() == ("listening on P://127.0.0.1:9092\n", "")
 
 
-def test_who_waits_for_the_start_is_told_before_anybody_else(
+def test_the_startup_callback_runs_before_any_output(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(foreground, "Server", FakeServer)
@@ -72,7 +72,7 @@ def test_who_waits_for_the_start_is_told_before_anybody_else(
     assert capsys.readouterr().out.startswith("started\nlistening on ")
 
 
-def test_the_collector_spares_what_is_there() -> None:
+def test_existing_objects_are_frozen_for_the_garbage_collector() -> None:
     """Runs in a subprocess, because garbage collector state is process-wide."""
     program = (
         "import gc; from ottla.broker import foreground as f; before = len(gc.get_objects()); f.freeze_heap(); "
@@ -82,17 +82,17 @@ def test_the_collector_spares_what_is_there() -> None:
     assert done.stdout == "True True\n"
 
 
-def test_a_start_that_fails(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_failed_startup(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     assert serve(monkeypatch, start=fail) == 1
     assert capsys.readouterr() == ("", "cannot start: the disk is broken\n")
 
 
-def test_a_stop_that_fails(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_failed_shutdown(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     assert serve(monkeypatch, close=fail) == 1
     assert capsys.readouterr().err == "failed: the disk is broken\n"
 
 
-def test_a_disk_that_fails_several_tasks_is_told_in_one_line() -> None:
+def test_a_disk_failure_in_several_tasks_is_reported_in_one_line() -> None:
     refused = ExceptionGroup("peer", [QuorumNotLeaderError("the quorum is not running")])
     broken = ExceptionGroup("node", [refused, OSError("writing failed"), OSError("writing failed"), OSError("no sync")])
     assert foreground.explain(broken) == "writing failed; no sync"
@@ -100,7 +100,7 @@ def test_a_disk_that_fails_several_tasks_is_told_in_one_line() -> None:
     assert foreground.explain(ExceptionGroup("server", [broken, KeyError("a bug")])) is None
 
 
-def test_a_start_that_does_not_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_startup(monkeypatch: pytest.MonkeyPatch) -> None:
     async def start(_server: Any) -> None:
         os.kill(os.getpid(), signal.SIGTERM)
         await trio.sleep_forever()
@@ -109,7 +109,7 @@ def test_a_start_that_does_not_end(monkeypatch: pytest.MonkeyPatch) -> None:
     assert serve(monkeypatch, start=start) == 1
 
 
-def test_a_stop_that_leaves_something_open(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shutdown_that_leaves_something_open(monkeypatch: pytest.MonkeyPatch) -> None:
     held: list[Held] = []
 
     async def close(_server: Any) -> None:

@@ -8,7 +8,7 @@ from ottla.broker.groups.core import records
 from tests.broker.groups.group_fakes import FakeCoordinator
 
 
-def test_a_leadership_that_comes_with_the_stop_is_not_loaded() -> None:
+def test_leadership_gained_during_shutdown_is_not_loaded() -> None:
     async def main() -> None:
         coordinator = FakeCoordinator()
         async with trio.open_nursery() as nursery:

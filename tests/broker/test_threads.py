@@ -10,7 +10,7 @@ from tests.kit.fakes import WAIT_S_MAX, Held
 from tests.kit.waiting import wait_until
 
 
-def test_what_work_returns_or_raises_is_handed_on() -> None:
+def test_results_and_exceptions_are_propagated() -> None:
     async def main() -> None:
         assert await in_thread(lambda: 5) == 5
         with pytest.raises(ZeroDivisionError):
@@ -19,7 +19,7 @@ def test_what_work_returns_or_raises_is_handed_on() -> None:
     trio.run(main)
 
 
-def test_who_is_cancelled_still_gets_the_result() -> None:
+def test_a_cancelled_caller_still_gets_the_result() -> None:
     async def main() -> None:
         work, got = Held(), ""
         with trio.CancelScope() as scope:
@@ -37,7 +37,7 @@ def test_who_is_cancelled_still_gets_the_result() -> None:
     trio.run(main)
 
 
-def test_a_thread_that_does_not_come_back_is_left_behind() -> None:
+def test_a_stuck_thread_is_abandoned() -> None:
     async def main() -> None:
         work, is_left = Held(), True
         with trio.CancelScope() as scope:
@@ -58,7 +58,7 @@ def test_a_thread_that_does_not_come_back_is_left_behind() -> None:
     trio.run(main)
 
 
-def test_what_is_not_closed_is_known_until_it_is() -> None:
+def test_an_unfinished_close_is_tracked_until_it_completes() -> None:
     async def main() -> None:
         close, quick = Held(), Held()
         quick.let_go.set()
@@ -71,7 +71,7 @@ def test_what_is_not_closed_is_known_until_it_is() -> None:
     wait_until(lambda: not not_closed(), timeout_s=WAIT_S_MAX, pause_s=0.001)
 
 
-def test_work_that_waits_for_a_thread_is_not_begun_any_more() -> None:
+def test_cancelled_work_that_waits_for_a_thread_never_starts() -> None:
     async def main() -> None:
         work, threads = Held(), trio.CapacityLimiter(1)
         threads.acquire_on_behalf_of_nowait("somebody")

@@ -28,17 +28,17 @@ COMMANDS = dict(leaves(typer.main.get_command(app)))
 
 
 @pytest.mark.parametrize("name", [name for name in COMMANDS if name not in (*SERVERS, *JSON_ALWAYS)])
-def test_programs_can_read_what_a_command_says(name: str) -> None:
+def test_command_output_is_machine_readable(name: str) -> None:
     assert any("--json" in option.opts for option in COMMANDS[name].params)
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_help_has_an_example_and_nothing_that_is_not_the_commands_own(name: str) -> None:
+def test_help_has_an_example_and_no_unrelated_text(name: str) -> None:
     command = COMMANDS[name]
     if name != "demo":
         assert f"Example: {'echo' if name == 'produce' else f'ottla {name}'}" in command.help
     assert not [option for option in command.params if "completion" in option.name]
 
 
-def test_all_are_seen() -> None:
+def test_all_commands_are_discovered() -> None:
     assert {"serve", "topics delete", "groups reset-offsets", "transactions fence"} <= COMMANDS.keys()

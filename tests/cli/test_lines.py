@@ -12,7 +12,7 @@ LINES = [b"one", b"two", b"", b"with \r inside", b"\xff\x00binary\r", b"last"]
 
 
 @pytest.mark.parametrize("size", [1, 2, 5, len(TEXT)])
-def test_lines_are_the_same_in_whatever_pieces_they_come(size: int) -> None:
+def test_lines_do_not_depend_on_chunk_boundaries(size: int) -> None:
     cutter = LineSplitter()
     found = [line for start in range(0, len(TEXT), size) for line in cutter.feed(TEXT[start : start + size])]
     assert found + cutter.finish() == LINES
@@ -23,7 +23,7 @@ def test_a_whole_line_does_not_wait_for_the_next() -> None:
     assert LineSplitter().feed(b"whole\nhalf") == [b"whole"]
 
 
-def test_what_never_ends_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_endless_line_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lines, "LINE_BYTES_MAX", 10)
     cutter = LineSplitter()
     cutter.feed(b"123456")
@@ -31,7 +31,7 @@ def test_what_never_ends_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         cutter.feed(b"78901")
 
 
-def test_a_line_without_the_separator_is_an_error_unless_told_otherwise() -> None:
+def test_a_line_without_the_separator_is_an_error_by_default() -> None:
     parser = LineParser(key=b"k", key_separator=b":", null_marker=b"NULL")
     assert parser.parse(b"a:b:c") == (b"a", b"b:c")
     assert parser.parse(b":b") == (b"", b"b")

@@ -65,7 +65,7 @@ UNCLEAR = [
 
 
 @pytest.mark.parametrize("line", PLAIN)
-def test_values_are_those_that_typer_gives(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parsed_values_match_typer(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTTLA_BOOTSTRAP_SERVER", "of-the-environment:5")
     noun, *words = line.split()
     app = import_module(f"ottla.cli.{noun}").app
@@ -80,7 +80,7 @@ def test_values_are_those_that_typer_gives(line: str, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("line", UNCLEAR)
-def test_what_has_to_be_explained_is_left_to_typer(line: str) -> None:
+def test_help_and_errors_are_left_to_typer(line: str) -> None:
     noun, *words = line.split()
     with pytest.raises(UsageError):
         parse(import_module(f"ottla.cli.{noun}").app, words)

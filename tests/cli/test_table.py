@@ -22,7 +22,7 @@ def test_no_line_is_too_long_and_no_character_is_lost(width: int | None) -> None
     assert sorted(text.replace("-", "")).count("/") == 2 * PATH.count("/")
 
 
-def test_what_fits_is_one_line_a_row() -> None:
+def test_a_table_that_fits_has_one_line_per_row() -> None:
     assert lay_out(["name", "partitions"], [["clicks", "6"], ["payments", "10"]], right={1}, width=20) == [
         "name      partitions",
         "clicks             6",

@@ -30,7 +30,7 @@ def wanting(subscriptions: dict[str, list[str]]) -> dict[str, MemberSubscription
 
 @pytest.mark.parametrize("assignor", ASSIGNORS.values(), ids=lambda a: a.name)
 @given(subscriptions=subscriptions, counts=counts)
-def test_each_partition_has_one_owner_that_wants_it(
+def test_each_partition_has_one_subscribed_owner(
     assignor: Assignor, subscriptions: dict[str, list[str]], counts: dict[str, int]
 ) -> None:
     assignment = assignor.assign(wanting(subscriptions), counts)
@@ -60,7 +60,9 @@ def owning(
 
 @pytest.mark.parametrize("assignor", [STICKY, COOPERATIVE_STICKY], ids=lambda a: a.name)
 @given(members=st.integers(1, 6), count=st.integers(0, 20), leaves=st.booleans())
-def test_sticky_assignors_move_no_more_than_is_even(assignor: Assignor, members: int, count: int, leaves: bool) -> None:
+def test_sticky_assignors_move_only_what_balance_requires(
+    assignor: Assignor, members: int, count: int, leaves: bool
+) -> None:
     names = [f"m{i}" for i in range(members)]
     before = assignor.assign(wanting({name: ["a"] for name in names}), {"a": count})
     if leaves and members > 1:

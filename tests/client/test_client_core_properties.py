@@ -99,7 +99,7 @@ TestConsuming = Consuming.TestCase
 
 
 @given(st.permutations(range(0, 16, 2)))
-def test_progress_never_passes_a_record_that_is_not_done(order: list[int]) -> None:
+def test_progress_never_passes_an_unfinished_record(order: list[int]) -> None:
     progress = Progress()
     for offset in sorted(order):
         progress.begin(offset)
@@ -110,7 +110,7 @@ def test_progress_never_passes_a_record_that_is_not_done(order: list[int]) -> No
 
 
 @given(st.lists(st.integers(0, 40_000), max_size=5), st.integers(50, 50_000))
-def test_responses_survive_any_cutting(sizes: list[int], piece: int) -> None:
+def test_responses_survive_any_chunking(sizes: list[int], piece: int) -> None:
     wire, stream, found = Wire(client_id="c"), b"", []
     sent = [SyncGroupResponse(assignment=bytes([size % 251]) * size) for size in sizes]
     for response in sent:

@@ -31,7 +31,7 @@ def received(*args: Any, **keywords: Any) -> dict[str, Any]:
     return Recorder(*args, **keywords).found
 
 
-def test_texts_become_values() -> None:
+def test_strings_are_parsed_into_values() -> None:
     java = {
         "bootstrap.servers": "a:1",
         "acks": "-1",
@@ -68,12 +68,12 @@ def test_texts_become_values() -> None:
         (lambda: Consumer("a:1", group_id=5), "group_id=5: must be of type str"),  # type: ignore[arg-type]
     ],
 )
-def test_what_was_not_meant_is_named(make: Any, message: str) -> None:
+def test_configuration_mistakes_are_reported(make: Any, message: str) -> None:
     with pytest.raises((ValueError, TypeError), match=message):
         make()
 
 
-def test_keywords_go_beside_a_configuration() -> None:
+def test_keywords_can_be_combined_with_a_configuration() -> None:
     assert received({"bootstrap.servers": "a:1", "auto.offset.reset": "smallest"}, group_id="g") == {
         "bootstrap_servers": "a:1",
         "auto_offset_reset": "earliest",
@@ -90,24 +90,24 @@ def test_a_keyword_that_is_none_is_not_set() -> None:
 
 
 @pytest.mark.parametrize("client", [Admin, Consumer, Producer, sync.Admin, sync.Consumer, sync.Producer])
-def test_every_client_takes_none_for_every_security_setting(client: Any) -> None:
+def test_every_client_accepts_none_for_every_security_setting(client: Any) -> None:
     with pytest.raises(ValueError, match="ssl_verify has no effect"):  # the only one that is set
         client("a:1", **dict.fromkeys(SecuritySettings.__annotations__) | {"ssl_verify": False})
 
 
-def test_assignors_go_by_the_names_of_java_too() -> None:
+def test_assignors_accept_their_java_names_too() -> None:
     names = "org.apache.kafka.clients.consumer.CooperativeStickyAssignor, roundrobin"
     assert translate({"partition.assignment.strategy": names}, CONSUMER) == {
         "assignors": ["cooperative-sticky", "roundrobin"]
     }
 
 
-def test_none_is_no_value_and_librdkafka_means_no_limit_by_zero() -> None:
+def test_none_means_unset_and_librdkafka_zero_means_unlimited() -> None:
     settings = {"transactional.id": None, "message.timeout.ms": 0, "queue.buffering.max.ms": 1, "session.timeout.ms": 9}
     assert translate(settings, PRODUCER) == {"delivery_timeout_ms": 2**31 - 1, "linger_ms": 1}
 
 
 @pytest.mark.parametrize("settings", [{"delivery_timeout_ms": 2**63 - 1}, {"delivery_timeout_ms": 5, "linger_ms": 9}])
-def test_a_time_limit_that_cannot_work_is_refused(settings: Any) -> None:
+def test_an_invalid_timeout_is_rejected(settings: Any) -> None:
     with pytest.raises(ValueError, match="delivery_timeout_ms"):
         Producer("a:1", **settings)

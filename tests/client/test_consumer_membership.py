@@ -41,7 +41,7 @@ def member() -> ConsumerMembership:
     return built
 
 
-def test_it_joins_takes_what_it_gets_and_says_so_once(member: ConsumerMembership) -> None:
+def test_a_member_joins_and_acknowledges_its_assignment_once(member: ConsumerMembership) -> None:
     joining = answer(member, 0, 1, epoch=1)
     assert (joining.member_epoch, joining.subscribed_topic_names, joining.topic_partitions) == (0, ("t",), ())
     assert not member.is_settled
@@ -57,7 +57,7 @@ def test_it_joins_takes_what_it_gets_and_says_so_once(member: ConsumerMembership
     assert member.heartbeat_due_ms() == 10_001
 
 
-def test_it_gives_up_before_others_may_have_it(member: ConsumerMembership) -> None:
+def test_a_member_keeps_revoked_partitions_until_it_has_reconciled(member: ConsumerMembership) -> None:
     answer(member, 0, 1, epoch=1)
     member.on_reconciled(NAMES)
     answer(member, 1, epoch=1)
@@ -67,7 +67,7 @@ def test_it_gives_up_before_others_may_have_it(member: ConsumerMembership) -> No
     assert member.assignment == [TopicPartition("t", 1)]
 
 
-def test_a_member_that_was_fenced_has_nothing_and_joins_anew(member: ConsumerMembership) -> None:
+def test_a_fenced_member_loses_its_assignment_and_rejoins(member: ConsumerMembership) -> None:
     answer(member, 0, epoch=3)
     member.on_reconciled(NAMES)
     request = member.heartbeat_request(now_ms=1)
@@ -78,7 +78,7 @@ def test_a_member_that_was_fenced_has_nothing_and_joins_anew(member: ConsumerMem
     assert member.losses == 1, "an answer to the member that was says nothing"
 
 
-def test_other_errors_are_the_callers(member: ConsumerMembership) -> None:
+def test_other_errors_are_left_to_the_caller(member: ConsumerMembership) -> None:
     request = member.heartbeat_request(now_ms=0)
     response = ConsumerGroupHeartbeatResponse(error_code=ErrorCode.GROUP_AUTHORIZATION_FAILED)
     with pytest.raises(KafkaError, match="group g"):

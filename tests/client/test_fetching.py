@@ -57,7 +57,7 @@ def test_a_session_names_only_what_has_changed() -> None:
     assert (third.session_epoch, named(third), third.forgotten_topics_data[0].partitions) == (2, [], (1,))
 
 
-def test_a_session_that_is_lost_begins_anew() -> None:
+def test_a_lost_session_is_reopened() -> None:
     session = FetchSession()
     session.request({P: FetchPosition(5, 1)}, **LIMITS)
     session.on_response(FetchResponse(session_id=7))
@@ -150,7 +150,7 @@ async def test_a_leader_sends_a_consumer_to_the_nearest_replica() -> None:
     assert [node_id for node_id, _ in brokers.asked] == [1, 2]
 
 
-async def test_a_replica_that_is_behind_is_left_for_the_leader() -> None:
+async def test_a_lagging_replica_is_abandoned_for_the_leader() -> None:
     is_sent_away = False
 
     def answer(node_id: int, _: ApiKey, message: FetchRequest) -> FetchResponse:

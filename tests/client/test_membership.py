@@ -58,7 +58,7 @@ def stable(m: Membership) -> None:
     assert m.on_sync(SyncGroupResponse(assignment=share.assignment)) is Outcome.ASSIGNED
 
 
-def test_a_new_member_takes_the_id_it_is_handed_and_joins_again() -> None:
+def test_a_new_member_rejoins_with_the_assigned_id() -> None:
     m = member()
     assert m.join_request().member_id == ""
     answer = JoinGroupResponse(error_code=ErrorCode.MEMBER_ID_REQUIRED, member_id="m-1")
@@ -66,7 +66,7 @@ def test_a_new_member_takes_the_id_it_is_handed_and_joins_again() -> None:
     assert m.join_request().member_id == "m-1"
 
 
-def test_the_leader_assigns_and_everybody_syncs() -> None:
+def test_the_leader_assigns_and_all_members_sync() -> None:
     m = member()
     joined(m)
     (share,) = m.sync_request().assignments
@@ -79,7 +79,7 @@ def test_the_leader_assigns_and_everybody_syncs() -> None:
     assert follower.assignment == [TopicPartition("t", 1)]
 
 
-def test_heartbeats_fall_due_while_there_is_a_generation_to_keep() -> None:
+def test_heartbeats_are_due_while_there_is_a_generation() -> None:
     m = member()
     assert m.heartbeat_due_ms() is None
     joined(m, now_ms=100)
@@ -88,7 +88,7 @@ def test_heartbeats_fall_due_while_there_is_a_generation_to_keep() -> None:
     assert m.heartbeat_due_ms() == 6_100
 
 
-def test_a_rebalance_makes_it_join_again_with_its_id() -> None:
+def test_a_rebalance_makes_the_member_rejoin_with_its_id() -> None:
     m = member()
     stable(m)
     answer = HeartbeatResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS)
@@ -97,7 +97,7 @@ def test_a_rebalance_makes_it_join_again_with_its_id() -> None:
     assert m.join_request().member_id == "m"
 
 
-def test_an_answer_to_an_older_generations_heartbeat_says_nothing() -> None:
+def test_a_heartbeat_response_for_an_older_generation_is_ignored() -> None:
     m = member()
     stable(m)
     m.on_heartbeat(HeartbeatResponse(error_code=ErrorCode.ILLEGAL_GENERATION), generation_id=0)
@@ -105,21 +105,21 @@ def test_an_answer_to_an_older_generations_heartbeat_says_nothing() -> None:
 
 
 @pytest.mark.parametrize("code", [ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE])
-def test_a_moved_coordinator_is_looked_for(code: ErrorCode) -> None:
+def test_a_moved_coordinator_is_rediscovered(code: ErrorCode) -> None:
     m = member()
     stable(m)
     assert m.on_heartbeat(HeartbeatResponse(error_code=code), generation_id=1) is Outcome.FIND_COORDINATOR
     assert m.state is MemberState.STABLE
 
 
-def test_a_forgotten_member_starts_anew() -> None:
+def test_an_unknown_member_starts_over() -> None:
     m = member()
     stable(m)
     m.on_heartbeat(HeartbeatResponse(error_code=ErrorCode.UNKNOWN_MEMBER_ID), generation_id=1)
     assert m.join_request().member_id == ""
 
 
-def test_a_fenced_member_is_told_so() -> None:
+def test_a_fenced_member_gets_an_error() -> None:
     m = member(group_instance_id="i")
     stable(m)
     with pytest.raises(KafkaError) as caught:
@@ -127,7 +127,7 @@ def test_a_fenced_member_is_told_so() -> None:
     assert caught.value.code is ErrorCode.FENCED_INSTANCE_ID
 
 
-def test_a_static_member_does_not_say_goodbye() -> None:
+def test_a_static_member_sends_no_leave_group() -> None:
     m = member(group_instance_id="i")
     stable(m)
     assert m.leave_request() is None
@@ -138,7 +138,7 @@ def test_a_static_member_does_not_say_goodbye() -> None:
     assert leave.member_id == "m"
 
 
-def test_a_cooperative_member_keeps_what_stays_and_joins_again_without_what_goes() -> None:
+def test_a_cooperative_member_rejoins_with_only_its_retained_partitions() -> None:
     m = member(assignors=(COOPERATIVE_STICKY,))
     m.join_request()
     both = [TopicPartition("t", 0), TopicPartition("t", 1)]
@@ -154,7 +154,7 @@ def test_a_cooperative_member_keeps_what_stays_and_joins_again_without_what_goes
     assert (m.state, m.assignment) == (MemberState.UNJOINED, both[:1])
 
 
-def test_members_are_told_what_the_leaders_assignor_says_besides() -> None:
+def test_members_receive_the_user_data_of_the_leaders_assignor() -> None:
     shares = {"m": [TopicPartition("t", 0)]}
     assignor = Assignor(
         "own", lambda subscriptions, _: shares, user_data=lambda owned, _: b"mine", assigned_user_data=str.encode

@@ -45,7 +45,7 @@ def test_names_may_have_commas() -> None:
         ([SERVER_FIRST, b"v=?"], "does not know the password"),
     ],
 )
-def test_a_broker_that_does_not_keep_to_scram_is_refused(answers: list[bytes], message: str) -> None:
+def test_a_broker_that_violates_scram_is_rejected(answers: list[bytes], message: str) -> None:
     exchange = scram()
     next(exchange)
     for answer in answers[:-1]:
@@ -55,7 +55,7 @@ def test_a_broker_that_does_not_keep_to_scram_is_refused(answers: list[bytes], m
     assert caught.value.code is ErrorCode.SASL_AUTHENTICATION_FAILED
 
 
-def test_a_refused_token_is_acknowledged_first() -> None:
+def test_a_rejected_token_is_acknowledged_first() -> None:
     exchange = sasl.oauthbearer("abc", {"logicalCluster": "lkc-1"})
     assert next(exchange) == b"n,,\x01auth=Bearer abc\x01logicalCluster=lkc-1\x01\x01"
     assert exchange.send(b'{"status":"invalid_token"}') == b"\x01"

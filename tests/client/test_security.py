@@ -46,7 +46,7 @@ def test_names_of_java_clients_and_of_librdkafka_mean_the_same() -> None:
         ({"sasl_mechanisms": "PLAIN"}, "no argument 'sasl_mechanisms': did you mean 'sasl_mechanism'"),
     ],
 )
-def test_what_does_not_fit_is_named_at_once(settings: Any, message: str) -> None:
+def test_inconsistent_settings_are_reported_immediately(settings: Any, message: str) -> None:
     with pytest.raises((ValueError, TypeError, FileNotFoundError), match=message):
         Admin("localhost:9092", **settings)
 
@@ -59,7 +59,7 @@ def test_what_does_not_fit_is_named_at_once(settings: Any, message: str) -> None
         ({"sasl.jaas.config": "username=ann"}, "must have the form"),
     ],
 )
-def test_a_value_that_cannot_be_used_is_named(settings: dict[str, str], message: str) -> None:
+def test_an_unusable_value_is_reported(settings: dict[str, str], message: str) -> None:
     with pytest.raises(ValueError, match=message):
         Producer({"bootstrap.servers": "localhost:9092", "security.protocol": "SSL", **settings})
 

@@ -47,7 +47,7 @@ def test_records_below_the_position_are_skipped() -> None:
     assert subscription.partitions[P].fetch_offset == 7
 
 
-def test_an_answer_to_a_position_that_was_left_is_dropped() -> None:
+def test_a_response_for_an_outdated_position_is_dropped() -> None:
     subscription = reading(0)
     subscription.seek(P, 9)
     fetched(subscription, 0, batch(0, 5))
@@ -72,7 +72,7 @@ def test_out_of_range_resets_or_raises() -> None:
     assert subscription.on_fetch_error(P, ErrorCode.NOT_LEADER_OR_FOLLOWER, OffsetReset.EARLIEST)
 
 
-def test_a_paused_partition_is_neither_fetched_nor_handed_out() -> None:
+def test_a_paused_partition_is_neither_fetched_nor_delivered() -> None:
     subscription = reading(0)
     fetched(subscription, 0, batch(0, 2))
     subscription.partitions[P].paused = True
@@ -81,7 +81,7 @@ def test_a_paused_partition_is_neither_fetched_nor_handed_out() -> None:
     assert offsets(subscription) == [0, 1]
 
 
-def test_damage_is_told_behind_what_comes_before_it_until_the_position_is_left() -> None:
+def test_corruption_is_raised_after_the_preceding_records_until_a_seek() -> None:
     subscription = reading(0)
     damaged = bytearray(batch(2, 2))
     damaged[-1] ^= 1
@@ -94,7 +94,7 @@ def test_damage_is_told_behind_what_comes_before_it_until_the_position_is_left()
     assert subscription.fetchable() == [P]
 
 
-def test_an_aborted_transaction_goes_back_to_what_was_committed() -> None:
+def test_an_aborted_transaction_rewinds_to_the_committed_offsets() -> None:
     subscription = reading(3)
     fetched(subscription, 3, batch(3, 5))
     subscription.take(records_max=2)
@@ -104,7 +104,7 @@ def test_an_aborted_transaction_goes_back_to_what_was_committed() -> None:
     assert subscription.partitions[P].position == 5
 
 
-def test_partitions_have_their_turn() -> None:
+def test_partitions_are_served_round_robin() -> None:
     other = TopicPartition("t", 1)
     subscription = Subscription()
     subscription.assign([P, other])

@@ -22,7 +22,7 @@ def answer(api: ApiKey, version: int, correlation_id: int, message: object, *, t
 
 
 @given(st.lists(st.integers(0, 4), min_size=1, max_size=5), st.integers(1, 13))
-def test_answers_come_out_the_same_however_the_stream_is_cut(versions: list[int], piece: int) -> None:
+def test_responses_do_not_depend_on_chunk_boundaries(versions: list[int], piece: int) -> None:
     wire = Wire(client_id="c")
     stream = b""
     for version in versions:
@@ -34,7 +34,7 @@ def test_answers_come_out_the_same_however_the_stream_is_cut(versions: list[int]
     assert all(r.error_code is ErrorCode.UNKNOWN_MEMBER_ID for _, r in got)
 
 
-def test_an_old_broker_answers_api_versions_in_version_0() -> None:
+def test_an_old_broker_responds_to_api_versions_in_version_0() -> None:
     wire = Wire(client_id="c")
     wire.request(ApiKey.API_VERSIONS, 4, ApiVersionsRequest())
     refusal = ApiVersionsResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
@@ -42,7 +42,7 @@ def test_an_old_broker_answers_api_versions_in_version_0() -> None:
     assert response.error_code is ErrorCode.UNSUPPORTED_VERSION
 
 
-def test_an_answer_that_nothing_asked_for_ends_the_connection() -> None:
+def test_an_unsolicited_response_closes_the_connection() -> None:
     wire = Wire(client_id="c")
     with pytest.raises(WireError, match="matches no request"):
         wire.receive(answer(ApiKey.HEARTBEAT, 0, 7, HeartbeatResponse(), tagged=False))

@@ -19,7 +19,7 @@ from ottla.errors import AuthorizationError, ErrorCode, FencedError, KafkaError,
         (ErrorCode.NOT_CONTROLLER, KafkaError),
     ],
 )
-def test_a_code_says_what_kind_of_error_it_is(code: ErrorCode, kind: type[KafkaError]) -> None:
+def test_a_code_determines_the_error_class(code: ErrorCode, kind: type[KafkaError]) -> None:
     error = KafkaError(code, "because")
     assert type(error) is kind
     assert (error.code, str(error), str(KafkaError(code))) == (code, "because", code.name)
@@ -28,6 +28,6 @@ def test_a_code_says_what_kind_of_error_it_is(code: ErrorCode, kind: type[KafkaE
 @pytest.mark.parametrize(
     "error", [KafkaError(ErrorCode.PRODUCER_FENCED), ConnectionLost("gone"), NotKafka("a web server")]
 )
-def test_errors_reach_other_processes_as_they_are(error: KafkaError) -> None:
+def test_errors_reach_other_processes_unchanged(error: KafkaError) -> None:
     copy = pickle.loads(pickle.dumps(error))
     assert (type(copy), copy.code, str(copy)) == (type(error), error.code, str(error))

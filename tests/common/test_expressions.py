@@ -12,12 +12,12 @@ from ottla._common.expressions import InvalidExpression, compiled
 RE2J = Path(__file__).parents[1] / "golden" / "expressions" / "re2j-1.8.json"
 
 
-def test_time_is_linear() -> None:
+def test_matching_time_is_linear() -> None:
     """A backtracking engine would take exponential time."""
     assert compiled(["(a|aa)+(a|aa)+(a|aa)+b"]).matching("a" * 100_000) == []
 
 
-def test_each_means_what_it_means_to_kafka() -> None:
+def test_expressions_match_as_in_kafka() -> None:
     table = json.loads(RE2J.read_text())
 
     def matches(expression: str) -> list[str] | None:
@@ -30,10 +30,10 @@ def test_each_means_what_it_means_to_kafka() -> None:
     assert {expression: matches(expression) for expression in table["matches"]} == table["matches"]
 
 
-def test_several_are_looked_for_together() -> None:
+def test_several_expressions_are_matched_together() -> None:
     assert compiled(["a.*", "b", ".*b"]).matching("ab") == [0, 2]
 
 
-def test_what_takes_too_much_memory_is_refused() -> None:
+def test_an_expression_that_needs_too_much_memory_is_rejected() -> None:
     with pytest.raises(InvalidExpression, match="too large"):
         compiled([r"((\pL{1000}){1000}){1000}"])

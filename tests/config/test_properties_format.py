@@ -26,7 +26,7 @@ def test_parse(text: str, expected: dict[str, str]) -> None:
     assert parse_properties(text) == expected
 
 
-def test_a_broken_escape_is_refused() -> None:
+def test_a_broken_escape_is_rejected() -> None:
     with pytest.raises(InvalidProperties):
         parse_properties("a=\\u12")
 
@@ -35,5 +35,5 @@ TEXT = st.text(st.characters(codec="utf-8", exclude_characters="\f\v\x1c\x1d\x1e
 
 
 @given(st.dictionaries(TEXT.filter(bool), TEXT))
-def test_what_is_formatted_is_parsed_alike(values: dict[str, str]) -> None:
+def test_formatted_properties_round_trip(values: dict[str, str]) -> None:
     assert parse_properties(format_properties(values)) == values

@@ -55,6 +55,6 @@ def test_each_provider_fills_values_in(tmp_path: Path) -> None:
         (["config.providers=vault", "config.providers.vault.class=com.example.Vault"], "com.example.Vault"),
     ],
 )
-def test_what_cannot_be_filled_in_is_refused(settings: list[str], complaint: str) -> None:
+def test_unresolvable_placeholders_are_rejected(settings: list[str], complaint: str) -> None:
     with pytest.raises(InvalidSetting, match=complaint):
         load(*settings)

@@ -108,7 +108,7 @@ def test_allowed_paths_must_not_overlap_the_plugin_path(paths: str, plugin_path:
         Worker({"ottla.allowed.paths": paths, "plugin.path": plugin_path}).access()
 
 
-def test_only_what_a_plugin_defines_can_be_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_names_that_a_plugin_defines_can_be_referenced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "access_plugin.py").write_text("import json\nfrom json import loads\ndef own(record): return record\n")
     (tmp_path / "this").mkdir()
     monkeypatch.syspath_prepend(tmp_path)

@@ -21,19 +21,19 @@ def test_each_task_has_one_worker_and_none_has_two_more_than_another(workers: se
     assert max(loads.values(), default=0) - min((loads[worker] for worker in workers), default=0) <= 1
 
 
-def test_workers_reckon_alike_and_together_have_all() -> None:
+def test_workers_compute_the_same_complete_assignment() -> None:
     workers = ["a:1", "b:1", "c:1"]
     parts = [assignment_of(worker, workers, ["x", "y"], TASKS) for worker in workers]
     assert sorted(task for part in parts for task in part.tasks) == sorted(TASKS)
     assert sorted(name for part in parts for name in part.connectors) == ["x", "y"]
 
 
-def test_most_stay_where_they_are() -> None:
+def test_most_tasks_stay_on_their_worker() -> None:
     before, after = share(TASKS, ["a", "b", "c"]), share(TASKS, ["a", "b"])
     stayed = sum(after[task] == worker for task, worker in before.items() if worker != "c")
     assert stayed >= 14  # of 20
 
 
-def test_members_come_back_as_they_were_sent() -> None:
+def test_members_round_trip() -> None:
     members = Members("a:1", {"a:1": "http://a:1"})
     assert decode_members(members.encode()) == members

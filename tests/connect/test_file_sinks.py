@@ -31,7 +31,7 @@ def written(directory: Path, records: list[api.SinkRecord], **settings: Any) -> 
 
 
 @pytest.mark.parametrize("suffix", ["avro", "parquet"])
-def test_columns_grow_and_a_changed_type_begins_a_file(tmp_path: Path, suffix: str) -> None:
+def test_columns_grow_and_a_changed_type_starts_a_new_file(tmp_path: Path, suffix: str) -> None:
     values = [{"a": 1, "b": None}, {"a": 2**70}, {"b": {"c": [1, 2.5]}}, None, {"a": [1, "x"]}, {"a": "one"}, "text"]
     files, refused = written(tmp_path, records_of(values), format=suffix)
     assert rows_of(files) == [{"a": 1, "b": None}, {"a": None, "b": {"c": [1, 2.5]}}, {"a": "one"}, {"value": "text"}]

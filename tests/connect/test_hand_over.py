@@ -50,7 +50,7 @@ class LateStorage(StandaloneStorage):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_tasks_move_while_connectors_are_made(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tasks_move_while_connectors_are_created(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chance, running = random.Random(seed), set()
 
     async def run_once(run: TaskRun) -> None:

@@ -38,7 +38,7 @@ def test_a_log_that_appears_later_is_read_whole(tmp_path: Path) -> None:
         assert lines(source, 1) == ["new"]
 
 
-def test_a_log_is_cut_off_and_outgrows_the_position(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_log_is_truncated_and_outgrows_the_position(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ottla.connect.connectors.log_files.GRACE_S", 0)
     (log := tmp_path / "a.log").write_text("1\n")
     with follow(log, on_data_loss="fail") as source:

@@ -53,7 +53,7 @@ def test_error_logs(name: str, line: str, wanted: dict[str, object]) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name, found in FORMATS.items() if found.schema is not None])
-def test_what_is_no_such_line_is_kept_whole_and_fits_the_schema(name: str) -> None:
+def test_an_unparsable_line_is_kept_whole_and_fits_the_schema(name: str) -> None:
     schema = FORMATS[name].schema
     assert schema is not None
     for line in ("", "rubbish", COMBINED, '[99/Foo/0000:99:99:99 +0000] "'):
@@ -69,7 +69,7 @@ def seen(path: str, *, inode: int, size: int, modified: int, head: int = 1) -> F
 STOPPED = Place(position=50, inode=7, head=1, head_bytes=50)
 
 
-def test_reading_goes_on_in_the_renamed_file_and_in_all_that_came_after_it() -> None:
+def test_reading_continues_in_the_renamed_file_and_all_later_files() -> None:
     files = [
         seen("log", inode=9, size=10, modified=4, head=3),
         seen("log.1", inode=8, size=99, modified=3, head=2),
@@ -79,12 +79,12 @@ def test_reading_goes_on_in_the_renamed_file_and_in_all_that_came_after_it() -> 
     assert plan(STOPPED, files) == Plan((("log.2", 50), ("log.1", 0), ("log", 0)))
 
 
-def test_a_log_that_was_copied_and_cut_off_is_found_in_its_copy() -> None:
+def test_a_log_that_was_copied_and_truncated_is_found_in_its_copy() -> None:
     files = [seen("log", inode=7, size=10, modified=4, head=3), seen("log.1", inode=8, size=60, modified=3)]
     assert plan(STOPPED, files) == Plan((("log.1", 50), ("log", 0)))
 
 
-def test_a_loss_is_told() -> None:
+def test_data_loss_is_reported() -> None:
     assert plan(STOPPED, [seen("log", inode=7, size=10, modified=4, head=3)]) == Plan((("log", 0),), is_lost=True)
     assert plan(STOPPED, [seen("log", inode=7, size=60, modified=4)]) == Plan((("log", 50),))
 
@@ -110,7 +110,7 @@ def test_syslog_in_both_forms() -> None:
         encoder(SCHEMA)(found)
 
 
-def test_frames_by_length_and_by_line_come_in_any_pieces() -> None:
+def test_length_and_line_framing_accept_any_chunking() -> None:
     for stream, wanted in ((b"5 hello3 a\nb", [b"hello", b"a\nb"]), (b"<1>one\n<1>two\r\n", [b"<1>one", b"<1>two"])):
         frames = Frames()
         assert [m for i in range(len(stream)) for m in frames.feed(stream[i : i + 1])] == wanted

@@ -24,7 +24,7 @@ def rows(*ids: int) -> list[dict[str, Any]]:
     return [{"id": id_, "name": "old"} for id_ in ids]
 
 
-def test_a_chunk_waits_for_the_log_and_loses_what_that_told() -> None:
+def test_a_chunk_waits_for_the_binlog_and_drops_rows_that_changed_in_it() -> None:
     snapshot = Snapshot([B, A])
     chunk = snapshot.next_chunk()
     assert chunk is not None
@@ -40,7 +40,7 @@ def test_a_chunk_waits_for_the_log_and_loses_what_that_told() -> None:
     assert following.after == (3,)
 
 
-def test_a_row_that_the_log_told_of_before_its_chunk_stays_out() -> None:
+def test_a_row_seen_in_the_binlog_before_its_chunk_is_excluded() -> None:
     """Servers write their log before others see the change."""
     snapshot = Snapshot([A])
     snapshot.on_change(A, [(7,)])
@@ -49,7 +49,7 @@ def test_a_row_that_the_log_told_of_before_its_chunk_stays_out() -> None:
     assert snapshot.is_done
 
 
-def test_it_goes_on_where_it_was() -> None:
+def test_a_snapshot_resumes_from_its_progress() -> None:
     snapshot = Snapshot([A, B], Progress(B, (5,)))
     chunk = snapshot.next_chunk()
     assert chunk is not None
@@ -59,11 +59,11 @@ def test_it_goes_on_where_it_was() -> None:
     assert snapshot.next_chunk() == chunk
 
 
-def test_later_log_files_come_later() -> None:
+def test_later_log_files_sort_later() -> None:
     assert Position.of("bin.000010", 4) > Position.of("bin.000009", 900)
 
 
-def test_a_row_that_gets_another_key_is_deleted_and_made() -> None:
+def test_a_key_change_becomes_a_delete_and_a_create() -> None:
     change = Change(TABLE, "u", {"id": 1, "name": "x"}, {"id": 2, "name": "x"}, {})
     records = records_of(change, now_ms=5, offset={"pos": 1}, tombstones=True)
     told = [(r.key, None if r.value is None else r.value["op"], [h.key for h in r.headers]) for r in records]
@@ -85,7 +85,7 @@ def test_a_row_that_gets_another_key_is_deleted_and_made() -> None:
         ("bit", "bit(12)", b"\x05\x01", b"\x01\x05"),
     ],
 )
-def test_values_are_debeziums(kind: str, whole: str, value: Any, expected: Any) -> None:
+def test_values_match_debezium(kind: str, whole: str, value: Any, expected: Any) -> None:
     convert = Column("c", kind, whole, True).convert
     assert convert is not None
     assert convert(value) == expected

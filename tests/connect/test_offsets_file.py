@@ -21,13 +21,13 @@ ENTRIES = [
 ]
 
 
-def test_as_java_writes_it() -> None:
+def test_the_format_matches_java() -> None:
     assert read_offsets(BY_JAVA) == ENTRIES
     assert write_offsets(ENTRIES) == BY_JAVA
     assert read_offsets(write_offsets([])) == []
 
 
-def test_a_damaged_file_is_told() -> None:
+def test_a_corrupt_file_is_reported() -> None:
     for data in (b"[]", *(BY_JAVA[:length] for length in range(1, len(BY_JAVA) - 1, 7))):
         with pytest.raises(MalformedOffsetsFile):
             read_offsets(data)

@@ -37,12 +37,12 @@ def test_without_keys_each_record_is_a_document() -> None:
 @pytest.mark.parametrize(
     ("key", "value"), [(None, {}), ("k" * 513, {}), ("k", [1]), ("k", "text"), ("k", {"n": "\ud800"})]
 )
-def test_what_makes_no_document_is_an_error(key: Any, value: Any) -> None:
+def test_a_record_that_is_not_a_document_is_an_error(key: Any, value: Any) -> None:
     with pytest.raises(DataError):
         action(record(key, value), "t", by_key=True, method="insert")
 
 
-def test_what_is_refused_what_is_old_and_what_may_be_sent_again() -> None:
+def test_bulk_results_are_classified_as_rejected_stale_or_retriable() -> None:
     statuses = [201, 409, 404, 429, 400]
     sent = [action(record(str(n), None if n == 2 else {}), "t", by_key=True, method="insert") for n in range(5)]
     actions = [one for one in sent if one is not None]

@@ -25,7 +25,7 @@ def literal(text: str | None) -> str:
 @given(
     row=st.dictionaries(TEXT, st.none() | TEXT, min_size=1, max_size=4), new=st.none() | TEXT, cut=st.integers(0, 99)
 )
-def test_any_row_comes_back(row: dict[str, str | None], new: str | None, cut: int) -> None:
+def test_any_row_round_trips(row: dict[str, str | None], new: str | None, cut: int) -> None:
     names, first = ",".join(f'"{name}"' for name in row), next(iter(row))
     where = " and ".join(f'"{name}" {"IS" if value is None else "="} {literal(value)}' for name, value in row.items())
     for sql, expected in {

@@ -83,7 +83,7 @@ def registry(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("converter_type", [AvroConverter, JsonSchemaConverter, ProtobufConverter])
-def test_values_come_back_as_they_were(converter_type: type[SchemaConverter], registry: list[dict[str, Any]]) -> None:
+def test_values_round_trip(converter_type: type[SchemaConverter], registry: list[dict[str, Any]]) -> None:
     converter = converter_type(CONFIG)
     data = converter.to_bytes("people", PERSON, ANN)
     assert data is not None
@@ -108,7 +108,7 @@ def test_avro_keeps_logical_types_and_names() -> None:
     assert (found.name, found.field_schemas["price"].parameters) == ("shop.Order", {"scale": "2"})
 
 
-def test_what_does_not_fit_is_a_data_error() -> None:
+def test_a_schema_mismatch_is_a_data_error() -> None:
     for converter_type in (AvroConverter, JsonSchemaConverter, ProtobufConverter):
         converter = converter_type(CONFIG)
         with pytest.raises(DataError):

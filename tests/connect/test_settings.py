@@ -27,7 +27,7 @@ class MailConfig:
             raise ConfigError("security", "security must be tls where there is a password")
 
 
-def test_keys_are_texts_with_dots_and_become_typed_values() -> None:
+def test_dotted_string_keys_become_typed_values() -> None:
     texts = {"host": " a ", "smtp.password": "x ", "max.per.minute": "5", "security": "tls", "to": "a@b, c@d", "z": "?"}
     config = read_config(MailConfig, texts)
     assert (config.host, config.max_per_minute, config.to, config.dry) == ("a", 5, ("a@b", "c@d"), False)
@@ -35,7 +35,7 @@ def test_keys_are_texts_with_dots_and_become_typed_values() -> None:
     assert config.password.reveal() == "x "
 
 
-def test_all_errors_are_told_at_once_and_name_their_keys() -> None:
+def test_all_errors_are_reported_together_and_name_their_keys() -> None:
     with pytest.raises(InvalidConfig) as raised:
         read_config(MailConfig, {"max.per.minute": "0", "security": "ssl", "dry": "yes"})
     assert [error.name for error in raised.value.errors] == ["host", "max.per.minute", "security", "dry"]
@@ -43,7 +43,7 @@ def test_all_errors_are_told_at_once_and_name_their_keys() -> None:
         read_config(MailConfig, {"host": "a", "smtp.password": "x"})
 
 
-def test_a_secret_shows_itself_to_drivers_only() -> None:
+def test_a_secret_is_revealed_only_to_drivers() -> None:
     secret = Secret("open sesame")
     shown = [str(secret), repr(secret), f"{secret}", f"{secret!r}", "%s" % secret]  # noqa: UP031
     assert set(shown) == {"[hidden]"}
@@ -51,7 +51,7 @@ def test_a_secret_shows_itself_to_drivers_only() -> None:
     assert type(secret.reveal()) is str
 
 
-def test_a_form_can_be_drawn_from_the_keys() -> None:
+def test_a_form_can_be_generated_from_the_keys() -> None:
     keys = {key.name: key for key in keys_of(MailConfig)}
     assert keys["host"].required
     kinds: dict[str, Literal["LIST", "PASSWORD", "LONG"]] = {

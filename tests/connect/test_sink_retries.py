@@ -17,7 +17,7 @@ from ottla.connect.runtime.sink import Context
 from tests.kit.sinks import PARTITION, records_of
 
 
-def test_http_resumes_at_the_failed_batch_and_finds_the_refused_record() -> None:
+def test_http_resumes_at_the_failed_batch_and_finds_the_rejected_record() -> None:
     taken, busy = [], [[4, 5]]
 
     def answer(request: httpx.Request) -> httpx.Response:

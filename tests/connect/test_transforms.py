@@ -82,7 +82,7 @@ def recorded() -> dict[str, list[Any]]:
 
 
 @pytest.mark.parametrize("cases", [pytest.param(cases, id=name) for name, cases in recorded().items()])
-def test_as_kafka_does(cases: list[tuple[dict[str, Any], dict[str, Any]]]) -> None:
+def test_transforms_match_kafka(cases: list[tuple[dict[str, Any], dict[str, Any]]]) -> None:
     for case, expected in cases:
         if "error" in expected:
             with pytest.raises((ValueError, ConnectError)):
@@ -99,7 +99,7 @@ def order(price: int, amount: int) -> SourceRecord:
     return SourceRecord(topic="orders", value={"price": price, "amount": amount, "note": None}, value_schema=ORDER)
 
 
-def test_sql_makes_the_value_of_a_row_and_drops_what_has_none() -> None:
+def test_sql_builds_the_value_from_a_row_and_drops_records_without_one() -> None:
     sql = "SELECT price, price * amount AS total FROM record WHERE amount > 0"
     chain = Transforms({"transforms": "t", "transforms.t.type": "ottla.SqlTransform", "transforms.t.sql": sql})
     made = chain.apply(order(5, 3))

@@ -24,7 +24,7 @@ SINK = {"name": "n", "connector.class": "HttpSink", "topics": "t", "url": "http:
 
 
 @pytest.mark.parametrize("written", ["flush.sise", "flsuh.size", "flush_size", "flushSize", "flush.sizes", "lush.size"])
-def test_a_typo_is_named_and_another_setting_is_not(written: str) -> None:
+def test_a_typo_is_reported_and_an_unrelated_setting_is_not(written: str) -> None:
     found = typos({written: "", "table.exclude.list": ""}, ["flush.size", "table.include.list"])
     assert found == [(written, f"there is no setting {written}: did you mean flush.size?")]
 
@@ -72,7 +72,7 @@ def test_secrets_stay_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "swordfish" not in f"{answer} {masked(config)} {scrubbed('it was swordfish.', ['swordfish'])}"
 
 
-def test_missing_certificates_are_named(tmp_path: Path) -> None:
+def test_missing_certificates_are_reported(tmp_path: Path) -> None:
     answer = validate(find("HttpSink"), SINK | {"ssl.ca": str(tmp_path / "missing.pem")}, {})
     assert [name for name, _ in errors_of(answer)] == ["ssl.ca"]
 
@@ -84,7 +84,7 @@ def test_the_override_policy_holds() -> None:
 
 
 @pytest.mark.parametrize("name", ["rest.extension.classes", "exactly.once.source.support"])
-def test_a_worker_refuses_a_promise_that_it_cannot_keep(name: str) -> None:
+def test_a_worker_rejects_a_guarantee_that_it_cannot_provide(name: str) -> None:
     with pytest.raises(InvalidConfig, match=name):
         Worker({name: "enabled"})
 

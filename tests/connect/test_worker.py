@@ -25,7 +25,7 @@ def replayed(*records: StorageRecord) -> Configs:
     return configs
 
 
-def test_tasks_count_from_their_commit_on() -> None:
+def test_task_configs_apply_once_committed() -> None:
     made, two = connector_records("a-1", {"k": "v"}), task_records("a-1", [{"n": "0"}, {"n": "1"}])
     assert replayed(*made, *two[:-1]).tasks == {}
     assert replayed(*made, *two).tasks == {"a-1": [{"n": "0"}, {"n": "1"}]}
@@ -58,7 +58,7 @@ def test_states_and_deletions() -> None:
     assert (gone.connectors, gone.target("n")) == ({}, TargetState.STARTED)
 
 
-def test_what_cannot_be_read_is_passed_over() -> None:
+def test_unreadable_records_are_skipped() -> None:
     configs = replayed(
         StorageRecord(b"\xff", b"{}"), StorageRecord(b"connector-n", b"{"), StorageRecord(b"task-n-x", b"{}")
     )
@@ -79,7 +79,7 @@ def test_statuses_and_topics() -> None:
     assert statuses.tasks_of("a-1") == []
 
 
-def test_pauses_grow_up_to_a_limit_and_begin_anew_with_who_is_healthy() -> None:
+def test_restart_delays_grow_to_a_limit_and_reset_after_a_healthy_period() -> None:
     restarts = Restarts(restarts_max=3, delay_ms=1_000, delay_ms_max=3_000)
     assert [restarts.on_failure(0) for _ in range(4)] == [1_000, 2_000, 3_000, None]
     restarts.on_healthy(0)

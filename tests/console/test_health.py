@@ -74,7 +74,7 @@ def test_why_a_group_lags(committed: Callable[[int], int], severity: str, why: s
     assert (finding.severity, why in finding.why) == (severity, True), finding
 
 
-def test_rebalances_are_observed_where_the_broker_tells_none() -> None:
+def test_rebalances_are_observed_if_the_broker_reports_none() -> None:
     finding = watched(lambda s: 1000 + s * 10, member_id=lambda s: f"m{s // 20}")
     assert finding.what == "Group g keeps rebalancing: 3 changes in 40 s"
     assert "20 s ago app at h left or was removed." in finding.why

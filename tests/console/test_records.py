@@ -42,7 +42,7 @@ def test_filters(matching: str, other: str) -> None:
     assert not parse_filter(other)(RECORD)
 
 
-def test_a_time_means_the_same_on_every_machine() -> None:
+def test_a_time_means_the_same_on_every_host() -> None:
     assert parse_time("1970-01-01T01:00", 0) == parse_time("1970-01-01T02:00+01:00", 0) == 3_600_000
     assert parse_time("-2m", 200_000) == 80_000
     assert parse_time("1969-12-31T23:59:59.999", 0) == 0, "-1 would mean latest"
@@ -57,7 +57,7 @@ def test_no_record_becomes_markup(data: bytes) -> None:
     assert "<" not in re.sub(r'<(span|i) class="[a-z-]+">[^<]*</\1>', "", line(data) + block(data))
 
 
-def test_a_transaction_marker_is_no_unread_record() -> None:
+def test_a_transaction_marker_does_not_count_as_an_unread_record() -> None:
     batch = build_batch([(None, b"v", 1234, ())])
     marker = batch[:22] + b"\x30" + batch[23:]
     assert first_timestamp_ms(marker) is None

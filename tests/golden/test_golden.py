@@ -42,7 +42,7 @@ def prepared(lab: Lab) -> Lab:
 
 
 @pytest.mark.parametrize("key", PROBES)
-def test_answers_as_kafka_does(lab: Lab, key: str) -> None:
+def test_responses_match_kafka(lab: Lab, key: str) -> None:
     probe = PROBES[key]
     try:
         answer = as_stored(probe.run(lab))
@@ -56,6 +56,6 @@ def test_answers_as_kafka_does(lab: Lab, key: str) -> None:
         assert not gone, f"no longer different: {gone}"
 
 
-def test_every_recorded_answer_has_its_probe() -> None:
+def test_every_recorded_response_has_a_probe() -> None:
     recorded = {f"{area}/{name}" for area in {probe.area for probe in PROBES.values()} for name in load(area)}
     assert recorded == set(PROBES)

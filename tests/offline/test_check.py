@@ -45,7 +45,7 @@ def test_an_intact_partition_has_no_findings(partition: Path) -> None:
     assert (summary.segments, summary.batches, summary.records) == (1, 3, 6)
 
 
-def test_a_missing_segment_is_damage_unless_the_cleaner_took_the_offsets(partition: Path) -> None:
+def test_a_missing_segment_is_corruption_unless_the_cleaner_removed_the_offsets(partition: Path) -> None:
     behind = partition / "00000000000000000008.log"
     behind.write_bytes(batch(8))
     (found,) = (f for f in findings(partition.parent) if f.severity is Severity.DAMAGE)
@@ -64,14 +64,14 @@ def test_a_torn_tail_is_normal_after_a_crash(partition: Path) -> None:
     assert "torn tail" in found.message
 
 
-def test_after_a_clean_stop_a_bad_tail_is_damage(partition: Path) -> None:
+def test_after_a_clean_stop_a_bad_tail_is_corruption(partition: Path) -> None:
     log = partition / LOG
     log.write_bytes(log.read_bytes()[:-5])
     (partition.parent / ".kafka_cleanshutdown").touch()
     assert any(f.severity is Severity.DAMAGE and f.path == log for f in findings(partition))
 
 
-def test_a_flipped_bit_in_the_middle_is_damage_with_its_place(partition: Path) -> None:
+def test_a_flipped_bit_in_the_middle_is_reported_with_its_position(partition: Path) -> None:
     log = partition / LOG
     data = bytearray(log.read_bytes())
     second = len(batch(0))
@@ -86,7 +86,7 @@ def test_a_flipped_bit_in_the_middle_is_damage_with_its_place(partition: Path) -
     assert [b.batch.base_offset for b in walk(log) if isinstance(b, BatchAt)] == [0, 4]
 
 
-def test_an_offset_that_is_out_of_line_is_named_where_it_stands(partition: Path) -> None:
+def test_an_out_of_order_offset_is_reported_with_its_position(partition: Path) -> None:
     log = partition / LOG
     batches = [batch(0), batch(2), batch(4)]
     second, third = len(batches[0]), len(batches[0]) + len(batches[1])
@@ -103,13 +103,13 @@ def test_an_offset_that_is_out_of_line_is_named_where_it_stands(partition: Path)
         assert [(f.position, f.message) for f in damage] == [(position, text)]
 
 
-def test_a_missing_segment_start_and_an_overlap_are_damage(partition: Path) -> None:
+def test_a_missing_segment_start_and_an_overlap_are_corruption(partition: Path) -> None:
     (partition / "00000000000000000004.log").write_bytes(batch(4))
     damage = [f for f in findings(partition) if f.severity is Severity.DAMAGE]
     assert any("reaches to 5" in f.message for f in damage)
 
 
-def test_a_cut_tail_of_an_inactive_segment_is_damage(partition: Path) -> None:
+def test_a_truncated_tail_of_an_inactive_segment_is_corruption(partition: Path) -> None:
     log = partition / LOG
     log.write_bytes(log.read_bytes()[:-3])
     (partition / "00000000000000000006.log").write_bytes(batch(6))
@@ -135,7 +135,7 @@ def test_a_cut_tail_of_an_inactive_segment_is_damage(partition: Path) -> None:
         (".txnindex", struct.pack(">hqqqq", 0, 7, 4, 5, 9), "row 0 (4 to 5)"),
     ],
 )
-def test_an_index_that_lies_is_a_warning(partition: Path, suffix: str, content: bytes, word: str) -> None:
+def test_an_incorrect_index_is_a_warning(partition: Path, suffix: str, content: bytes, word: str) -> None:
     (partition / LOG).with_suffix(suffix).write_bytes(content)
     found = findings(partition)
     assert found
@@ -209,7 +209,7 @@ def test_a_transaction_index_is_compared_with_the_markers(aborted: Path) -> None
 
 
 @pytest.mark.parametrize("is_clean", [False, True])
-def test_an_aborted_transaction_without_its_row_is_damage_unless_the_next_start_adds_it(
+def test_an_aborted_transaction_without_its_row_is_corruption_unless_the_next_start_adds_it(
     aborted: Path, is_clean: bool
 ) -> None:
     if is_clean:
@@ -227,7 +227,7 @@ def old_message(offset: int, value: bytes, *, magic: int = 1) -> bytes:
     return struct.pack(">qiI", offset, len(body) + 4, zlib.crc32(body)) + body
 
 
-def test_old_messages_are_read_and_named(tmp_path: Path) -> None:
+def test_legacy_messages_are_read_and_reported(tmp_path: Path) -> None:
     directory = tmp_path / "clicks-0"
     directory.mkdir()
     log = directory / LOG
@@ -250,7 +250,7 @@ def test_old_messages_are_read_and_named(tmp_path: Path) -> None:
     assert "torn tail" in next(iter(check_partition(directory, Summary()))).message
 
 
-def test_a_format_to_come_is_no_torn_tail(partition: Path) -> None:
+def test_a_future_format_is_not_a_torn_tail(partition: Path) -> None:
     log = partition / LOG
     size = log.stat().st_size
     log.write_bytes(log.read_bytes() + struct.pack(">qiib", 6, 60, 0, 3) + b"\x07" * 55)

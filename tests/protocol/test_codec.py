@@ -36,7 +36,7 @@ def test_a_none_becomes_zero_where_the_version_has_no_null() -> None:
     assert new.protocol_name is None
 
 
-def test_an_array_that_claims_more_than_the_frame_holds_takes_no_memory() -> None:
+def test_an_array_longer_than_its_frame_allocates_no_memory() -> None:
     bodies = [
         (ApiKey.METADATA, 1, struct.pack(">i", HUGE)),
         (ApiKey.METADATA, 9, b"\xff\xff\xff\xff\x07\0\0"),
@@ -65,7 +65,7 @@ def test_a_negative_length_is_a_null_as_in_kafka() -> None:
     assert decode_request(ApiKey.METADATA, 1, struct.pack(">i", -5)).topics is None
 
 
-def test_a_null_where_none_may_be_is_malformed() -> None:
+def test_a_null_in_a_non_nullable_field_is_malformed() -> None:
     with pytest.raises(MalformedMessage, match="topics is null"):
         decode_request(ApiKey.CREATE_TOPICS, 4, struct.pack(">i", -1) + bytes(9))
 
@@ -89,7 +89,7 @@ def test_unknown_tagged_fields_are_skipped() -> None:
 
 
 @pytest.mark.parametrize(("api", "version"), [(ApiKey.PRODUCE, 2), (ApiKey.FETCH, 3), (ApiKey.FETCH, 19)])
-def test_versions_that_do_not_exist_are_refused(api: ApiKey, version: int) -> None:
+def test_versions_that_do_not_exist_are_rejected(api: ApiKey, version: int) -> None:
     with pytest.raises(UnsupportedVersion):
         decode_request(api, version, b"")
 

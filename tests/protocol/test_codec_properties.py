@@ -30,7 +30,7 @@ SEEDS = st.integers(0, 2**32 - 1)
 
 @given(seed=SEEDS)
 @settings(max_examples=3, deadline=None)
-def test_what_is_encoded_is_decoded_alike_here_and_by_kio(seed: int) -> None:
+def test_encoded_messages_decode_identically_here_and_in_kio(seed: int) -> None:
     rng = Random(seed)
     for api, version, side in EVERY_VERSION:
         message = random_message(rng, api, version, side)

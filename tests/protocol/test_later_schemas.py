@@ -22,7 +22,7 @@ OTHER_NAMES = {"generation_id": "generationIdOrMemberEpoch"}
 
 
 @pytest.mark.parametrize(("example", "written"), list(zip(EXAMPLES, WRITTEN, strict=True)))
-def test_a_message_has_kafkas_bytes(example: dict[str, Any], written: str) -> None:
+def test_a_message_has_the_same_bytes_as_in_kafka(example: dict[str, Any], written: str) -> None:
     name, version = example["message"], example["version"]
     is_request = name.endswith("Request")
     api = APIS[name.removesuffix("Request").removesuffix("Response")]

@@ -36,7 +36,7 @@ def decode_one(data: bytes) -> RecordBatch:
     producer=st.tuples(st.integers(-1, 2**63 - 1), st.integers(-1, 2**15 - 1), st.integers(-1, 2**31 - 1)),
     transactional=st.booleans(),
 )
-def test_what_is_built_is_decoded(
+def test_built_batches_round_trip(
     records: Sequence[NewRecord],
     compression: str,
     base_offset: int,
@@ -98,7 +98,7 @@ def test_kio_reads_what_we_build(records: Sequence[NewRecord], base_offset: int)
     cut=st.integers(0, 400),
     check_crc=st.booleans(),
 )
-def test_damaged_bytes_raise_value_error_or_decode(
+def test_corrupt_bytes_raise_value_error_or_decode(
     records: Sequence[NewRecord],
     compression: str,
     damage: list[tuple[int, int]],
@@ -113,7 +113,7 @@ def test_damaged_bytes_raise_value_error_or_decode(
         decode_batches(bytes(data), check_crc=check_crc, expansion_limit_bytes=1 << 20)
 
 
-def test_a_cut_last_batch_is_passed_over() -> None:
+def test_a_truncated_last_batch_is_skipped() -> None:
     one = build_batch([(b"k", b"v", 5, [])])
     stream = io.BytesIO(one + one)
     for cut in range(len(one)):
@@ -135,7 +135,7 @@ def test_expansion_is_bounded() -> None:
         decode_batches(data, expansion_limit_bytes=1000)
 
 
-def test_unknown_codecs_and_levels_are_refused() -> None:
+def test_unknown_codecs_and_levels_are_rejected() -> None:
     with pytest.raises(ValueError, match="brotli"):
         build_batch([], compression="brotli")
     with pytest.raises(ValueError, match="level 99"):
@@ -144,7 +144,7 @@ def test_unknown_codecs_and_levels_are_refused() -> None:
 
 @given(key=st.binary(max_size=40))
 @settings(max_examples=200)
-def test_murmur2_is_that_of_the_python_clients(key: bytes) -> None:
+def test_murmur2_matches_the_python_clients(key: bytes) -> None:
     assert murmur2(key) == reference_murmur2(key)
 
 

@@ -51,7 +51,7 @@ def test_a_schema_has_one_id_and_each_subject_its_own_versions() -> None:
     assert topic.register("b", LONG) == (2, 1)
 
 
-def test_the_level_says_what_may_follow() -> None:
+def test_the_compatibility_level_restricts_new_versions() -> None:
     topic = Topic()
     topic.register("a", LONG)
     assert "INT" in refused(409, lambda: topic.register("a", INT)).upper()
@@ -60,7 +60,7 @@ def test_the_level_says_what_may_follow() -> None:
     refused(42203, lambda: changes.set_config(topic.state, "a", {"compatibility": "sideways"}))
 
 
-def test_deletion_comes_in_two_steps_and_versions_are_not_used_again() -> None:
+def test_deletion_takes_two_steps_and_versions_are_not_reused() -> None:
     topic = Topic()
     topic.register("a", INT)
     topic.register("a", LONG)
@@ -73,7 +73,7 @@ def test_deletion_comes_in_two_steps_and_versions_are_not_used_again() -> None:
     refused(40403, lambda: topic.state.with_id(1))
 
 
-def test_what_others_refer_to_stays() -> None:
+def test_a_referenced_schema_cannot_be_deleted() -> None:
     topic = Topic()
     topic.register("n", '{"type": "record", "name": "N", "fields": []}')
     using = '{"type": "record", "name": "U", "fields": [{"name": "n", "type": "N"}]}'
@@ -119,6 +119,6 @@ def test_a_reference_to_the_latest_version_keeps_its_number() -> None:
     refused(42201, lambda: topic.register("c", '["A"]', references=(SchemaReference("A", "missing", -1),)))
 
 
-def test_numbers_that_no_client_can_write_are_refused() -> None:
+def test_numbers_that_no_client_can_write_are_rejected() -> None:
     for field in ("id", "version"):
         refused(422, lambda field=field: SchemaRequest.from_dict({"schema": INT, field: 2**31}))  # type: ignore[misc]

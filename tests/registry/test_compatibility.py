@@ -123,7 +123,7 @@ def test_a_protobuf_schema_is_the_same_as_text_and_as_descriptor() -> None:
         ("PROTOBUF", 'syntax = "proto3"; import "missing.proto"; message M {}'),
     ],
 )
-def test_what_is_no_schema_is_refused(kind: str, text: str) -> None:
+def test_an_invalid_schema_is_rejected(kind: str, text: str) -> None:
     with pytest.raises(SchemaError):
         FORMATS[kind](text, {})
 

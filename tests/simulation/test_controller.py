@@ -39,7 +39,7 @@ def live(seed: int, *, elr: bool) -> World:
 
 
 @pytest.mark.parametrize("elr", [False, True])
-def test_nothing_acknowledged_is_lost_and_all_comes_to_rest(elr: bool) -> None:
+def test_nothing_acknowledged_is_lost_and_the_cluster_converges(elr: bool) -> None:
     for seed in range(SEEDS):
         try:
             world = live(seed, elr=elr)
@@ -48,7 +48,7 @@ def test_nothing_acknowledged_is_lost_and_all_comes_to_rest(elr: bool) -> None:
         assert sum(map(len, world.acknowledged.values())) > 50
 
 
-def test_a_seed_gives_the_same_life_again() -> None:
+def test_a_seed_reproduces_the_same_run() -> None:
     assert live(7, elr=True).trace.digest() == live(7, elr=True).trace.digest()
 
 

@@ -190,7 +190,7 @@ def forget_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
         (a_leader_comes_back_at_once_without_its_log, forget_the_start),
     ],
 )
-def test_a_forgotten_rule_is_noticed(
+def test_a_disabled_rule_is_detected(
     story: Callable[[], None], mistake: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     story()

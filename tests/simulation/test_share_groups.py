@@ -192,7 +192,7 @@ def run_offsets(leader: SharePartition) -> list[int]:
 
 @given(seed=st.integers(0, 2**32 - 1))
 @settings(max_examples=100, deadline=None)
-def test_every_record_is_done_with_once(seed: int) -> None:
+def test_every_record_is_finished_once(seed: int) -> None:
     world = World(seed)
     for _ in range(EVENTS):
         if world.rng.random() < 0.05:

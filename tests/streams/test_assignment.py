@@ -49,7 +49,7 @@ def test_tasks_stay_where_they_are() -> None:
     assert set(gone["b"].active) == set(TASKS)
 
 
-def test_standbys_are_elsewhere_and_take_over() -> None:
+def test_standbys_run_on_other_instances_and_take_over() -> None:
     members = {name: member(name) for name in "abc"}
     shares = assign(members, TASKS, {0}, Rules(standby_replicas=1))
     for share in shares.values():
@@ -65,7 +65,7 @@ def test_standbys_are_elsewhere_and_take_over() -> None:
         assert task in assign(after, TASKS, {0}, Rules(standby_replicas=1))[heir].active
 
 
-def test_who_lacks_the_state_gets_it_first() -> None:
+def test_a_member_without_the_state_warms_up_first() -> None:
     progress = dict.fromkeys(TASKS, 1_000_000)
     members = {"old": member("1", *TASKS, progress=progress), "new": member("2")}
     shares = assign(members, TASKS, {0}, Rules(acceptable_lag=100, max_warmups=1))
@@ -77,7 +77,7 @@ def test_who_lacks_the_state_gets_it_first() -> None:
     assert warm in shares["new"].active
 
 
-def test_user_data_comes_back_as_it_was() -> None:
+def test_user_data_round_trips() -> None:
     state = member("1", *TASKS, host="h:1", transactional_id="t", progress={TASKS[0]: 5}, tags={"zone": "a"})
     assert decode_state(encode_state(state)) == state
     members = {"a": state, "b": member("2")}
@@ -91,7 +91,7 @@ def laid_out(builder: StreamsBuilder, **counts: int) -> Layout:
     return plan_layout(builder.build(), CONFIG, counts)
 
 
-def test_own_topics_have_the_partitions_of_what_they_belong_to() -> None:
+def test_internal_topics_inherit_the_partition_count_of_their_source() -> None:
     builder = StreamsBuilder()
     builder.stream("in").group_by(lambda key, value: value).count(Materialized(name="n")).to_stream().to("out")
     layout = laid_out(builder, **{"in": 3, "out": 1})
@@ -131,7 +131,7 @@ def test_joins_that_share_a_topic_agree_on_its_partitions() -> None:
     assert own_topics(laid_out(builder, **{"in": 1, "table": 2, "wide": 5})) == [2, 2]
 
 
-def test_streams_with_new_keys_meet_in_a_cogroup() -> None:
+def test_rekeyed_streams_are_copartitioned_in_a_cogroup() -> None:
     builder = StreamsBuilder()
     one, two = (builder.stream(topic).group_by(lambda key, value: value) for topic in ("one", "two"))
     one.cogroup(max).cogroup(two, max).cogroup(builder.stream("three").group_by_key(), max).aggregate(str)
@@ -139,7 +139,7 @@ def test_streams_with_new_keys_meet_in_a_cogroup() -> None:
 
 
 @pytest.mark.parametrize("behind", ["suppress", "cogroup"])
-def test_a_join_behind_any_table_checks_the_partitions(behind: str) -> None:
+def test_a_join_after_any_table_checks_the_partitions(behind: str) -> None:
     builder = StreamsBuilder()
     if behind == "suppress":
         table = builder.table("in").suppress(Suppressed.until_time_limit(10))
@@ -150,7 +150,7 @@ def test_a_join_behind_any_table_checks_the_partitions(behind: str) -> None:
         laid_out(builder, **{"in": 5, "table": 2})
 
 
-def test_what_is_missing_or_does_not_fit_is_named() -> None:
+def test_missing_or_mismatched_topics_are_reported() -> None:
     builder = StreamsBuilder()
     builder.stream("in", name="reader").to("out")
     with pytest.raises(StreamsError, match="reader reads topic in, which does not exist"):
@@ -168,7 +168,7 @@ def test_patterns_find_their_topics() -> None:
     assert layout.topics == ["in-a", "in-b"]
 
 
-def test_times_travel_with_offsets() -> None:
+def test_stream_times_are_stored_in_offset_metadata() -> None:
     times = {"in": 5, "other": 7, "node/time": 9}
     text = encode_times("in", times)
     assert decode_times("in", text) == {"in": 5, "node/time": 9}

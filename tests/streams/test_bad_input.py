@@ -80,7 +80,7 @@ def test_any_oversized_part_goes_to_the_production_handler(lab: Lab, part: str) 
 
 
 @pytest.mark.parametrize("table", ["store counts", "facts"], ids=["at a record", "at the start"])
-def test_a_damaged_file_is_restored_from_the_changelog(lab: Lab, table: str) -> None:
+def test_a_corrupt_file_is_restored_from_the_changelog(lab: Lab, table: str) -> None:
     keys, counts = lab.topic("keys", 1), lab.topic("counts")
     builder = StreamsBuilder()
     builder.stream(keys).group_by_key().count(Materialized(name="counts")).to_stream().to(counts)
@@ -101,7 +101,7 @@ def test_a_damaged_file_is_restored_from_the_changelog(lab: Lab, table: str) -> 
         until(lambda: contents(streams) == {"a": 2, "b": 1})
 
 
-def test_the_store_of_another_topology_is_refused(lab: Lab) -> None:
+def test_the_store_of_another_topology_is_rejected(lab: Lab) -> None:
     keys, counts = lab.topic("keys", 1), lab.topic("counts")
     before, after = StreamsBuilder(), StreamsBuilder()
     before.stream(keys).group_by_key().count(Materialized(name="counts")).to_stream().to(counts)
@@ -149,7 +149,7 @@ def test_no_handler_skips_a_full_disk(lab: Lab, monkeypatch: pytest.MonkeyPatch,
         ("producer.transactional.id", "mine"),
     ],
 )
-def test_a_setting_that_cannot_work_is_named(lab: Lab, key: str, value: object) -> None:
+def test_an_invalid_setting_is_reported(lab: Lab, key: str, value: object) -> None:
     with pytest.raises(ValueError, match=key):
         Streams(Topology(), lab.config() | {key: value})
 
@@ -178,7 +178,7 @@ def test_all_clients_of_an_application_log_in(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("handler", [lambda _: "replace-thread", lambda _: 1 / 0], ids=["replace", "raises"])
-def test_a_thread_that_cannot_go_on_ends_the_instance_with_its_error(lab: Lab, handler: Any) -> None:
+def test_a_fatal_thread_error_stops_the_instance_with_that_error(lab: Lab, handler: Any) -> None:
     keys, out = lab.topic("keys", 1), lab.topic("out")
     builder = StreamsBuilder()
     builder.stream(keys).select_key(lambda *_: "x" * 2_000_000).to(out)

@@ -20,7 +20,7 @@ def records(*values: str) -> list[InputRecord]:
 
 
 @pytest.mark.parametrize("ordered", [True, False])
-def test_calls_of_others_go_on_beside_each_other(ordered: bool) -> None:
+def test_external_calls_run_concurrently(ordered: bool) -> None:
     running: set[str] = set()
     together: list[anyio.Event] = []
 
@@ -48,7 +48,7 @@ def test_calls_of_others_go_on_beside_each_other(ordered: bool) -> None:
     assert (values if ordered else sorted(values)) == [str(number) * 2 for number in range(10)]
 
 
-def test_all_results_are_there_before_a_commit() -> None:
+def test_all_results_complete_before_a_commit() -> None:
     async def call(value: str) -> str:
         await anyio.sleep(0.001)
         return value.upper()
@@ -63,7 +63,7 @@ def test_all_results_are_there_before_a_commit() -> None:
         assert (record.key, record.value, record.timestamp) == ("k", "A", 7)
 
 
-def test_an_error_of_a_call_names_the_node_or_is_left_out() -> None:
+def test_a_failed_call_names_the_node_or_is_skipped() -> None:
     async def call(value: str) -> str:
         raise RuntimeError(value)
 
@@ -113,7 +113,7 @@ def test_a_batch_has_a_value_for_each_row() -> None:
             source.pipe_input("k", "a")
 
 
-def test_a_commit_waits_for_calls_behind_a_cache() -> None:
+def test_a_commit_waits_for_calls_downstream_of_a_cache() -> None:
     async def call(count: int) -> str:
         return str(count)
 
@@ -126,7 +126,7 @@ def test_a_commit_waits_for_calls_behind_a_cache() -> None:
 
 @pytest.mark.parametrize("batches", [True, False])
 @pytest.mark.parametrize("odd", [b"fine", None, b"\xff", b"boom"])
-def test_many_records_at_once_have_the_results_of_one_at_a_time(batches: bool, odd: bytes | None) -> None:
+def test_batched_and_single_record_processing_give_the_same_results(batches: bool, odd: bytes | None) -> None:
     def double(value: str | None) -> str | None:
         assert value != "boom"
         return value and value * 2

@@ -30,7 +30,7 @@ def run(*arguments: str | Path, status: int = 0) -> str:
     return result.output
 
 
-def test_describes_as_text_and_as_a_picture(tmp_path: Path) -> None:
+def test_describes_as_text_and_as_a_diagram(tmp_path: Path) -> None:
     source = f"{EXAMPLES}/word_count.py:topology"
     assert "Sink: KSTREAM-SINK" in run("describe", source)
     run("describe", source, "--svg", tmp_path / "words.svg")
@@ -44,7 +44,7 @@ def test_a_function_that_needs_arguments_is_rejected(tmp_path: Path) -> None:
     assert "'servers'" in run("describe", f"{tmp_path / 'app.py'}:main", status=2)
 
 
-def test_says_what_a_deploy_changes(tmp_path: Path) -> None:
+def test_reports_what_a_deploy_changes(tmp_path: Path) -> None:
     (tmp_path / "before.py").write_text(BEFORE)
     (tmp_path / "after.py").write_text(BEFORE.replace("counts", "totals"))
     (tmp_path / "same.py").write_text(BEFORE)

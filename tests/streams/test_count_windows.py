@@ -40,5 +40,5 @@ def test_each_record_has_a_result() -> None:
         (CountWindows(3, 1), [(0, 3, "abc"), (1, 4, "bcd"), (2, 5, "cde")]),
     ],
 )
-def test_each_window_has_one_when_it_is_full(windows: CountWindows, expected: list[Any]) -> None:
+def test_each_window_has_a_result_when_it_is_full(windows: CountWindows, expected: list[Any]) -> None:
     assert results(windows, "abcde", on_close=True) == expected

@@ -30,7 +30,7 @@ def test_a_window_that_closed_in_a_pause_has_its_result() -> None:
     assert windows(steps, events, kafka_exact=True) == [(0, 10, 1)]
 
 
-def test_closed_windows_are_not_looked_for_once_a_second_only() -> None:
+def test_closed_windows_are_emitted_regardless_of_the_emit_interval() -> None:
     steps = [{"op": "windowedBy", "windows": {"size": 10}}, {"op": "emitOnWindowClose"}, {"op": "count"}]
     config = {"__emit.interval.ms.kstreams.windowed.aggregation__": "1000"}
     events = [record("k", ts) for ts in (1, 10, 20, 30)]
@@ -63,7 +63,7 @@ def test_records_without_a_partner_come_out_when_their_window_closes() -> None:
     assert join(events, config, kafka_exact=True) == []
 
 
-def test_a_join_of_what_has_the_same_time_needs_no_grace() -> None:
+def test_a_join_of_equal_timestamps_needs_no_grace() -> None:
     at_once = {"op": "join", "on": "a", "with": "b", "windows": {"difference": 0, "grace": 0}}
     streams = [{"op": "stream", "topic": name, "id": name.lower()} for name in ("A", "B")]
     case = {
@@ -74,7 +74,7 @@ def test_a_join_of_what_has_the_same_time_needs_no_grace() -> None:
     assert run(case, kafka_exact=True)["output"] == []
 
 
-def test_what_time_brings_has_headers_of_its_own() -> None:
+def test_a_result_emitted_by_stream_time_keeps_its_own_headers() -> None:
     events = [record("k", 0, header="first"), record("k", 20, header="second")]
     assert join(events, kafka_exact=False) == [("v+null", 0, [["h", "first"]])]
     assert join(events, kafka_exact=True) == [("v+null", 0, [["h", "second"]])]

@@ -37,7 +37,7 @@ def test_topologies_have_the_results_of_kafka_streams(tmp_path: Path, monkeypatc
     assert databases
 
 
-def test_only_what_was_committed_is_kept(tmp_path: Path) -> None:
+def test_only_committed_state_is_kept(tmp_path: Path) -> None:
     database = TaskDatabase(tmp_path)
     database.key_values("s").put(b"a", b"1")
     database.windows("w", 1_000).put(b"k", 5_000, b"1")
@@ -54,7 +54,7 @@ def test_only_what_was_committed_is_kept(tmp_path: Path) -> None:
     database.close()
 
 
-def test_a_damaged_file_begins_anew(tmp_path: Path) -> None:
+def test_a_corrupt_file_is_recreated(tmp_path: Path) -> None:
     database = TaskDatabase(tmp_path)
     database.key_values("s").put(b"a", b"1")
     database.commit({"s-changelog": 7})
@@ -65,7 +65,7 @@ def test_a_damaged_file_begins_anew(tmp_path: Path) -> None:
     database.close()
 
 
-def test_a_long_range_comes_whole_and_in_order(tmp_path: Path) -> None:
+def test_a_long_range_is_complete_and_ordered(tmp_path: Path) -> None:
     database = TaskDatabase(tmp_path)
     store = database.key_values("s")
     keys = [b"%04d" % number for number in range(1_000)]
@@ -100,7 +100,7 @@ def test_a_snapshot_url_of_an_unknown_kind_is_rejected() -> None:
         Snapshots("gopher://host/folder", "app", interval_ms=0)
 
 
-def test_a_start_deletes_the_copy_that_a_killed_process_was_making(tmp_path: Path) -> None:
+def test_startup_deletes_the_partial_copy_of_a_killed_process(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path / "state", "app")
     database = TaskDatabase(state.acquire(TaskId(0, 0), "thread"))
     database.commit({"s-changelog": 7})

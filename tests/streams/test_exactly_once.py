@@ -107,7 +107,7 @@ def work(broker: BrokerProcess | None) -> Work:
 
 
 @pytest.mark.slow
-def test_results_come_once_through_kills(broker: BrokerProcess | None, work: Work, tmp_path: Path) -> None:
+def test_results_are_exactly_once_despite_kills(broker: BrokerProcess | None, work: Work, tmp_path: Path) -> None:
     instances = [Instance(work.servers, tmp_path) for _ in range(2)]
     try:
         instances[0].wait_for("RUNNING")
@@ -133,7 +133,7 @@ def test_results_come_once_through_kills(broker: BrokerProcess | None, work: Wor
 @pytest.mark.soak
 @pytest.mark.parametrize("protocol", ["classic", "streams"])
 @pytest.mark.parametrize("system", ["ottla", "ottla-cluster", "kafka"])
-def test_results_come_once_through_a_storm(tmp_path: Path, system: str, protocol: str) -> None:
+def test_results_are_exactly_once_despite_a_fault_storm(tmp_path: Path, system: str, protocol: str) -> None:
     """Input never stops. Each fault hits an application that has caught up since the last one."""
     with ExitStack() as stack:
         if system == "kafka":

@@ -82,7 +82,7 @@ def test_a_wrapper_sees_each_processor_and_its_error_names_the_node() -> None:
         ({"c": Share(active=[TASK])}, "no member c"),
     ],
 )
-def test_an_assignment_that_cannot_run_is_refused(shares: dict[str, Share], reason: str) -> None:
+def test_an_assignment_that_cannot_run_is_rejected(shares: dict[str, Share], reason: str) -> None:
     with pytest.raises(StreamsError, match=reason):
         reassign(lambda *_: shares, dict.fromkeys("ab", MemberState(process_id="p")), {"a": Share(active=[TASK])})
 
@@ -110,7 +110,7 @@ def test_an_assignor_places_a_standby_and_the_listener_follows_it(lab: Lab) -> N
         assert list(dict.fromkeys(event for each, event in events if each == rank)) == ["started", "loaded", last]
 
 
-def test_a_query_with_a_position_bound_never_gives_an_older_answer(lab: Lab) -> None:
+def test_a_query_with_a_position_bound_never_returns_an_older_result(lab: Lab) -> None:
     keys = lab.topic("keys", 1)
     config = lab.config(processing_guarantee="at_least_once", commit_interval_ms=3_600_000)
 

@@ -48,7 +48,7 @@ def test_a_row_that_expires_leaves_the_table_and_its_aggregates(caching: bool) -
         assert driver.create_output_topic("sizes", None, serdes.LONG).read_key_values_to_map() == {"red": 0, "blue": 2}
 
 
-def test_a_processor_forgets_what_it_saw_long_ago() -> None:
+def test_a_processor_expires_old_entries() -> None:
     class Distinct(Processor[str, int, str, int]):
         def process(self, record: Record[str, int]) -> None:
             if self.context.get_state_store("seen").put_if_absent(record.key, True) is None:
@@ -62,7 +62,7 @@ def test_a_processor_forgets_what_it_saw_long_ago() -> None:
         assert driver.create_output_topic("out").read_values_to_list() == [0, 10, 20]
 
 
-def test_a_time_to_live_that_would_have_no_effect_is_refused() -> None:
+def test_a_time_to_live_that_would_have_no_effect_is_rejected() -> None:
     with pytest.raises(ValueError, match="needs a store with a name"):
         Materialized(ttl_ms=1)
     with pytest.raises(ValueError, match="at least 1"):

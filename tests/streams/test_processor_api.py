@@ -132,7 +132,7 @@ def test_a_store_must_be_connected() -> None:
     assert "look has no store names" in str(caught.value.__cause__)
 
 
-def test_what_does_not_fit_is_refused_by_name() -> None:
+def test_invalid_definitions_are_rejected_by_name() -> None:
     topology = relaying()
     for refused, message in [
         (lambda: topology.add_source("in", "B"), "another node in"),
@@ -173,7 +173,7 @@ def test_transform_values_of_a_table_with_a_store() -> None:
         assert result.read_values_to_list() == ["a0", "b1", None]
 
 
-def test_a_changelog_says_what_a_store_holds() -> None:
+def test_a_changelog_matches_the_store_contents() -> None:
     builder = StreamsBuilder()
     builder.stream("A", **TEXT).group_by_key().count(Materialized(name="counts"))
     with TopologyTestDriver(builder.build(), {"application.id": "app"}) as driver:

@@ -92,7 +92,7 @@ def test_a_source_topic_restores_only_what_was_processed(lab: Lab, by_standby: b
         lab.totals(sizes, {"red": 0, "blue": 1})
 
 
-def test_a_member_that_was_left_out_does_not_repeat_what_another_did(lab: Lab) -> None:
+def test_an_evicted_member_does_not_repeat_the_work_of_another(lab: Lab) -> None:
     keys, counts = lab.topic("keys", 1), lab.topic("counts")
     asleep, wake = threading.Event(), threading.Event()
 
@@ -117,7 +117,7 @@ def test_a_member_that_was_left_out_does_not_repeat_what_another_did(lab: Lab) -
 
 
 @pytest.mark.parametrize("snapshot", ["fresh", "old", "of a deleted changelog", "damaged", "damaged inside"])
-def test_only_a_usable_snapshot_spares_the_changelog(lab: Lab, snapshot: str) -> None:
+def test_only_a_usable_snapshot_avoids_reading_the_changelog(lab: Lab, snapshot: str) -> None:
     keys, counts = lab.topic("keys", 1), lab.topic("counts")
     topology, file = counted(keys, counts, caching=False), lab.directory / "snapshots" / lab.name / "0_0.db"
     place = f"file://{file.parents[1]}" if snapshot == "fresh" else str(file.parents[1])

@@ -39,7 +39,7 @@ from tests.streams.lab import TEXT, TIMEOUT_S, Lab, contents, task_states, until
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
-def test_an_application_runs_beside_an_event_loop(lab: Lab, backend: str) -> None:
+def test_an_application_runs_alongside_an_event_loop(lab: Lab, backend: str) -> None:
     lines, counts = lab.topic("lines"), lab.topic("counts")
 
     async def main() -> None:
@@ -67,7 +67,7 @@ def test_records_are_built_on_the_stream_thread(lab: Lab, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("guarantee", ["exactly_once_v2", "at_least_once"])
-def test_state_comes_back_from_the_disk_or_from_the_changelog(lab: Lab, guarantee: str) -> None:
+def test_state_is_restored_from_disk_or_from_the_changelog(lab: Lab, guarantee: str) -> None:
     lines, counts = lab.topic("lines"), lab.topic("counts")
     topology = word_count(lines, counts)
     how = {"processing.guarantee": guarantee, "commit.interval.ms": 100, "num.stream.threads": 2}
@@ -84,7 +84,7 @@ def test_state_comes_back_from_the_disk_or_from_the_changelog(lab: Lab, guarante
 
 
 @pytest.mark.parametrize("protocol", ["classic", "streams"])
-def test_instances_answer_for_each_other(lab: Lab, protocol: str) -> None:
+def test_instances_serve_queries_for_each_other(lab: Lab, protocol: str) -> None:
     lines, counts = lab.topic("lines"), lab.topic("counts")
     topology, ports = word_count(lines, counts), [free_port(), free_port()]
     words = [f"w{number}" for number in range(20)]
@@ -228,7 +228,7 @@ def test_an_error_names_the_node_and_ends_the_application(lab: Lab) -> None:
     assert dead.value == b"x"
 
 
-def test_a_replaced_thread_goes_on_from_what_was_committed(lab: Lab) -> None:
+def test_a_replaced_thread_resumes_from_the_committed_offsets(lab: Lab) -> None:
     lines, counts = lab.topic("lines"), lab.topic("counts")
     failures: list[BaseException] = []
     builder = StreamsBuilder()
@@ -251,7 +251,7 @@ def test_a_replaced_thread_goes_on_from_what_was_committed(lab: Lab) -> None:
     assert len(failures) == 1
 
 
-def test_what_does_not_fit_is_said(lab: Lab) -> None:
+def test_mismatched_or_missing_topics_are_reported(lab: Lab) -> None:
     two, three = lab.topic("two", 2), lab.topic("three", 3)
     builder = StreamsBuilder()
     builder.stream(two).join(builder.table(three), lambda one, other: one).to(two)
@@ -270,7 +270,7 @@ def test_what_does_not_fit_is_said(lab: Lab) -> None:
         Streams(topology, {"state.dirs": "x"})
 
 
-def test_global_tables_are_whole_on_every_instance(lab: Lab) -> None:
+def test_global_tables_are_complete_on_every_instance(lab: Lab) -> None:
     orders, customers, out = lab.topic("orders"), lab.topic("customers"), lab.topic("out")
     lab.write(customers, *((f"c{number}", f"name {number}") for number in range(10)))
     builder = StreamsBuilder()
@@ -283,7 +283,7 @@ def test_global_tables_are_whole_on_every_instance(lab: Lab) -> None:
     assert {r.value for r in found} == {b"c%d: name %d" % (number, number) for number in range(10)}
 
 
-def test_each_thread_is_a_static_member_of_its_own(lab: Lab) -> None:
+def test_each_thread_is_a_separate_static_member(lab: Lab) -> None:
     lines, counts = lab.topic("lines"), lab.topic("counts")
     with Streams(word_count(lines, counts), lab.config(num_stream_threads=2, group_instance_id="host")) as streams:
         streams.wait(timeout_s=TIMEOUT_S)
@@ -297,7 +297,7 @@ def test_each_thread_is_a_static_member_of_its_own(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["classic", "streams"])
-def test_threads_come_and_go(lab: Lab, protocol: str) -> None:
+def test_threads_are_added_and_removed(lab: Lab, protocol: str) -> None:
     lines, counts = lab.topic("lines"), lab.topic("counts")
     with Streams(word_count(lines, counts), lab.config(group_protocol=protocol)) as streams:
         lab.write(lines, "a b", "c d")
@@ -404,7 +404,7 @@ def test_http_serves_windows_and_versions(lab: Lab) -> None:
         assert values("prices?first=8") == []
 
 
-def test_an_instance_stops_while_no_broker_answers(lab: Lab) -> None:
+def test_an_instance_stops_while_no_broker_responds(lab: Lab) -> None:
     streams = Streams(word_count("a", "b"), lab.config(bootstrap_servers="127.0.0.1:1", request_timeout_ms=600_000))
     streams.start()
     until(lambda: streams.status()["threads"][0]["state"] == "rebalancing")

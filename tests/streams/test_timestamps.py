@@ -30,11 +30,11 @@ def test_a_record_without_a_timestamp_stops_the_application() -> None:
         copied(None)
 
 
-def test_or_is_left_out() -> None:
+def test_a_record_without_a_timestamp_can_be_skipped() -> None:
     assert copied(timestamps.skip_on_invalid_timestamp) == [(b"a", 5), (b"c", 3)]
 
 
-def test_or_gets_the_latest_of_its_partition() -> None:
+def test_a_record_without_a_timestamp_can_use_the_partition_time() -> None:
     extractor = timestamps.use_partition_time_on_invalid_timestamp
     assert copied(extractor) == [(b"a", 5), (b"b", 5), (b"c", 3)]
     with pytest.raises(StreamsError, match="the timestamp extractor failed"):

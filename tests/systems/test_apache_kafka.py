@@ -77,7 +77,7 @@ def test_mirror_connectors_through_kills(kafka: ApacheKafka, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("exactly_once", ["disabled", "enabled"])
-def test_java_workers_are_taken_over_and_take_back(tmp_path: Path, exactly_once: str) -> None:
+def test_tasks_move_from_java_workers_and_back(tmp_path: Path, exactly_once: str) -> None:
     """Both read one properties file. Connectors, their states and their offsets move, and each line arrives once."""
     source, target, port, lines = tmp_path / "in.txt", tmp_path / "out.txt", free_port(), list[str]()
 

@@ -66,7 +66,7 @@ def test_tomcat_through_rotations_and_kills(tmp_path: Path) -> None:
     assert "IllegalStateException: out of stock\n" in error["message"]
 
 
-def test_rsyslog_comes_back_after_each_kill(tmp_path: Path) -> None:
+def test_rsyslog_reconnects_after_each_kill(tmp_path: Path) -> None:
     """Syslog has no acknowledgements, so the promise is at most once: the flow resumes, and nothing comes twice."""
     port, numbers, since = free_port(), itertools.count(), [0]
     ways = {

@@ -220,7 +220,7 @@ def test_acls_hold_for_every_mechanism(site: Site, way: str) -> None:
     site.wait_logged(f"denied principal=User:alice .*closed-{way}")
 
 
-def test_tokens_of_another_issuer_or_audience_are_refused(site: Site) -> None:
+def test_tokens_of_another_issuer_or_audience_are_rejected(site: Site) -> None:
     for changes, reason in (
         ({"sasl.oauthbearer.token.endpoint.url": f"{site.issuer}-other/token"}, "key"),
         ({"sasl.jaas.config": f"{OAUTH_MODULE} required clientId=alice clientSecret=x scope=other;"}, "aud"),
@@ -230,7 +230,7 @@ def test_tokens_of_another_issuer_or_audience_are_refused(site: Site) -> None:
         site.wait_logged(f"authentication_failed .*OAUTHBEARER .*{reason}")
 
 
-def test_kerberos_refuses_replays_and_tickets_for_other_services(site: Site) -> None:
+def test_kerberos_rejects_replays_and_tickets_for_other_services(site: Site) -> None:
     def first_token(service: str) -> bytes:
         site.realm.keytab(f"{service}/localhost")
         return next(

@@ -63,7 +63,7 @@ def test_through_kills(tmp_path: Path, server: MongoDb, shop: Any) -> None:
     assert {int(k): json.loads(v) for k, v in folded(pipe.records).items()} == {d["_id"]: d for d in shop.carts.find()}
 
 
-def test_a_snapshot_goes_on_across_ids_of_several_types(server: MongoDb, shop: Any) -> None:
+def test_a_snapshot_continues_across_ids_of_several_types(server: MongoDb, shop: Any) -> None:
     ids = [None, 1, 2.5, "a", {"x": 1}, ObjectId(), True]
     shop.carts.insert_many({"_id": id_, "n": n} for n, id_ in enumerate(ids))
     source = Source(settings(server), max_batch_size=1)

@@ -138,7 +138,7 @@ def test_types_are_the_same_in_snapshot_and_log(server: MariaDb, metadata: str) 
         assert source.records(1)[0].value_schema == read.value_schema
 
 
-def test_a_restart_behind_every_record(server: MariaDb) -> None:
+def test_a_restart_after_every_record(server: MariaDb) -> None:
     run(server, "CREATE TABLE u (at TIME(1), b VARBINARY(2), n INT, PRIMARY KEY (at, b)); CREATE TABLE v SELECT 3 n")
     run(server, "INSERT u VALUES ('-1:00:00.5', x'01', 0), ('-1:00:00.5', x'ff', 1), ('30:00', '', 2)")
     source = Source(settings(server), max_batch_size=1, incremental_snapshot_chunk_size=1)
@@ -195,7 +195,7 @@ def test_no_row_goes_back_in_time_while_a_snapshot_restarts(server: MariaDb) -> 
         ("BINARY(3)", "x'ff'"),
     ],
 )
-def test_keys_that_python_has_no_value_for_or_that_the_log_shortens(server: MariaDb, kind: str, value: str) -> None:
+def test_keys_that_python_cannot_represent_or_that_the_log_shortens(server: MariaDb, kind: str, value: str) -> None:
     """The second chunk follows such a key, and the log's change of a row wins over that chunk."""
     run(server, f"DROP TABLE t; SET sql_mode=''; CREATE TABLE t (k {kind}, id INT, n INT, PRIMARY KEY (k, id))")
     run(server, "SET sql_mode=''; INSERT t VALUES " + ",".join(f"({value}, {n}, 0)" for n in range(5)))
@@ -226,7 +226,7 @@ def test_a_column_changes_its_type_while_the_connector_runs(server: MariaDb) -> 
         assert [value["after"] for value in source.values(3)] == [{"id": 1, "n": 5}, {"id": 2, "n": "x"}, None]
 
 
-def test_a_column_changes_its_type_while_the_connector_is_away(server: MariaDb) -> None:
+def test_a_column_changes_its_type_while_the_connector_is_stopped(server: MariaDb) -> None:
     with away(server, f"SET GLOBAL binlog_row_metadata = FULL; {RETYPE}; DROP TABLE t") as source:
         assert [(r.key, r.value["after"]["n"]) for r in source.records(2)] == [({"id": 1}, 5), ({"id": 2}, "x")]
 
@@ -305,4 +305,4 @@ def test_no_binary_log(tmp_path: Path) -> None:
 def test_a_server_without_gtids(tmp_path: Path) -> None:
     with MySql(tmp_path, "--gtid-mode=OFF") as server:
         server.execute("CREATE DATABASE shop")
-        test_a_restart_behind_every_record(server)
+        test_a_restart_after_every_record(server)

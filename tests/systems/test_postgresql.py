@@ -102,7 +102,7 @@ def test_through_kills(tmp_path: Path, server: PostgreSql) -> None:
     assert {id_: row["n"] for id_, row in folded(pipe.records).items()} == dict(server.execute("TABLE t"))
 
 
-def test_a_restart_behind_every_record(server: PostgreSql) -> None:
+def test_a_restart_after_every_record(server: PostgreSql) -> None:
     server.execute("INSERT INTO t VALUES (9), (10), (11)")
     source = Source(settings(server), max_batch_size=1)
     for id_ in range(9, 16):
@@ -126,7 +126,7 @@ def test_types_are_the_same_in_snapshot_and_stream(server: PostgreSql) -> None:
         assert [(value["op"], value["after"]) for value in source.values(2)] == [("r", row), ("c", row | {"id": 2})]
 
 
-def test_a_table_changes_while_the_connector_is_away(server: PostgreSql) -> None:
+def test_a_table_changes_while_the_connector_is_stopped(server: PostgreSql) -> None:
     with Source(settings(server), snapshot_mode="no_data", skipped_operations="none") as source:
         pass
     server.execute("INSERT INTO t VALUES (1, 5); ALTER TABLE t ALTER n TYPE text; UPDATE t SET id = 2; TRUNCATE t")

@@ -53,7 +53,7 @@ def test_a_sink_commits_before_its_partition_moves(servers: str, tmp_path: Path,
     assert sorted(lines_of(tmp_path / "a") + lines_of(tmp_path / "b")) == sorted(sent)
 
 
-def test_a_sink_tells_of_records_that_retention_deleted_unread(servers: str, tmp_path: Path) -> None:
+def test_a_sink_reports_records_that_retention_deleted_unread(servers: str, tmp_path: Path) -> None:
     with Admin(servers) as admin, Producer(servers) as producer, distributed(servers, tmp_path) as worker:
         producer.send_many([b"0", b"1", b"2"], topic="t").wait()
         admin.groups.set_offsets("connect-copy", {TopicPartition("t", 0): OffsetAndMetadata(1)})
@@ -76,7 +76,7 @@ def test_replay_reaches_a_sink_that_holds_records_back(servers: str, tmp_path: P
     assert [file.read_text() for file in tmp_path.glob("*.txt")] == ["1\n2\n"]
 
 
-def test_a_record_that_the_broker_refuses_is_a_whole_dead_letter(servers: str, tmp_path: Path) -> None:
+def test_a_record_that_the_broker_rejects_is_a_whole_dead_letter(servers: str, tmp_path: Path) -> None:
     (file := tmp_path / "in").write_text(f"1\n{'x' * 2000}\n3\n")
     with Admin(servers) as admin, distributed(servers, tmp_path) as worker:
         admin.topics.create([NewTopic(name="t", configs={"max.message.bytes": "1000"})])
@@ -87,7 +87,7 @@ def test_a_record_that_the_broker_refuses_is_a_whole_dead_letter(servers: str, t
         worker.rest.until("/connectors/t/status", lambda found: "was truncated" in str(found))
 
 
-def test_own_offsets_topic_and_fencing_of_earlier_tasks(servers: str, tmp_path: Path) -> None:
+def test_custom_offsets_topic_and_fencing_of_earlier_tasks(servers: str, tmp_path: Path) -> None:
     """Java workers left offsets in the connector's own topic only, and a second task that still runs."""
     (file := tmp_path / "in").write_text("1\n2\n")
     with (

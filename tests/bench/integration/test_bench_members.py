@@ -25,7 +25,7 @@ def test_members_that_join_at_once_settle_and_leave(broker: EmbeddedBroker, kind
     assert _states(broker.port)[group] == "Empty"
 
 
-def test_the_leader_assigns_to_all_that_joined(broker: EmbeddedBroker) -> None:
+def test_the_leader_assigns_to_all_joined_members(broker: EmbeddedBroker) -> None:
     find_coordinator(broker.port, "assigned")
     create_topic(broker.port, "assigned", partitions=1)
     gather(ClassicMember, broker.port, "assigned", "assigned", count=3, partitions=1, profile="quick")

@@ -32,12 +32,12 @@ UNCHECKED: Final = {"controller.quorum.bootstrap.servers", "controller.quorum.vo
 
 
 @pytest.mark.parametrize("kind", OURS)
-def test_the_keys_are_kafkas(kind: str) -> None:
+def test_the_keys_match_kafka(kind: str) -> None:
     assert {name for name in OURS[kind] if not name.startswith("ottla.")} == set(KAFKAS[kind])
 
 
 @pytest.mark.parametrize(("kind", "name"), [(kind, name) for kind in OURS for name in KAFKAS[kind]])
-def test_a_key_is_as_in_kafka(kind: str, name: str) -> None:
+def test_a_key_definition_matches_kafka(kind: str, name: str) -> None:
     key, kafkas = OURS[kind][name], KAFKAS[kind][name]
     assert key.type.name == kafkas["type"]
     assert key.internal == kafkas["internal"]
@@ -58,7 +58,7 @@ def all_keys() -> list[Any]:
 
 
 @pytest.mark.parametrize("key", all_keys())
-def test_a_key_accepts_its_default_and_shows_it_as_it_was(key: ConfigKey) -> None:
+def test_a_key_accepts_its_default_and_formats_it_unchanged(key: ConfigKey) -> None:
     if key.default is not None:
         assert key.format(key.parse(key.default)) == key.default
 
@@ -73,7 +73,7 @@ def test_a_key_is_documented_in_sentences(key: ConfigKey) -> None:
     assert 15 < len(text) < 400
 
 
-def test_a_deviation_says_why() -> None:
+def test_a_deviation_states_its_reason() -> None:
     for deviation in DEVIATIONS:
         assert deviation.reason.endswith(".")
 
@@ -98,19 +98,19 @@ def test_a_deviation_says_why() -> None:
         ("leader.replication.throttled.replicas", "*,1:2"),
     ],
 )
-def test_what_a_topic_does_not_accept(name: str, text: str) -> None:
+def test_invalid_topic_configs_are_rejected(name: str, text: str) -> None:
     with pytest.raises(InvalidConfig, match=name.replace(".", "\\.")):
         TOPIC_KEYS[name].parse(text)
 
 
 @pytest.mark.parametrize("name", ["group.consumer.assignors", "group.share.assignors"])
 @pytest.mark.parametrize("text", ["", "Uniform", "org.apache.kafka.clients.consumer.RackAwareAssignor"])
-def test_assignors_are_those_that_there_are(name: str, text: str) -> None:
+def test_only_known_assignors_are_accepted(name: str, text: str) -> None:
     with pytest.raises(InvalidConfig, match=name.replace(".", "\\.")):
         BROKER_KEYS[name].parse(text)
 
 
-def test_a_secret_is_not_repeated_in_a_refusal() -> None:
+def test_an_error_message_does_not_reveal_a_secret() -> None:
     key = ConfigKey(
         name="k",
         type=BROKER_KEYS["ssl.key.password"].type,

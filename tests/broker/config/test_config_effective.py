@@ -17,7 +17,7 @@ from ottla.broker.config import (
 )
 
 
-def test_a_topics_value_comes_from_the_nearest_place_that_has_one() -> None:
+def test_a_topic_value_comes_from_the_most_specific_source() -> None:
     static = BrokerConfig.load({"log.retention.ms": "4"})
     for_all = static.with_dynamic(default={"log.retention.ms": "3"})
     for_one = static.with_dynamic(default={"log.retention.ms": "3"}, broker={"log.retention.ms": "2"})
@@ -38,7 +38,7 @@ def test_finer_units_win_over_coarser_ones() -> None:
     assert LogConfig.resolve({}, BrokerConfig.load(milliseconds)).retention_ms == 5
 
 
-def test_no_limit_is_no_limit_in_every_unit() -> None:
+def test_unlimited_applies_in_every_unit() -> None:
     assert LogConfig.resolve({}, BrokerConfig.load({"log.retention.hours": "-1"})).retention_ms == -1
 
 
@@ -47,7 +47,7 @@ def test_the_sync_interval_falls_back_to_the_scheduler() -> None:
     assert LogConfig.resolve({}, config).flush_ms == 9
 
 
-def test_every_value_can_be_written_down_and_read_back() -> None:
+def test_every_value_round_trips_through_text() -> None:
     config = LogConfig.resolve({"cleanup.policy": "compact, delete", "preallocate": "TRUE"}, BrokerConfig())
     texts = config.texts()
     assert texts["cleanup.policy"] == "compact,delete"
@@ -56,16 +56,16 @@ def test_every_value_can_be_written_down_and_read_back() -> None:
     assert LogConfig.resolve(texts, BrokerConfig()) == config
 
 
-def test_node_id_and_broker_id_are_one() -> None:
+def test_node_id_and_broker_id_are_aliases() -> None:
     assert BrokerConfig.load({"broker.id": "7"}).integer("node.id") == 7
     assert BrokerConfig.load({"node.id": "7"}).integer("broker.id") == 7
 
 
-def test_a_key_of_nobodys_is_kept() -> None:
+def test_an_unknown_key_is_kept() -> None:
     assert BrokerConfig.load({"my.plugin": "x"}).static["my.plugin"] == "x"
 
 
-def test_what_is_set_shows_in_order_with_defaults_last() -> None:
+def test_configured_values_are_listed_in_order_with_defaults_last() -> None:
     config = BrokerConfig.load({"min.insync.replicas": "4"}).with_dynamic(default={"min.insync.replicas": "3"})
     settings = config.settings(BROKER_KEYS["min.insync.replicas"])
     assert [(setting.text, setting.source) for setting in settings] == [
@@ -83,12 +83,12 @@ def test_what_is_set_shows_in_order_with_defaults_last() -> None:
         {"log.dir": ""},
     ],
 )
-def test_settings_that_contradict_are_refused(static: dict[str, str]) -> None:
+def test_conflicting_settings_are_rejected(static: dict[str, str]) -> None:
     with pytest.raises(InvalidConfig):
         check_broker_config(BrokerConfig.load(static))
 
 
-def test_a_broker_does_not_start_with_what_it_cannot_read() -> None:
+def test_a_broker_does_not_start_with_unparsable_settings() -> None:
     with pytest.raises(InvalidConfig, match=r"num\.partitions"):
         BrokerConfig.load({"num.partitions": "many"})
 
@@ -110,10 +110,10 @@ def test_a_broker_does_not_start_with_what_it_cannot_read() -> None:
         (float("nan"), "NaN"),
     ],
 )
-def test_doubles_look_as_java_writes_them(value: float, text: str) -> None:
+def test_doubles_are_formatted_as_in_java(value: float, text: str) -> None:
     assert java_double(value) == text
 
 
 @given(value=st.floats(allow_nan=False, allow_infinity=False))
-def test_doubles_survive(value: float) -> None:
+def test_doubles_round_trip(value: float) -> None:
     assert float(java_double(value)) == value

@@ -21,7 +21,7 @@ def test_parse() -> None:
     "text",
     ["localhost:9092", "A://h", "A://h:65536", "A://h:-1", "A://h:1,A://h:2", "A://h:1,B://h:1", "A://a b:1"],
 )
-def test_refused(text: str) -> None:
+def test_invalid_endpoints_are_rejected(text: str) -> None:
     with pytest.raises(InvalidEndpoint):
         parse_endpoints(text)
 

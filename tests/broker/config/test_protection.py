@@ -19,14 +19,14 @@ from ottla.broker.config.protection import STANDARD_AUTHORIZER, check_protection
         ("remote.log.storage.system.enable", "true", "tiered storage"),
     ],
 )
-def test_what_asks_for_more_than_there_is_stops_the_start(key: str, value: str, missing: str) -> None:
+def test_an_unsupported_security_setting_fails_startup(key: str, value: str, missing: str) -> None:
     with pytest.raises(InvalidConfig, match=missing) as refused:
         check_protection({key: value})
     assert key in str(refused.value)
     assert value in str(refused.value)
 
 
-def test_what_asks_for_nothing_is_taken() -> None:
+def test_security_settings_that_enable_nothing_are_accepted() -> None:
     check_protection(
         {
             "authorizer.class.name": " ",
@@ -38,7 +38,7 @@ def test_what_asks_for_nothing_is_taken() -> None:
     )
 
 
-def test_an_authorizer_brings_its_own_keys() -> None:
+def test_an_authorizer_adds_its_own_keys() -> None:
     check_protection(
         {
             "authorizer.class.name": STANDARD_AUTHORIZER,

@@ -24,7 +24,7 @@ def config(**changes: str) -> BrokerConfig:
     return BrokerConfig.load({key.replace("_", "."): value for key, value in changes.items()})
 
 
-def test_kafkas_own_file_for_one_node_makes_a_quorum_of_one_that_others_can_join() -> None:
+def test_kafkas_single_node_config_creates_a_quorum_of_one_that_others_can_join() -> None:
     quickstart = BrokerConfig.load(KAFKAS_QUICKSTART)
     member = membership(quickstart, node_id=1)
     assert member is not None
@@ -34,7 +34,7 @@ def test_kafkas_own_file_for_one_node_makes_a_quorum_of_one_that_others_can_join
     assert [(e.name, e.port) for e in client_listeners(quickstart)] == [("PLAINTEXT", 9092)]
 
 
-def test_listeners_may_have_names_of_their_own() -> None:
+def test_listeners_may_have_custom_names() -> None:
     named = config(
         listeners="INSIDE://:1,OUTSIDE://:2", listener_security_protocol_map="INSIDE:PLAINTEXT,OUTSIDE:PLAINTEXT"
     )
@@ -53,7 +53,7 @@ def test_listeners_may_have_names_of_their_own() -> None:
         ({"listeners": "CONTROLLER://:1", "controller_listener_names": "CONTROLLER"}, "no listener for clients"),
     ],
 )
-def test_a_listener_that_cannot_be_served_as_it_says_is_refused(changes: dict[str, str], complaint: str) -> None:
+def test_a_listener_that_cannot_be_served_as_configured_is_rejected(changes: dict[str, str], complaint: str) -> None:
     with pytest.raises(InvalidConfig, match=complaint):
         client_listeners(config(**changes))
 
@@ -66,12 +66,12 @@ def test_listeners_may_be_advertised_at_one_address() -> None:
 
 
 @pytest.mark.parametrize("text", ["OTHER://h:1", "PLAINTEXT://h:1,OTHER://h:2", "PLAINTEXT://0.0.0.0:1"])
-def test_what_nobody_can_connect_to_is_not_advertised(text: str) -> None:
+def test_an_unreachable_address_is_not_advertised(text: str) -> None:
     with pytest.raises(InvalidConfig, match=r"advertised\.listeners"):
         advertised_listeners(config(listeners="PLAINTEXT://:1", advertised_listeners=text))
 
 
-def test_a_node_is_what_the_voters_and_its_roles_say() -> None:
+def test_voters_and_roles_determine_the_node_type() -> None:
     voters = "1@a:9093,2@[::1]:9093,3@c:9094"
     both = membership(config(controller_quorum_voters=voters), node_id=3)
     assert both is not None
@@ -85,7 +85,7 @@ def test_a_node_is_what_the_voters_and_its_roles_say() -> None:
     assert (controller.is_broker, controller.is_controller) == (False, True)
 
 
-def test_a_broker_without_a_word_about_others_is_alone() -> None:
+def test_a_broker_without_quorum_settings_is_standalone() -> None:
     assert membership(config(), node_id=1) is None
     assert membership(config(controller_quorum_voters="1@a:9093"), node_id=1) is None
 
@@ -100,6 +100,6 @@ def test_a_broker_without_a_word_about_others_is_alone() -> None:
         ({"controller_quorum_voters": "1@a:9093,1@b:9093"}, "node 1 more than once"),
     ],
 )
-def test_roles_that_contradict_the_voters_are_refused(changes: dict[str, str], complaint: str) -> None:
+def test_roles_that_contradict_the_voters_are_rejected(changes: dict[str, str], complaint: str) -> None:
     with pytest.raises(InvalidConfig, match=complaint):
         membership(config(**changes), node_id=1)

@@ -18,7 +18,7 @@ from ottla.broker.config.sources import InvalidSetting, key_of_variable, load_se
         ("OTTLA_A___B", "a-b"),
     ],
 )
-def test_variables_name_keys_as_in_kafkas_images(variable: str, key: str) -> None:
+def test_environment_variables_map_to_keys_as_in_kafkas_images(variable: str, key: str) -> None:
     assert key_of_variable(variable) == key
 
 
@@ -34,6 +34,6 @@ def test_later_sources_win(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("assignment", ["novalue", "=x"])
-def test_an_assignment_without_key_or_value_is_refused(assignment: str) -> None:
+def test_an_assignment_without_key_or_value_is_rejected(assignment: str) -> None:
     with pytest.raises(InvalidSetting):
         load_settings(assignments=[assignment])

@@ -77,12 +77,12 @@ def kafkas() -> Answers:
 
 
 @pytest.mark.parametrize("step", [step.name for step in STEPS])
-def test_answers_like_kafka(step: str, ours: Answers, kafkas: Answers) -> None:
+def test_responses_match_kafka(step: str, ours: Answers, kafkas: Answers) -> None:
     if step in DIFFERENT:
         assert comparable(ours[step]) != comparable(kafkas[step]), "no longer different: take it off the list"
     else:
         assert comparable(ours[step]) == comparable(kafkas[step])
 
 
-def test_a_new_partition_too_many_is_a_violation_of_policy(ours: Answers) -> None:
+def test_too_many_new_partitions_are_a_policy_violation(ours: Answers) -> None:
     assert [result["error_code"] for result in ours["grow: 10001 more"]["results"]] == ["POLICY_VIOLATION"]

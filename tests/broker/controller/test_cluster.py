@@ -37,7 +37,7 @@ def test_a_broker_serves_once_it_has_seen_its_own_registration() -> None:
     assert not cluster.image().brokers[1].fenced
 
 
-def test_every_start_of_a_lone_broker_raises_the_leader_epoch_once() -> None:
+def test_every_start_of_a_standalone_broker_bumps_the_leader_epoch_once() -> None:
     cluster = Cluster().start(1)
     create(cluster, "t", (1,), (1,))
     before = len(cluster.log)
@@ -51,7 +51,7 @@ def test_every_start_of_a_lone_broker_raises_the_leader_epoch_once() -> None:
     assert len(changes) == 3 * 2, "one change a partition and start"
 
 
-def test_a_broker_that_falls_silent_is_fenced_and_others_lead() -> None:
+def test_a_silent_broker_is_fenced_and_loses_leadership() -> None:
     cluster = Cluster().start(1, 2, 3)
     create(cluster, "t", (1, 2), (2, 3))
     create(cluster, "lone", (1,))
@@ -83,7 +83,7 @@ def test_the_session_of_the_former_controller_counts_from_its_last_message(elect
     assert [broker.fenced for broker in cluster.image().brokers.values()] == [True, False]
 
 
-def test_brokers_that_fall_silent_together_leave_nobody_dead_leading() -> None:
+def test_brokers_that_time_out_together_leave_no_dead_leader() -> None:
     cluster = Cluster().start(1, 2, 3)
     create(cluster, "t", (1, 2, 3), (2, 1, 3))
     create(cluster, "both", (1, 2))
@@ -97,7 +97,7 @@ def test_brokers_that_fall_silent_together_leave_nobody_dead_leading() -> None:
     assert len(last.eligible_leader_replicas) == 1, "whoever went last holds everything"
 
 
-def test_a_second_broker_with_the_same_id_is_refused_while_the_first_lives() -> None:
+def test_a_duplicate_broker_id_is_rejected_while_the_first_broker_is_alive() -> None:
     cluster = Cluster().start(1)
     assert cluster.register(1).error_code is ErrorCode.DUPLICATE_BROKER_REGISTRATION
     cluster.now_ms = 9_000
@@ -113,7 +113,7 @@ def test_registering_again_with_the_same_incarnation_changes_no_epoch() -> None:
     assert not cluster.image().brokers[1].fenced
 
 
-def test_registrations_that_cannot_work_are_refused() -> None:
+def test_invalid_registrations_are_rejected() -> None:
     cluster = Cluster()
     assert cluster.register(1, cluster_id="other").error_code is ErrorCode.INCONSISTENT_CLUSTER_ID
     assert cluster.register(1, listeners=()).error_code is ErrorCode.INVALID_REGISTRATION
@@ -127,7 +127,7 @@ def test_registrations_that_cannot_work_are_refused() -> None:
     assert cluster.register(1, log_dirs=(mine,)).error_code is ErrorCode.INVALID_REGISTRATION, "broker 2's directory"
 
 
-def test_a_stopping_broker_hands_over_first_and_goes_when_all_know() -> None:
+def test_controlled_shutdown_moves_leadership_and_completes_when_all_brokers_know() -> None:
     cluster = Cluster().start(1, 2, 3)
     create(cluster, "t", (1, 2))
     assert not cluster.heartbeat(1, want_shut_down=True).should_shut_down
@@ -153,7 +153,7 @@ def test_a_controlled_shutdown_survives_a_change_of_controller() -> None:
     assert cluster.heartbeat(1, want_shut_down=True).should_shut_down
 
 
-def test_a_broker_that_leads_nothing_goes_at_once() -> None:
+def test_a_broker_that_leads_nothing_shuts_down_immediately() -> None:
     cluster = Cluster().start(1, 2)
     create(cluster, "t", (1, 2))
     assert cluster.heartbeat(2, want_shut_down=True).should_shut_down
@@ -161,7 +161,7 @@ def test_a_broker_that_leads_nothing_goes_at_once() -> None:
     assert not cluster.image().brokers[1].fenced
 
 
-def test_a_broker_that_is_known_to_be_gone_is_fenced_before_its_session_ends() -> None:
+def test_a_broker_known_to_be_down_is_fenced_before_its_session_expires() -> None:
     cluster = Cluster().start(1, 2)
     create(cluster, "t", (1, 2))
     cluster.take(cluster.controller.on_broker_lost(1))
@@ -170,7 +170,7 @@ def test_a_broker_that_is_known_to_be_gone_is_fenced_before_its_session_ends() -
     assert not cluster.controller.on_broker_lost(1), "it is fenced already"
 
 
-def test_a_broken_connection_frees_the_id_and_fences_nobody() -> None:
+def test_a_broken_connection_frees_the_id_without_fencing() -> None:
     cluster = Cluster().start(1)
     cluster.controller.release_broker_id(1)
     assert not cluster.image().brokers[1].fenced
@@ -180,14 +180,14 @@ def test_a_broken_connection_frees_the_id_and_fences_nobody() -> None:
     assert cluster.register(1).error_code is ErrorCode.NONE
 
 
-def test_a_stale_broker_epoch_is_refused() -> None:
+def test_a_stale_broker_epoch_is_rejected() -> None:
     cluster = Cluster().start(1)
     assert cluster.heartbeat(1, broker_epoch=99).error_code is ErrorCode.STALE_BROKER_EPOCH
     cluster.epochs[5] = 0
     assert cluster.heartbeat(5).error_code is ErrorCode.BROKER_ID_NOT_REGISTERED
 
 
-def test_producer_ids_come_in_blocks_that_never_repeat() -> None:
+def test_producer_id_blocks_never_repeat() -> None:
     cluster = Cluster().start(1)
     seen: set[int] = set()
     for _ in range(3):
@@ -201,7 +201,7 @@ def test_producer_ids_come_in_blocks_that_never_repeat() -> None:
     assert stale == AllocateProducerIdsResponse(error_code=ErrorCode.STALE_BROKER_EPOCH)
 
 
-def test_a_preferred_election_brings_the_first_replica_back() -> None:
+def test_a_preferred_election_restores_the_first_replica_as_leader() -> None:
     cluster = Cluster().start(1, 2)
     create(cluster, "t", (1, 2))
     cluster.tick(8_000)
@@ -224,7 +224,7 @@ def test_a_preferred_election_brings_the_first_replica_back() -> None:
     assert elect() is ErrorCode.ELECTION_NOT_NEEDED
 
 
-def test_an_unclean_election_takes_whoever_lives() -> None:
+def test_an_unclean_election_picks_any_live_replica() -> None:
     cluster = Cluster().start(1, 2)
     create(cluster, "t", (1, 2))
     topic_id = cluster.image().topic_ids["t"]
@@ -239,7 +239,7 @@ def test_an_unclean_election_takes_whoever_lives() -> None:
     assert (partition.leader, partition.isr, partition.leader_recovery_state) == (2, (2,), 1)
 
 
-def test_a_topic_may_prefer_any_leader_to_none() -> None:
+def test_a_topic_may_enable_unclean_election() -> None:
     cluster = Cluster().start(1, 2)
     configs = (CreatableTopicConfig(name="unclean.leader.election.enable", value="true"),)
     assignments = (CreatableReplicaAssignment(partition_index=0, broker_ids=(1, 2)),)
@@ -254,7 +254,7 @@ def test_a_topic_may_prefer_any_leader_to_none() -> None:
     assert (partition.leader, partition.isr, partition.leader_recovery_state) == (2, (2,), 1)
 
 
-def test_an_unregistered_broker_is_forgotten() -> None:
+def test_an_unregistered_broker_is_removed() -> None:
     cluster = Cluster().start(1, 2)
     create(cluster, "t", (1, 2))
     assert cluster.call(UnregisterBrokerRequest(broker_id=9)).error_code is ErrorCode.BROKER_ID_NOT_REGISTERED
@@ -264,7 +264,7 @@ def test_an_unregistered_broker_is_forgotten() -> None:
     assert supported_feature_ranges() == cluster.image().brokers[2].features
 
 
-def test_a_level_that_kafka_left_may_be_named_among_those_to_raise() -> None:
+def test_a_feature_update_may_include_an_unchanged_level_left_by_kafka() -> None:
     cluster = Cluster()
     cluster.take([FeatureLevelRecord(name="streams.version", feature_level=1)])
     cluster.take([FeatureLevelRecord(name="share.version", feature_level=1)])
@@ -275,7 +275,7 @@ def test_a_level_that_kafka_left_may_be_named_among_those_to_raise() -> None:
     assert wanted.items() <= cluster.image().features.items()
 
 
-def test_leadership_goes_back_to_preferred_replicas_that_are_in_sync_again() -> None:
+def test_leadership_returns_to_preferred_replicas_that_are_in_sync_again() -> None:
     cluster = Cluster().start(1, 2)
     create(cluster, "t", (1, 2), (1, 2))
     cluster.take(cluster.controller.on_broker_lost(1))
@@ -296,7 +296,7 @@ def set_minimum(cluster: Cluster, value: str | None, *, broker: str = "", topic:
     return code
 
 
-def test_eligible_replicas_want_one_minimum_for_all_brokers() -> None:
+def test_eligible_replicas_require_a_cluster_wide_min_isr() -> None:
     cluster = Cluster(config={"min.insync.replicas": "2"}).start(1, 2)
     assert cluster.image().config(4, "") == {"min.insync.replicas": "2"}
     assert set_minimum(cluster, "1", broker="1") is ErrorCode.INVALID_CONFIG
@@ -310,7 +310,7 @@ def update(cluster: Cluster, feature: str, level: int, *, kind: int = 1) -> Upda
     return response
 
 
-def test_eligible_replicas_can_be_given_up_and_taken_up_again() -> None:
+def test_eligible_replicas_can_be_disabled_and_reenabled() -> None:
     cluster = Cluster().start(1, 2)
     create(cluster, "t", (1, 2))
     cluster.take(cluster.controller.on_broker_lost(2))
@@ -324,7 +324,7 @@ def test_eligible_replicas_can_be_given_up_and_taken_up_again() -> None:
     assert not cluster.image().config(4, "1")
 
 
-def test_fewer_in_sync_replicas_make_others_miss_what_comes() -> None:
+def test_lowering_min_isr_clears_the_eligible_replicas() -> None:
     cluster = Cluster(config={"min.insync.replicas": "2"}).start(1, 2, 3)
     create(cluster, "t", (1, 2), (3, 2))
     cluster.take(cluster.controller.on_broker_lost(2))
@@ -334,7 +334,7 @@ def test_fewer_in_sync_replicas_make_others_miss_what_comes() -> None:
     assert [cluster.partition("t", index).eligible_leader_replicas for index in range(2)] == [(), (2, 3)]
 
 
-def test_a_level_that_a_broker_does_not_know_is_refused() -> None:
+def test_a_feature_level_that_a_broker_does_not_support_is_rejected() -> None:
     cluster = Cluster()
     update(cluster, "share.version", 1, kind=2)
     old = tuple(replace(f, max_supported_version=1) if f.name == "share.version" else f for f in FEATURES)

@@ -10,7 +10,7 @@ from ottla._native import QuorumNotLeaderError
 from ottla.broker.controller.cluster_node import ClusterNode
 
 
-def test_a_node_whose_quorum_has_stopped_seeks_no_leader() -> None:
+def test_a_node_whose_quorum_has_stopped_does_not_look_for_a_leader() -> None:
     """A stopping node closes its connection to the leader. The search that this starts may run after the quorum."""
     node = Mock(_is_seeking=False)
     node._runtime.quorum.voters.return_value = ()

@@ -25,7 +25,7 @@ class SlowController:
 
 
 @pytest.mark.parametrize(("leaders", "expected"), [([-1, 2], [2]), ([1, -1, 1], [1]), ([1, -1, 2], [1, 2])])
-def test_news_of_the_leader_while_a_request_is_under_way(leaders: list[int], expected: list[int]) -> None:
+def test_a_leader_change_while_a_request_is_in_flight(leaders: list[int], expected: list[int]) -> None:
     asked: list[int] = []
 
     async def main() -> None:

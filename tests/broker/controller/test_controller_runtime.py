@@ -144,7 +144,7 @@ def test_a_brokers_epoch_is_the_offset_of_its_registration(tmp_path: Path) -> No
     with_runtime(make_runtime(tmp_path, follower), work)
 
 
-def test_a_restart_knows_everything_and_does_not_begin_anew(tmp_path: Path) -> None:
+def test_a_restart_recovers_all_metadata_without_bootstrapping_again(tmp_path: Path) -> None:
     first, second = Follower(), Follower()
 
     async def write(runtime: ControllerRuntime) -> None:
@@ -161,7 +161,7 @@ def test_a_restart_knows_everything_and_does_not_begin_anew(tmp_path: Path) -> N
     with_runtime(make_runtime(tmp_path, second), read)
 
 
-def test_snapshots_carry_the_metadata_over(tmp_path: Path) -> None:
+def test_snapshots_preserve_the_metadata(tmp_path: Path) -> None:
     first, second = Follower(), Follower()
 
     async def write(runtime: ControllerRuntime) -> None:
@@ -178,7 +178,7 @@ def test_snapshots_carry_the_metadata_over(tmp_path: Path) -> None:
     with_runtime(make_runtime(tmp_path, second, snapshot_bytes=500), read)
 
 
-def test_a_change_is_answered_when_it_is_applied_and_a_heartbeat_does_not_wait_for_that(tmp_path: Path) -> None:
+def test_a_change_is_acknowledged_once_applied_and_does_not_delay_heartbeats(tmp_path: Path) -> None:
     follower = Follower()
 
     async def work(runtime: ControllerRuntime) -> None:
@@ -201,7 +201,7 @@ def test_a_change_is_answered_when_it_is_applied_and_a_heartbeat_does_not_wait_f
     with_runtime(make_runtime(tmp_path, follower), work)
 
 
-def test_requests_made_together_are_decided_in_order(tmp_path: Path) -> None:
+def test_concurrent_requests_are_processed_in_order(tmp_path: Path) -> None:
     follower = Follower()
     outcomes: list[ErrorCode] = []
 
@@ -225,7 +225,7 @@ def jump(seconds: float) -> None:
     clock.jump(seconds)
 
 
-def test_a_broker_that_is_not_heard_from_is_fenced(tmp_path: Path) -> None:
+def test_a_broker_without_heartbeats_is_fenced(tmp_path: Path) -> None:
     follower = Follower()
 
     async def work(runtime: ControllerRuntime) -> None:
@@ -239,7 +239,7 @@ def test_a_broker_that_is_not_heard_from_is_fenced(tmp_path: Path) -> None:
     with_runtime(make_runtime(tmp_path, follower), work)
 
 
-def test_a_controller_that_hears_late_of_its_deposition_does_not_spin(
+def test_a_controller_that_learns_late_of_its_deposition_does_not_spin(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The quorum rejects appends immediately, but reports its resignation only once the new epoch is on disk."""
@@ -261,7 +261,7 @@ def test_a_controller_that_hears_late_of_its_deposition_does_not_spin(
     with_runtime(make_runtime(tmp_path, Follower()), work)
 
 
-def test_a_node_that_was_held_up_itself_gives_its_brokers_another_session(tmp_path: Path) -> None:
+def test_a_controller_that_was_stalled_renews_the_broker_sessions(tmp_path: Path) -> None:
     follower = Follower()
 
     async def work(runtime: ControllerRuntime) -> None:
@@ -276,7 +276,7 @@ def test_a_node_that_was_held_up_itself_gives_its_brokers_another_session(tmp_pa
     with_runtime(make_runtime(tmp_path, follower), work)
 
 
-def test_without_leadership_requests_are_sent_elsewhere(tmp_path: Path) -> None:
+def test_a_non_leader_redirects_requests(tmp_path: Path) -> None:
     runtime = make_runtime(tmp_path, Follower())
 
     async def main() -> None:
@@ -287,7 +287,7 @@ def test_without_leadership_requests_are_sent_elsewhere(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_losing_leadership_fails_what_waits_and_forgets_what_was_not_committed(tmp_path: Path) -> None:
+def test_losing_leadership_fails_pending_requests_and_drops_uncommitted_state(tmp_path: Path) -> None:
     runtime = make_runtime(tmp_path, Follower())
 
     async def work(runtime: ControllerRuntime) -> None:
@@ -302,7 +302,7 @@ def test_losing_leadership_fails_what_waits_and_forgets_what_was_not_committed(t
     with_runtime(runtime, work)
 
 
-def test_a_log_that_contradicts_itself_ends_the_controller(tmp_path: Path) -> None:
+def test_an_inconsistent_log_stops_the_controller(tmp_path: Path) -> None:
     runtime = make_runtime(tmp_path, Follower())
     twice = encode_record(TopicRecord(name="a", topic_id=uuid.UUID(int=1)))
 
@@ -337,7 +337,7 @@ def test_a_decision_that_contradicts_the_metadata_never_reaches_the_log(tmp_path
     with_runtime(make_runtime(tmp_path, follower), read)
 
 
-def test_batches_of_another_leader_are_decoded_where_own_ones_were_expected(tmp_path: Path) -> None:
+def test_batches_of_another_leader_are_decoded_where_local_ones_were_expected(tmp_path: Path) -> None:
     follower = Follower()
     runtime = make_runtime(tmp_path, follower)
 

@@ -51,7 +51,7 @@ def test_one_replica_is_assigned_and_nothing_else_changes() -> None:
     ("comes_with", "is_dir_offline"),
     [((FIRST, SECOND), False), ((FIRST, SECOND, THIRD), False), ((SECOND, THIRD), True)],
 )
-def test_what_was_not_told_of_is_lost_if_a_directory_is_away(
+def test_an_unreported_replica_is_lost_if_a_directory_is_offline(
     told: uuid.UUID | None, comes_with: tuple[uuid.UUID, ...], is_dir_offline: bool
 ) -> None:
     cluster, topic_id = started()
@@ -88,7 +88,7 @@ def test_a_failed_log_is_awaited_when_the_only_other_replica_in_sync_loses_power
     assert summary(cluster.partition("t")) == (3, (3,), (), ())
 
 
-def test_an_eligible_replica_takes_over_from_the_last_one_in_sync_whose_log_fails() -> None:
+def test_an_eligible_replica_takes_over_when_the_log_of_the_last_isr_member_fails() -> None:
     cluster = test_isr.started(1, 2, min_isr=2, elr=True)
     test_isr.propose(cluster, (1,))
     fail_log(cluster, 1)
@@ -131,7 +131,7 @@ def test_the_last_replica_in_sync_leads_again_when_its_log_is_back(elr: bool, re
     assert summary(cluster.partition("t")) == (1, (1,), (), ())
 
 
-def test_what_is_known_makes_no_record() -> None:
+def test_a_repeated_assignment_writes_no_record() -> None:
     cluster, topic_id = started()
     assign(cluster, 1, {(topic_id, 0): FIRST})
     length = len(cluster.log)
@@ -141,7 +141,7 @@ def test_what_is_known_makes_no_record() -> None:
     assert cluster.partition("t").directory_of(1) == THIRD
 
 
-def test_what_a_broker_does_not_have_is_refused_and_the_rest_is_kept() -> None:
+def test_assignments_of_foreign_replicas_are_rejected_and_the_rest_is_applied() -> None:
     cluster, topic_id = started()
     wanted = [(UNKNOWN, 0), (topic_id, 7), (topic_id, 1), (topic_id, 0)]
     assert assign(cluster, 1, dict.fromkeys(wanted, FIRST)) == [
@@ -153,7 +153,7 @@ def test_what_a_broker_does_not_have_is_refused_and_the_rest_is_kept() -> None:
     assert cluster.partition("t").directory_of(1) == FIRST
 
 
-def test_only_the_broker_of_this_epoch_is_heard() -> None:
+def test_an_assignment_requires_the_current_broker_epoch() -> None:
     cluster, topic_id = started()
     length = len(cluster.log)
     for broker_id, epoch, code in (

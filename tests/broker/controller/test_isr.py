@@ -34,13 +34,13 @@ def test_a_leader_shrinks_and_grows_the_isr(version: int) -> None:
     assert propose(cluster, (1, 3, 2), version=version).isr == (1, 3, 2)
 
 
-def test_what_is_so_already_changes_no_epoch() -> None:
+def test_an_unchanged_isr_bumps_no_epoch() -> None:
     cluster = started(1, 2)
     assert propose(cluster, (1, 2)).partition_epoch == 0
     assert cluster.partition("t").partition_epoch == 0
 
 
-def test_a_proposal_from_another_time_is_void() -> None:
+def test_a_stale_or_invalid_proposal_is_rejected() -> None:
     cluster = started(1, 2, 3)
     propose(cluster, (1, 2))
     for wanted, code in (
@@ -60,7 +60,7 @@ def test_a_proposal_from_another_time_is_void() -> None:
     assert cluster.partition("t").isr == (2,)
 
 
-def test_only_the_incarnation_that_was_seen_may_join() -> None:
+def test_only_the_observed_broker_incarnation_may_join_the_isr() -> None:
     cluster = started(1, 2, 3)
     seen = cluster.epochs[2]
     crash(cluster, 2)
@@ -72,7 +72,7 @@ def test_only_the_incarnation_that_was_seen_may_join() -> None:
     assert propose(cluster, (1, 2, 3)).error_code is ErrorCode.INELIGIBLE_REPLICA, "on its way out"
 
 
-def test_a_copy_of_a_refused_proposal_comes_too_late() -> None:
+def test_a_delayed_duplicate_of_a_rejected_proposal_is_stale() -> None:
     """The leader no longer waits for the replica, so it may lack acknowledged records."""
     cluster = started(1, 2, 3)
     propose(cluster, (1, 2))
@@ -84,13 +84,13 @@ def test_a_copy_of_a_refused_proposal_comes_too_late() -> None:
     assert propose(cluster, (1, 2, 3)).error_code is ErrorCode.NONE
 
 
-def test_a_broker_of_another_epoch_proposes_nothing() -> None:
+def test_a_proposal_with_another_broker_epoch_is_rejected() -> None:
     cluster = started(1, 2)
     request = AlterPartitionRequest(broker_id=1, broker_epoch=cluster.epochs[1] + 1)
     assert cluster.call(request).error_code is ErrorCode.STALE_BROKER_EPOCH
 
 
-def test_whoever_leaves_below_the_minimum_stays_eligible() -> None:
+def test_a_replica_that_leaves_the_isr_below_the_minimum_stays_eligible() -> None:
     cluster = started(1, 2, 3, min_isr=2, elr=True)
     crash(cluster, 2)
     assert summary(cluster.partition("t")) == (1, (1, 3), (), ()), "above it nobody need be remembered"
@@ -107,7 +107,7 @@ def test_whoever_leaves_below_the_minimum_stays_eligible() -> None:
     assert summary(cluster.partition("t")) == (3, (3, 2), (), ())
 
 
-def test_whoever_crashed_is_not_eligible() -> None:
+def test_a_crashed_replica_is_not_eligible() -> None:
     cluster = started(1, 2, min_isr=2, elr=True)
     crash(cluster, 2)
     crash(cluster, 1)
@@ -122,7 +122,7 @@ def test_whoever_crashed_is_not_eligible() -> None:
     assert propose(cluster, (1, 2)).leader_recovery_state == 0
 
 
-def test_without_eligible_replicas_a_partition_waits_for_the_last_in_sync() -> None:
+def test_without_eligible_replicas_a_partition_waits_for_the_last_isr_member() -> None:
     cluster = started(1, 2, min_isr=2)
     crash(cluster, 2)
     crash(cluster, 1)
@@ -134,7 +134,7 @@ def test_without_eligible_replicas_a_partition_waits_for_the_last_in_sync() -> N
 
 
 @pytest.mark.parametrize("elr", [False, True])
-def test_an_unclean_election_needs_to_be_allowed(elr: bool) -> None:
+def test_an_unclean_election_must_be_enabled(elr: bool) -> None:
     for unclean in (False, True):
         cluster = started(1, 2, min_isr=1, elr=elr, unclean=unclean)
         crash(cluster, 2)
@@ -152,7 +152,7 @@ def test_an_unclean_election_needs_to_be_allowed(elr: bool) -> None:
             assert (partition.leader, partition.isr, partition.leader_recovery_state) == (2, (2,), 1)
 
 
-def test_a_log_directory_that_fails_costs_its_leaderships_only() -> None:
+def test_a_failed_log_directory_loses_only_its_own_leaderships() -> None:
     good, bad = uuid.UUID(int=801), uuid.UUID(int=802)
     cluster = Cluster()
     cluster.register(1, log_dirs=(good, bad))

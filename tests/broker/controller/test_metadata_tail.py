@@ -21,7 +21,7 @@ def make_tail() -> MetadataTail:
     return MetadataTail(lambda: [b"all"], lambda: 3)
 
 
-def test_a_reader_gets_what_it_has_not_and_waits_for_more() -> None:
+def test_a_reader_gets_the_missing_records_and_waits_for_more() -> None:
     trio.run(read_on)
 
 
@@ -44,7 +44,7 @@ async def read_on() -> None:
     assert got[0].records == [b"d"]
 
 
-def test_who_missed_too_much_gets_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reader_that_is_too_far_behind_gets_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metadata_tail, "KEPT_BYTES_MAX", 10)
     trio.run(read_too_late)
 

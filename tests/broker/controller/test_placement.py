@@ -34,7 +34,7 @@ def test_replicas_are_spread_evenly() -> None:
     assert set(held.values()) == {30}
 
 
-def test_a_partition_is_on_every_rack_before_it_is_twice_on_one() -> None:
+def test_replicas_cover_every_rack_before_one_rack_gets_two() -> None:
     racks = ("a", "a", "b", "b", "c", "c")
     for replicas in place(brokers(*racks), 60, 3):
         assert {racks[broker] for broker in replicas} == {"a", "b", "c"}
@@ -47,14 +47,14 @@ def test_uneven_racks_still_fill_every_replica() -> None:
         assert sorted(replicas) == [0, 1, 2, 3]
 
 
-def test_a_fenced_broker_holds_but_never_leads() -> None:
+def test_a_fenced_broker_gets_replicas_but_no_leadership() -> None:
     placed = place(brokers(None, None, None, fenced=frozenset({0})), 30, 3)
     assert all(replicas[0] != 0 and 0 in replicas for replicas in placed)
     two = place(brokers(None, None, None, fenced=frozenset({0})), 30, 2)
     assert not any(0 in replicas for replicas in two), "the live ones come first"
 
 
-def test_too_few_brokers_are_refused() -> None:
+def test_too_few_brokers_are_rejected() -> None:
     with pytest.raises(Rejected) as refused:
         place(brokers(None, None), 1, 3)
     assert refused.value.code is ErrorCode.INVALID_REPLICATION_FACTOR
@@ -69,7 +69,7 @@ def test_too_few_brokers_are_refused() -> None:
     seed=st.integers(0, 1000),
     data=st.data(),
 )
-def test_every_placement_is_sound(racks: list[str | None], seed: int, data: st.DataObject) -> None:
+def test_every_placement_is_valid(racks: list[str | None], seed: int, data: st.DataObject) -> None:
     fenced = frozenset(data.draw(st.sets(st.integers(0, len(racks) - 1), max_size=len(racks) - 1)))
     factor = data.draw(st.integers(1, len(racks)))
     placed = place(brokers(*racks, fenced=fenced), 25, factor, seed)

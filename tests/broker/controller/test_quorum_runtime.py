@@ -64,7 +64,7 @@ def with_quorum(settings: QuorumSettings, listener: Recorder, work: Callable[[Qu
     trio.run(main, clock=trio.testing.MockClock())
 
 
-def test_a_lone_voter_leads_when_it_has_started_and_proposals_return_once_delivered(tmp_path: Path) -> None:
+def test_a_single_voter_leads_after_startup_and_proposals_return_once_delivered(tmp_path: Path) -> None:
     listener = Recorder()
 
     async def work(runtime: QuorumRuntime) -> None:
@@ -77,7 +77,7 @@ def test_a_lone_voter_leads_when_it_has_started_and_proposals_return_once_delive
     with_quorum(lone_settings(tmp_path), listener, work)
 
 
-def test_proposals_made_together_keep_their_order_and_share_syncs(tmp_path: Path) -> None:
+def test_concurrent_proposals_keep_their_order_and_share_syncs(tmp_path: Path) -> None:
     listener = Recorder()
 
     async def work(runtime: QuorumRuntime) -> None:
@@ -107,7 +107,7 @@ def test_a_restart_delivers_everything_before_it_reports_started(tmp_path: Path)
     with_quorum(lone_settings(tmp_path), listener, read)
 
 
-def test_snapshots_are_made_after_enough_bytes_and_start_the_next_run(tmp_path: Path) -> None:
+def test_snapshots_are_created_after_enough_bytes_and_loaded_at_restart(tmp_path: Path) -> None:
     settings = lone_settings(tmp_path, snapshot_bytes=1000)
     listener = Recorder()
 
@@ -127,7 +127,7 @@ def test_snapshots_are_made_after_enough_bytes_and_start_the_next_run(tmp_path: 
     with_quorum(settings, restarted, read)
 
 
-def test_what_a_start_replays_is_in_proportion_to_what_there_is(tmp_path: Path) -> None:
+def test_startup_replay_is_proportional_to_the_state_size(tmp_path: Path) -> None:
     """Records that overwrite the same state repeatedly, as partition epochs do on each startup."""
 
     class Forgetful(Recorder):
@@ -172,7 +172,7 @@ def test_nothing_is_proposed_without_a_running_quorum(tmp_path: Path) -> None:
         runtime.propose_nowait([b"a"])
 
 
-def test_a_listener_may_propose_from_within_a_call(tmp_path: Path) -> None:
+def test_a_listener_may_propose_from_a_callback(tmp_path: Path) -> None:
     class Proposer(Recorder):
         def on_claimed(self, epoch: int) -> None:
             super().on_claimed(epoch)
@@ -191,7 +191,7 @@ def test_a_listener_may_propose_from_within_a_call(tmp_path: Path) -> None:
     trio.run(main, clock=trio.testing.MockClock())
 
 
-def test_a_damaged_log_refuses_to_start_and_says_where(tmp_path: Path) -> None:
+def test_a_corrupt_log_fails_startup_and_reports_the_position(tmp_path: Path) -> None:
     async def write(runtime: QuorumRuntime) -> None:
         await runtime.propose([b"a"])
         await runtime.propose([b"b"])
@@ -206,7 +206,7 @@ def test_a_damaged_log_refuses_to_start_and_says_where(tmp_path: Path) -> None:
         with_quorum(lone_settings(tmp_path), Recorder(), write)
 
 
-def test_three_voters_elect_one_commit_everywhere_and_go_on_without_the_leader(tmp_path: Path) -> None:
+def test_three_voters_elect_a_leader_commit_and_survive_its_loss(tmp_path: Path) -> None:
     listeners = {node: Recorder() for node in (1, 2, 3)}
     runtimes: dict[int, QuorumRuntime] = {}
     stopped: set[int] = set()

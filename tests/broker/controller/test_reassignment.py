@@ -48,7 +48,7 @@ def test_replicas_move_once_the_new_ones_are_in_sync() -> None:
     assert not ongoing(cluster)
 
 
-def test_another_order_is_made_at_once_and_moves_nobody() -> None:
+def test_reordering_replicas_completes_immediately_without_moving_data() -> None:
     cluster = started(1, 2)
     assert reassign(cluster, (2, 1)) is ErrorCode.NONE
     partition = cluster.partition("t")
@@ -58,14 +58,14 @@ def test_another_order_is_made_at_once_and_moves_nobody() -> None:
     assert cluster.partition("t") == partition
 
 
-def test_a_replica_that_goes_takes_the_old_leader_epoch_with_it() -> None:
+def test_removing_a_replica_bumps_the_leader_epoch() -> None:
     cluster = started(1, 2, 3)
     assert reassign(cluster, (1, 2)) is ErrorCode.NONE
     partition = cluster.partition("t")
     assert (partition.replicas, partition.isr, partition.leader, partition.leader_epoch) == ((1, 2), (1, 2), 1, 1)
 
 
-def test_a_cancelled_move_leads_back_whatever_was_asked_meanwhile() -> None:
+def test_a_cancelled_reassignment_restores_the_original_replicas() -> None:
     for second in (None, (1, 4), (1, 2), (4, 2)):
         cluster = started(1, 2)
         cluster.start(3, 4)
@@ -80,7 +80,7 @@ def test_a_cancelled_move_leads_back_whatever_was_asked_meanwhile() -> None:
         assert cancelled is (ErrorCode.NO_REASSIGNMENT_IN_PROGRESS if second == (1, 2) else ErrorCode.NONE)
 
 
-def test_a_cancel_that_would_lose_records_is_refused() -> None:
+def test_a_cancel_that_would_lose_records_is_rejected() -> None:
     for unclean in (False, True):
         cluster = started(1, 2, unclean=unclean)
         cluster.start(3, 4)
@@ -94,7 +94,7 @@ def test_a_cancel_that_would_lose_records_is_refused() -> None:
         assert partition.leader_recovery_state == int(unclean)
 
 
-def test_what_cannot_be_is_refused() -> None:
+def test_invalid_reassignments_are_rejected() -> None:
     cluster = started(1, 2)
     cluster.start(3)
     assert reassign(cluster, None) is ErrorCode.NO_REASSIGNMENT_IN_PROGRESS

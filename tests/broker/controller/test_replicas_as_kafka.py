@@ -97,7 +97,7 @@ class Ours:
         self.cluster.call(AlterPartitionRequest(broker_id=partition.leader, broker_epoch=epoch, topics=(topic,)))
 
 
-def test_every_step_ends_as_with_kafka() -> None:
+def test_every_step_matches_kafka() -> None:
     ours = Ours()
     kafkas = json.loads(ANSWERS.read_text())
     assert [row["step"] for row in kafkas] == [" ".join(step) for step in STEPS]

@@ -112,7 +112,7 @@ def offset_commit(offset: int) -> records.CoordinatorRecord:
     return records.offset_commit(GROUP, "topic", 0, OffsetCommitValue(offset))
 
 
-def test_requests_are_refused_until_the_log_is_loaded() -> None:
+def test_requests_are_rejected_until_the_log_is_loaded() -> None:
     async def test(shell: Shell) -> None:
         shell.log.records = [offset_commit(i) for i in range(5)]
         shell.log.high_watermark = 5
@@ -127,7 +127,7 @@ def test_requests_are_refused_until_the_log_is_loaded() -> None:
     run(test)
 
 
-def test_loading_waits_for_what_is_not_yet_committed() -> None:
+def test_loading_waits_for_uncommitted_records() -> None:
     async def test(shell: Shell) -> None:
         shell.log.records = [offset_commit(1), offset_commit(2)]
         shell.log.high_watermark = 1
@@ -141,7 +141,7 @@ def test_loading_waits_for_what_is_not_yet_committed() -> None:
     run(test)
 
 
-def test_loading_passes_over_gaps_control_records_and_transactions() -> None:
+def test_loading_skips_gaps_control_records_and_transactions() -> None:
     async def test(shell: Shell) -> None:
         record = offset_commit(7)
         aborted = offset_commit(8)
@@ -162,7 +162,7 @@ def test_loading_passes_over_gaps_control_records_and_transactions() -> None:
 
 
 @pytest.mark.parametrize(("is_deleted", "committed"), [(False, 38), (True, -1)])
-def test_loading_takes_the_last_of_what_was_written_again_and_again(is_deleted: bool, committed: int) -> None:
+def test_loading_keeps_the_last_value_of_a_repeated_key(is_deleted: bool, committed: int) -> None:
     async def test(shell: Shell) -> None:
         key = offset_commit(0).key
         shell.log.records = [offset_commit(0)] * 40
@@ -181,7 +181,7 @@ def test_loading_takes_the_last_of_what_was_written_again_and_again(is_deleted: 
 
 
 @pytest.mark.parametrize("error", [KafkaError(ErrorCode.KAFKA_STORAGE_ERROR), OSError("dead"), ValueError("bad crc")])
-def test_a_log_that_cannot_be_read_is_not_coordinated_until_it_can(error: Exception) -> None:
+def test_an_unreadable_log_is_not_served_until_it_is_readable(error: Exception) -> None:
     async def test(shell: Shell) -> None:
         shell.log.records = [offset_commit(1)]
         shell.log.high_watermark = 1
@@ -199,7 +199,7 @@ def test_a_log_that_cannot_be_read_is_not_coordinated_until_it_can(error: Except
     run(test)
 
 
-def test_a_disk_that_does_not_let_a_log_be_read_is_asked_less_and_less_often() -> None:
+def test_failed_log_reads_are_retried_with_backoff() -> None:
     async def test(shell: Shell) -> None:
         shell.log.records = [offset_commit(1)]
         shell.log.high_watermark = 1
@@ -233,7 +233,7 @@ def test_a_reply_waits_for_the_high_watermark() -> None:
     run(test)
 
 
-def test_who_asks_quickly_has_the_reply_at_once_or_what_waits_for_it() -> None:
+def test_write_nowait_returns_the_reply_or_a_pending_reply() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         reply = shell.runtime.write_nowait(0, lambda _machine, token, _now: Outcome().reply(token, "reply"))
@@ -260,7 +260,7 @@ def test_who_asks_quickly_has_the_reply_at_once_or_what_waits_for_it() -> None:
     run(test)
 
 
-def test_who_is_called_back_may_ask_again() -> None:
+def test_a_callback_may_submit_another_request() -> None:
     """A shard finishes one request, including its callbacks, before it handles the next."""
 
     async def test(shell: Shell) -> None:
@@ -288,7 +288,7 @@ def test_who_is_called_back_may_ask_again() -> None:
     run(test)
 
 
-def test_stopping_calls_back_whoever_waits() -> None:
+def test_stopping_runs_pending_callbacks() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         shell.log.holding = True
@@ -322,7 +322,7 @@ def test_waiting_ends_with_the_timeout() -> None:
     run(test)
 
 
-def test_a_refused_append_and_a_lost_one_are_told_to_the_client() -> None:
+def test_rejected_and_lost_appends_are_reported_to_the_client() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         shell.log.error = ErrorCode.KAFKA_STORAGE_ERROR
@@ -345,7 +345,7 @@ def test_a_refused_append_and_a_lost_one_are_told_to_the_client() -> None:
     run(test)
 
 
-def test_what_was_lost_with_an_io_error_is_never_acknowledged() -> None:
+def test_a_write_lost_to_an_io_error_is_never_acknowledged() -> None:
     """Even if the log has regrown to the same end offset before the next check."""
 
     async def test(shell: Shell) -> None:
@@ -371,7 +371,7 @@ def test_what_was_lost_with_an_io_error_is_never_acknowledged() -> None:
     run(test)
 
 
-def test_what_recovery_kept_of_a_write_counts_though_its_client_was_told_that_it_is_lost() -> None:
+def test_a_write_kept_by_recovery_applies_although_it_was_reported_lost() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         await shell.commit(5)
@@ -388,7 +388,7 @@ def test_what_recovery_kept_of_a_write_counts_though_its_client_was_told_that_it
     run(test)
 
 
-def test_a_shard_that_expects_the_log_to_end_elsewhere_is_loaded_anew() -> None:
+def test_a_shard_with_a_mismatched_log_end_offset_is_reloaded() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         await shell.commit(5)
@@ -407,7 +407,7 @@ def test_a_shard_that_expects_the_log_to_end_elsewhere_is_loaded_anew() -> None:
     run(test)
 
 
-def test_a_bug_in_the_log_fails_that_write_alone() -> None:
+def test_a_bug_in_the_log_fails_only_that_write() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         append = shell.log.append
@@ -426,7 +426,7 @@ def test_a_bug_in_the_log_fails_that_write_alone() -> None:
     run(test)
 
 
-def test_stopping_answers_whoever_waits() -> None:
+def test_stopping_completes_pending_requests() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         shell.log.holding = True
@@ -441,7 +441,7 @@ def test_stopping_answers_whoever_waits() -> None:
     run(test)
 
 
-def test_stopping_ends_the_loading() -> None:
+def test_stopping_cancels_loading() -> None:
     async def test(shell: Shell) -> None:
         shell.log.records = [offset_commit(1)]
         shell.runtime.start(0, shell.log)
@@ -454,7 +454,7 @@ def test_stopping_ends_the_loading() -> None:
     run(test)
 
 
-def test_a_client_that_is_gone_leaves_nothing_behind() -> None:
+def test_a_disconnected_client_leaks_nothing() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         shell.log.holding = True
@@ -467,7 +467,7 @@ def test_a_client_that_is_gone_leaves_nothing_behind() -> None:
     run(test)
 
 
-def test_deadlines_pass_by_themselves() -> None:
+def test_deadlines_fire_without_requests() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
 
@@ -495,7 +495,7 @@ def test_deadlines_pass_by_themselves() -> None:
     run(test)
 
 
-def test_a_bug_in_one_shard_costs_that_shard_a_reload() -> None:
+def test_a_bug_in_one_shard_reloads_only_that_shard() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         await shell.commit(5)
@@ -517,7 +517,7 @@ def test_a_bug_in_one_shard_costs_that_shard_a_reload() -> None:
     run(test)
 
 
-def test_an_overdue_write_that_the_log_refuses_is_repeated_after_a_pause() -> None:
+def test_a_rejected_timer_write_is_retried_after_a_pause() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         machine, ticks_ms = shell.runtime.read(0, lambda machine, _: machine), []
@@ -531,7 +531,7 @@ def test_an_overdue_write_that_the_log_refuses_is_repeated_after_a_pause() -> No
     run(test)
 
 
-def test_a_bug_at_a_deadline_costs_that_shard_a_reload() -> None:
+def test_a_bug_at_a_deadline_reloads_that_shard() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         await shell.commit(5)
@@ -577,7 +577,7 @@ def test_commands_wait_until_loading_is_over() -> None:
     run(test)
 
 
-def test_one_can_wait_until_everything_is_loaded() -> None:
+def test_a_caller_can_wait_until_all_shards_are_loaded() -> None:
     async def test(shell: Shell) -> None:
         shell.log.records = [offset_commit(1)]
         shell.log.high_watermark = 1

@@ -19,5 +19,5 @@ from ottla.broker.coordinator.core.partitioning import partition_of
         ("group-é", 33),
     ],
 )
-def test_the_partition_is_javas_hash(group_id: str, partition: int) -> None:
+def test_the_partition_follows_javas_hash(group_id: str, partition: int) -> None:
     assert partition_of(group_id, 50) == partition

@@ -51,7 +51,7 @@ def damaged(draw: st.DrawFn) -> bytes:
 @pytest.mark.parametrize("name", DECODERS)
 @given(key=damaged(), value=damaged())
 @settings(max_examples=100, deadline=None)
-def test_damaged_records_are_malformed_and_nothing_else(name: str, key: bytes, value: bytes) -> None:
+def test_corrupt_records_raise_only_the_malformed_error(name: str, key: bytes, value: bytes) -> None:
     try:
         DECODERS[name](key, value)
     except MALFORMED:

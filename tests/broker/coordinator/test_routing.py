@@ -110,7 +110,7 @@ def test_markers_go_to_the_leaders_of_partitions(said: ErrorCode | None, means: 
     assert [topic.partition_indexes for topic in request.markers[0].topics] == [(1,)]
 
 
-def test_a_coordinator_elsewhere_is_asked_about_partitions() -> None:
+def test_a_remote_coordinator_is_queried_about_partitions() -> None:
     class Transactions:
         def partition_for(self, _: str) -> int:
             return 4
@@ -135,7 +135,7 @@ def test_a_coordinator_elsewhere_is_asked_about_partitions() -> None:
     assert peers.asked[0][2].transactions[0].verify_only
 
 
-def test_share_states_come_together_from_their_coordinators() -> None:
+def test_share_states_are_collected_from_their_coordinators() -> None:
     def response(partition: int, offset: int) -> reading.ReadShareGroupStateResponse:
         result = reading.PartitionResult(partition=partition, start_offset=offset)
         return reading.ReadShareGroupStateResponse(
@@ -168,7 +168,7 @@ def test_share_states_come_together_from_their_coordinators() -> None:
     assert {p.partition: p.start_offset for p in topic.partitions} == {0: 10, 1: 20}
 
 
-def test_a_broker_claims_to_have_lost_nothing_only_where_that_is_so(
+def test_a_broker_claims_a_clean_shutdown_only_if_it_lost_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def start(run: int, *, registered_run: int, **found: bool) -> tuple[int, LastRegistration]:

@@ -21,7 +21,7 @@ RECORD = records.offset_commit_tombstone("g", "t", 0)
 
 
 @pytest.mark.parametrize("count", [0, 1, RECORDS_PER_BATCH_MAX, RECORDS_PER_BATCH_MAX + 1, 2 * RECORDS_PER_BATCH_MAX])
-def test_many_records_go_in_bounded_batches_and_the_reply_with_the_last(count: int) -> None:
+def test_many_records_are_split_into_bounded_batches_and_the_reply_follows_the_last(count: int) -> None:
     outcome = Outcome().write_each([RECORD] * count, Reply(1))
     assert sum(len(w.records) for w in outcome.writes) == count
     assert all(len(w.records) <= RECORDS_PER_BATCH_MAX for w in outcome.writes)
@@ -30,7 +30,7 @@ def test_many_records_go_in_bounded_batches_and_the_reply_with_the_last(count: i
     assert count == 0 or all(w.records for w in outcome.writes)
 
 
-def test_many_records_with_long_keys_go_in_batches_that_the_log_takes() -> None:
+def test_many_records_with_long_keys_are_split_into_batches_that_fit_the_log() -> None:
     long = records.offset_commit_tombstone("g" * 30_000, "t", 0)
     outcome = Outcome().write_each([long] * 100, Reply(1))
     sizes_bytes = [sum(len(record.key) for record in write.records) for write in outcome.writes]
@@ -50,7 +50,7 @@ def test_replies_leave_in_the_order_of_their_writes_as_the_high_watermark_passes
     assert not group.is_parked(tokens[2])
 
 
-def test_a_read_of_the_latest_state_waits_for_the_writes_before_it_only() -> None:
+def test_a_read_of_the_latest_state_waits_only_for_earlier_writes() -> None:
     group = GroupContext()
     group.holding = True
     write = group.begin_commit({("t", 0): 1})
@@ -62,7 +62,7 @@ def test_a_read_of_the_latest_state_waits_for_the_writes_before_it_only() -> Non
     assert group.is_parked(later)
 
 
-def test_waiting_for_a_commit_ends_with_an_error_but_the_write_may_still_come_through() -> None:
+def test_a_commit_wait_times_out_but_the_write_may_still_commit() -> None:
     group = GroupContext()
     group.holding = True
     token = group.begin_commit({("t", 0): 1})
@@ -73,7 +73,7 @@ def test_waiting_for_a_commit_ends_with_an_error_but_the_write_may_still_come_th
     assert group.fetch_offsets() == {("t", 0): 1}
 
 
-def test_only_what_was_cut_off_is_taken_back() -> None:
+def test_only_truncated_writes_are_rolled_back() -> None:
     group = GroupContext()
     group.holding = True
     kept, lost = group.begin_commit({("t", 0): 1}), group.begin_commit({("t", 0): 2})
@@ -87,7 +87,7 @@ def test_only_what_was_cut_off_is_taken_back() -> None:
     assert group.commit_offsets({("t", 0): 3}) == {ErrorCode.NONE}
 
 
-def test_what_comes_together_is_one_batch_and_each_sees_what_was_decided_before_it() -> None:
+def test_concurrent_writes_share_a_batch_and_see_earlier_writes() -> None:
     group = GroupContext()
     group.gathering = True
     tokens = [group.begin_commit({("t", 0): offset}) for offset in range(3)]
@@ -101,7 +101,7 @@ def test_what_comes_together_is_one_batch_and_each_sees_what_was_decided_before_
     assert group.restarted().durable() == group.durable()
 
 
-def test_a_refused_batch_is_taken_back_with_all_that_came_together() -> None:
+def test_a_rejected_batch_rolls_back_all_of_its_writes() -> None:
     group = GroupContext()
     assert group.commit_offsets({("t", 0): 1}) == {ErrorCode.NONE}
     group.gathering, group.append_error = True, ErrorCode.KAFKA_STORAGE_ERROR
@@ -116,7 +116,7 @@ def test_a_refused_batch_is_taken_back_with_all_that_came_together() -> None:
     assert group.restarted().durable() == group.durable()
 
 
-def test_of_what_is_too_large_together_each_is_appended_alone() -> None:
+def test_writes_too_large_for_one_batch_are_appended_separately() -> None:
     group = GroupContext()
     group.gathering = True
     tokens = [group.begin_commit({("t", 0): offset}) for offset in range(3)]
@@ -127,7 +127,7 @@ def test_of_what_is_too_large_together_each_is_appended_alone() -> None:
     assert group.restarted().durable() == group.durable()
 
 
-def test_what_may_be_refused_for_itself_is_appended_before_anything_else_is_decided() -> None:
+def test_a_transactional_write_is_appended_before_the_next_request_is_processed() -> None:
     group = TransactionalContext()
     group.gathering = True
     group.begin_commit({("t", 0): 1})
@@ -140,7 +140,7 @@ def test_what_may_be_refused_for_itself_is_appended_before_anything_else_is_deci
     assert group.fetch_offsets() == {("t", 0): 3}
 
 
-def test_malformed_records_are_passed_over() -> None:
+def test_malformed_records_are_skipped() -> None:
     group = GroupContext()
     group.machine.replay(LoadedRecord(0, b"\0\1\xff", b""))
     assert group.machine.table.malformed_records == 1

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from ottla.broker.coordinator.core.timeline import Timeline, TimelineDict
 
 
-def test_a_change_is_seen_at_once_but_committed_only_below_the_high_watermark() -> None:
+def test_a_change_is_visible_immediately_but_committed_only_below_the_high_watermark() -> None:
     timeline = Timeline()
     d: TimelineDict[str, int] = TimelineDict(timeline)
     d.put("a", 1, offset=0)
@@ -20,7 +20,7 @@ def test_a_change_is_seen_at_once_but_committed_only_below_the_high_watermark() 
     assert dict(d.committed_items()) == {"a": 2}
 
 
-def test_rollback_brings_back_what_was_removed() -> None:
+def test_rollback_restores_removed_entries() -> None:
     timeline = Timeline()
     d: TimelineDict[str, int] = TimelineDict(timeline)
     d.put("a", 1, offset=0)

@@ -109,7 +109,7 @@ def test_every_assignor_gives_each_partition_to_one_subscriber(group: tuple[Clus
 
 @settings(max_examples=300, deadline=None)
 @given(any_group, changes, st.data())
-def test_uniform_balances_whatever_was_before_and_settles(
+def test_uniform_balances_any_previous_assignment_and_converges(
     group: tuple[Cluster, dict[str, MemberSpec]], changes: list[str], data: st.DataObject
 ) -> None:
     cluster, members = group
@@ -164,7 +164,7 @@ def test_uniform_moves_no_more_than_it_must(
 
 @settings(max_examples=200, deadline=None)
 @given(groups(is_homogeneous=False))
-def test_uniform_lets_members_be_when_one_comes_that_wants_nothing(
+def test_uniform_moves_nothing_when_a_member_without_subscriptions_joins(
     group: tuple[Cluster, dict[str, MemberSpec]],
 ) -> None:
     cluster, members = group
@@ -194,7 +194,7 @@ def test_uniform_prefers_the_rack_where_the_replicas_are() -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(any_group)
-def test_range_gives_ranges_in_one_order_of_members(group: tuple[Cluster, dict[str, MemberSpec]]) -> None:
+def test_range_assigns_ranges_in_a_consistent_member_order(group: tuple[Cluster, dict[str, MemberSpec]]) -> None:
     cluster, members = group
     found = assign_range(members, cluster)
     order = sorted(members, key=lambda m: (members[m].instance_id is None, members[m].instance_id or m))

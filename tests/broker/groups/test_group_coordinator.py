@@ -94,7 +94,7 @@ def find(key: str = "g") -> FindCoordinatorRequest:
     return FindCoordinatorRequest(coordinator_keys=(key,))
 
 
-def test_the_topic_is_made_once_and_the_answer_waits_until_it_is_served() -> None:
+def test_the_topic_is_created_once_and_the_response_waits_until_it_is_served() -> None:
     world = World({"offsets.topic.num.partitions": "3", "offsets.topic.segment.bytes": "2000000"})
 
     async def test() -> None:
@@ -120,7 +120,7 @@ def test_the_topic_is_made_once_and_the_answer_waits_until_it_is_served() -> Non
     run(world, test)
 
 
-def test_among_others_the_topic_has_the_replicas_that_are_configured() -> None:
+def test_in_a_cluster_the_topic_has_the_configured_replication_factor() -> None:
     world = World(is_alone=False)
 
     async def test() -> None:
@@ -134,7 +134,7 @@ def test_among_others_the_topic_has_the_replicas_that_are_configured() -> None:
     run(world, test)
 
 
-def test_without_a_topic_nobody_coordinates() -> None:
+def test_without_the_topic_there_is_no_coordinator() -> None:
     world = World()
 
     async def test() -> None:
@@ -153,7 +153,7 @@ def test_without_a_topic_nobody_coordinates() -> None:
     run(world, test)
 
 
-def test_while_groups_are_loaded_each_api_says_so_in_its_own_way() -> None:
+def test_each_api_reports_its_own_error_while_groups_are_loading() -> None:
     world = World()
     record = records.offset_commit("g", "words", 0, OffsetCommitValue(5))
     world.partitions = {i: FakePartition(record, high_watermark=0) for i in range(3)}
@@ -189,7 +189,7 @@ def test_while_groups_are_loaded_each_api_says_so_in_its_own_way() -> None:
     run(world, test)
 
 
-def test_leadership_is_followed() -> None:
+def test_the_coordinator_follows_partition_leadership() -> None:
     world = World()
 
     async def test() -> None:
@@ -221,7 +221,7 @@ def test_leadership_is_followed() -> None:
     run(world, test)
 
 
-def test_what_the_broker_led_when_it_last_ended_is_not_loaded() -> None:
+def test_leadership_from_before_the_restart_is_not_loaded() -> None:
     world = World()
 
     async def test() -> None:
@@ -235,7 +235,7 @@ def test_what_the_broker_led_when_it_last_ended_is_not_loaded() -> None:
     run(world, test)
 
 
-def test_offsets_go_with_their_topic() -> None:
+def test_offsets_are_deleted_with_their_topic() -> None:
     world = World()
     value = OffsetCommitValue(5, topic_id=WORDS_ID)
     partition = FakePartition(records.offset_commit("", "words", 0, value))
@@ -250,7 +250,7 @@ def test_offsets_go_with_their_topic() -> None:
     run(world, test)
 
 
-def test_changed_settings_reach_the_machines() -> None:
+def test_changed_settings_reach_the_state_machines() -> None:
     world = World()
 
     async def test() -> None:

@@ -56,7 +56,7 @@ async def replay(name: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_as_kafka_answers(name: str) -> None:
+def test_responses_match_kafka(name: str) -> None:
     async def main() -> list[Any]:
         return await replay(name)
 

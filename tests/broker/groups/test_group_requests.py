@@ -17,7 +17,7 @@ WRITE_S = 2
 """One write stays within the write timeout; several in a row exceed it."""
 
 
-def test_groups_that_are_deleted_one_after_the_other_have_a_whole_write_timeout_each() -> None:
+def test_each_group_in_a_delete_request_gets_a_full_write_timeout() -> None:
     names = [f"group-{i}" for i in range(5)]
 
     async def main() -> DeleteGroupsResponse:

@@ -87,14 +87,14 @@ def world(tmp_path: Path) -> Iterator[World]:
         yield World(lab)
 
 
-def test_the_same_request_is_answered_and_counted(world: World) -> None:
+def test_an_identical_request_is_served_from_the_cache_and_counted(world: World) -> None:
     world.cache_response()
     assert world.is_answered()
     assert world.is_answered()
     assert world.lab.plane.metrics()["answered"] == {int(ApiKey.HEARTBEAT): 2}
 
 
-def test_another_request_is_owed_and_ends_nothing(world: World) -> None:
+def test_a_different_request_is_forwarded_and_keeps_the_cached_response(world: World) -> None:
     world.cache_response()
     world.send(5, b"other")
     (request,) = world.owed()
@@ -103,7 +103,7 @@ def test_another_request_is_owed_and_ends_nothing(world: World) -> None:
     assert world.is_answered()
 
 
-def test_the_machine_is_told_once_of_whom_was_heard_when_it_asks(world: World) -> None:
+def test_cache_hits_are_reported_once_to_the_state_machine_on_request(world: World) -> None:
     world.cache_response()
     world.cache.report_heartbeats(MEMBER.partition)
     assert world.runtime.heard == []
@@ -126,7 +126,7 @@ def test_the_machine_is_told_once_of_whom_was_heard_when_it_asks(world: World) -
     ],
     ids=["of groups", "of a partition", "all", "of a connection"],
 )
-def test_what_is_withdrawn_is_not_answered_and_the_machine_is_told(
+def test_a_withdrawn_response_is_not_served_and_the_state_machine_is_notified(
     world: World, withdraw: Callable[[World], None]
 ) -> None:
     world.cache_response()
@@ -137,7 +137,7 @@ def test_what_is_withdrawn_is_not_answered_and_the_machine_is_told(
     assert not world.is_answered()
 
 
-def test_what_is_withdrawn_elsewhere_goes_on_here(world: World) -> None:
+def test_withdrawing_other_groups_keeps_the_cached_response(world: World) -> None:
     world.cache_response()
     world.cache.withdraw_groups(MEMBER.partition, ["other"])
     world.cache.withdraw_groups(MEMBER.partition + 1, ["group"])
@@ -145,7 +145,7 @@ def test_what_is_withdrawn_elsewhere_goes_on_here(world: World) -> None:
     assert world.is_answered()
 
 
-def test_a_connection_that_ends_tells_of_its_member(world: World) -> None:
+def test_a_closed_connection_reports_its_member(world: World) -> None:
     world.cache_response()
     assert world.is_answered()
     world.connection.on_closed(None)
@@ -153,7 +153,7 @@ def test_a_connection_that_ends_tells_of_its_member(world: World) -> None:
     assert len(world.cache) == 0
 
 
-def test_one_answer_stands_for_each_connection(world: World) -> None:
+def test_each_connection_caches_one_response(world: World) -> None:
     world.cache_response()
     world.is_answered()
     world.send(3, b"newer")
@@ -166,7 +166,7 @@ def test_one_answer_stands_for_each_connection(world: World) -> None:
     assert not world.is_answered()
 
 
-def test_what_is_no_response_cannot_stand(world: World) -> None:
+def test_an_invalid_response_cannot_be_cached(world: World) -> None:
     world.send(1)
     (request,) = world.owed()
     with pytest.raises(ValueError, match="correlation id"):

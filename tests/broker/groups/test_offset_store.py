@@ -35,7 +35,7 @@ def seconds(work: Callable[[], object]) -> float:
     return min(taken)
 
 
-def test_others_that_are_open_cost_a_transaction_nothing() -> None:
+def test_other_open_transactions_do_not_slow_a_transaction_down() -> None:
     def one_more(store: OffsetStore) -> None:
         for _ in range(10):
             want(store, MANY)

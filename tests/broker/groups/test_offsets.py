@@ -34,7 +34,7 @@ def test_a_group_id_that_does_not_fit_in_a_record_key_is_rejected() -> None:
     assert group.restarted().fetch_offsets(T0, group_id=longest) == {T0: 5}
 
 
-def test_a_client_without_a_group_may_keep_offsets_here() -> None:
+def test_a_client_without_group_membership_may_commit_offsets() -> None:
     group = GroupContext()
     assert group.commit_offsets({T0: 5}) == {ErrorCode.NONE}
     assert group.fetch_offsets(T0, ("topic", 1)) == {T0: 5, ("topic", 1): -1}
@@ -43,11 +43,11 @@ def test_a_client_without_a_group_may_keep_offsets_here() -> None:
 
 
 @pytest.mark.parametrize(("version", "error"), [(8, ErrorCode.ILLEGAL_GENERATION), (9, ErrorCode.GROUP_ID_NOT_FOUND)])
-def test_a_generation_of_an_unknown_group_is_refused(version: int, error: ErrorCode) -> None:
+def test_a_generation_of_an_unknown_group_is_rejected(version: int, error: ErrorCode) -> None:
     assert GroupContext().commit_offsets({T0: 5}, generation_id=1, member_id="m", version=version) == {error}
 
 
-def test_a_group_with_members_takes_offsets_of_its_generation_only() -> None:
+def test_a_group_with_members_accepts_commits_only_from_its_generation() -> None:
     group = GroupContext()
     generation, (leader,) = group.stable_group(1)
     assert group.commit_offsets({T0: 5}) == {ErrorCode.UNKNOWN_MEMBER_ID}
@@ -65,7 +65,7 @@ def test_a_member_that_knows_its_generation_but_not_its_assignment_cannot_commit
     assert error == {ErrorCode.REBALANCE_IN_PROGRESS}
 
 
-def test_committing_renews_the_session_also_while_members_gather() -> None:
+def test_committing_renews_the_session_during_the_join_phase_too() -> None:
     group = GroupContext()
     generation, (leader, other) = group.stable_group(2)
     group.begin_join(leader)
@@ -85,12 +85,12 @@ def test_committing_renews_the_session_also_while_members_gather() -> None:
         ("\U0001f600" * 2049, False),
     ],
 )
-def test_metadata_is_measured_as_java_does(metadata: str, fits: bool) -> None:
+def test_metadata_length_is_measured_as_in_java(metadata: str, fits: bool) -> None:
     error = GroupContext().commit_offsets({T0: 5}, metadata=metadata)
     assert error == {ErrorCode.NONE if fits else ErrorCode.OFFSET_METADATA_TOO_LARGE}
 
 
-def test_a_commit_is_seen_by_reads_and_answered_only_once_it_is_committed() -> None:
+def test_an_offset_commit_is_visible_and_acknowledged_only_once_committed() -> None:
     group = GroupContext()
     group.commit_offsets({T0: 5})
     with group.holding_commits():
@@ -104,7 +104,7 @@ def test_a_commit_is_seen_by_reads_and_answered_only_once_it_is_committed() -> N
     assert group.fetch_offsets(T0) == {T0: 6}
 
 
-def test_a_lost_commit_is_taken_back() -> None:
+def test_a_lost_commit_is_rolled_back() -> None:
     group = GroupContext()
     group.commit_offsets({T0: 5})
     group.holding = True
@@ -116,7 +116,7 @@ def test_a_lost_commit_is_taken_back() -> None:
     assert "other" not in group.machine.table.groups
 
 
-def test_a_refused_append_leaves_nothing_behind() -> None:
+def test_a_rejected_append_changes_nothing() -> None:
     group = GroupContext()
     group.append_error = ErrorCode.KAFKA_STORAGE_ERROR
     assert group.error_of(group.begin_commit({T0: 6})) is ErrorCode.KAFKA_STORAGE_ERROR
@@ -137,7 +137,7 @@ def test_offsets_of_topics_in_use_cannot_be_deleted() -> None:
     assert group.fetch_offsets() == {T0: 5}
 
 
-def test_offsets_of_a_group_that_is_no_consumer_group_go_only_when_it_is_empty() -> None:
+def test_offsets_of_a_non_consumer_group_are_deleted_only_when_it_is_empty() -> None:
     group = GroupContext()
     _, (leader,) = group.stable_group(1, protocol_type="connect", using=protocols(x=b""))
     assert group.delete_offsets(T0).error_code is ErrorCode.NON_EMPTY_GROUP
@@ -146,7 +146,7 @@ def test_offsets_of_a_group_that_is_no_consumer_group_go_only_when_it_is_empty()
     assert group.delete_offsets(T0, group_id="unknown").error_code is ErrorCode.GROUP_ID_NOT_FOUND
 
 
-def test_deleting_a_group_takes_its_offsets_along() -> None:
+def test_deleting_a_group_deletes_its_offsets() -> None:
     group = GroupContext()
     generation, (leader,) = group.stable_group(1)
     group.commit_offsets({T0: 5}, member_id=leader, generation_id=generation)
@@ -160,7 +160,7 @@ def test_deleting_a_group_takes_its_offsets_along() -> None:
     assert group.restarted().durable() == ({}, {})
 
 
-def test_a_deletion_that_is_lost_brings_the_group_back() -> None:
+def test_a_lost_deletion_restores_the_group() -> None:
     group = GroupContext()
     _, (leader,) = group.stable_group(1)
     group.leave(leader)
@@ -173,7 +173,7 @@ def test_a_deletion_that_is_lost_brings_the_group_back() -> None:
     assert group.machine.table.groups[GROUP].generation_id == 2
 
 
-def test_offsets_expire_a_retention_after_the_group_became_empty_and_the_group_goes_with_them() -> None:
+def test_offsets_and_group_expire_one_retention_period_after_the_group_became_empty() -> None:
     group = GroupContext()
     generation, (leader,) = group.stable_group(1, session_ms=1_800_000)
     group.commit_offsets({T0: 5}, member_id=leader, generation_id=generation)
@@ -190,7 +190,7 @@ def test_offsets_expire_a_retention_after_the_group_became_empty_and_the_group_g
     assert group.restarted().durable() == ({}, {})
 
 
-def test_offsets_of_topics_no_longer_subscribed_expire_under_a_living_group() -> None:
+def test_offsets_of_unsubscribed_topics_expire_in_an_active_group() -> None:
     group = GroupContext(config=GroupConfig(offsets_retention_ms=CHECK_MS))
     generation, (leader,) = group.stable_group(1, session_ms=1_800_000)
     group.commit_offsets({T0: 5, ("old", 0): 6}, member_id=leader, generation_id=generation)
@@ -199,7 +199,7 @@ def test_offsets_of_topics_no_longer_subscribed_expire_under_a_living_group() ->
 
 
 @pytest.mark.parametrize("protocol_type", ["connect", "consumer"])
-def test_nothing_expires_under_a_living_group_whose_subscriptions_are_not_known(protocol_type: str) -> None:
+def test_nothing_expires_in_an_active_group_with_unknown_subscriptions(protocol_type: str) -> None:
     """This test and the next match Apache Kafka 4.3.1 with a retention of one minute."""
     group = GroupContext(config=GroupConfig(offsets_retention_ms=CHECK_MS))
     unreadable = protocols(any=b"?")
@@ -234,14 +234,14 @@ def test_offsets_without_a_group_expire_after_their_commit() -> None:
     assert group.fetch_offsets() == {("topic", 1): 5}
 
 
-def test_old_clients_may_ask_for_a_retention_of_their_own() -> None:
+def test_old_clients_may_request_a_custom_retention() -> None:
     group = GroupContext()
     group.commit_offsets({T0: 5}, retention_ms=CHECK_MS - 1, version=4)
     group.advance(CHECK_MS)
     assert group.fetch_offsets() == {}
 
 
-def test_an_empty_group_without_offsets_goes_at_the_next_check_but_not_under_a_client_on_its_way() -> None:
+def test_an_empty_group_without_offsets_is_removed_unless_a_member_is_pending() -> None:
     group = GroupContext()
     member_id = group.ask_for_id(session_ms=1_800_000)
     group.advance(CHECK_MS)
@@ -251,7 +251,7 @@ def test_an_empty_group_without_offsets_goes_at_the_next_check_but_not_under_a_c
     assert group.list() == {}
 
 
-def test_offsets_go_with_their_topics() -> None:
+def test_offsets_are_deleted_with_their_topics() -> None:
     group = GroupContext()
     group.commit_offsets({T0: 5, ("topic", 1): 6, ("other", 0): 7}, topic_id=OLD)
     group.commit_offsets({T0: 8}, group_id="second")
@@ -262,7 +262,7 @@ def test_offsets_go_with_their_topics() -> None:
     assert group.fetch_offsets(group_id="third") == {T0: 9}
 
 
-def test_offsets_of_an_earlier_topic_of_the_same_name_do_not_count() -> None:
+def test_offsets_of_an_earlier_topic_of_the_same_name_are_ignored() -> None:
     group = GroupContext()
     group.commit_offsets({T0: 5}, topic_id=OLD)
     for wanted, offset in ((OLD, 5), (NEW, -1), (None, 5)):
@@ -273,7 +273,7 @@ def test_offsets_of_an_earlier_topic_of_the_same_name_do_not_count() -> None:
         assert group.machine.offsets.fetch(request).topics[0].partitions[0].committed_offset == offset
 
 
-def test_groups_are_listed_by_state_and_type_whatever_the_case() -> None:
+def test_group_state_and_type_filters_are_case_insensitive() -> None:
     group = GroupContext()
     group.stable_group(1)
     group.commit_offsets({T0: 5}, group_id="simple")
@@ -284,7 +284,7 @@ def test_groups_are_listed_by_state_and_type_whatever_the_case() -> None:
     assert group.list(types=["consumer"]) == {}
 
 
-def test_records_of_other_kinds_are_counted_and_otherwise_left_alone() -> None:
+def test_records_of_other_types_are_counted_and_ignored() -> None:
     group = GroupContext()
     for key in (b"\0\x12rest", b"\0\x12more", b"\x77\x77"):
         group.machine.replay(LoadedRecord(0, key, b"\0\0"))
@@ -315,7 +315,7 @@ class TestTransactions:
         assert group.fetch_offsets(T0) == {T0: 5}
 
     @pytest.mark.parametrize(("commit", "offset"), [(True, 9), (False, 5)])
-    def test_its_end_keeps_or_drops_them(self, commit: bool, offset: int) -> None:
+    def test_ending_a_transaction_keeps_or_drops_its_offsets(self, commit: bool, offset: int) -> None:
         group = GroupContext()
         group.commit_offsets({T0: 5})
         self.begun(group)
@@ -324,7 +324,7 @@ class TestTransactions:
         assert group.fetch_offsets(T0) == {T0: offset}
         assert group.reply_to(group.begin_fetch_stable(T0)).topics[0].partitions[0].committed_offset == offset
 
-    def test_a_later_commit_outside_wins(self) -> None:
+    def test_a_later_non_transactional_commit_wins(self) -> None:
         group = GroupContext()
         self.begun(group)
         group.log += [records.offset_commit_tombstone("x", "x", 0)]
@@ -336,7 +336,7 @@ class TestTransactions:
         assert group.fetch_offsets(T0) == {T0: 11}
 
 
-def test_a_subscription_that_cannot_be_read_protects_every_topic() -> None:
+def test_an_unparsable_subscription_protects_every_topic() -> None:
     group = GroupContext()
     generation, (leader,) = group.stable_group(1, using=protocols(range=b"\x7f"))
     group.commit_offsets({T0: 5}, member_id=leader, generation_id=generation)

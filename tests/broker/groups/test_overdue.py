@@ -25,7 +25,7 @@ def refuse_for(group: GroupContext, ms: int) -> None:
 
 
 @pytest.mark.parametrize("sessions", [1, 3])
-def test_a_silent_consumer(sessions: int) -> None:
+def test_a_silent_consumer_is_removed(sessions: int) -> None:
     group = ConsumerContext()
     settle(Consumer(group, "a"))
     refuse_for(group, sessions * CONSUMER_SESSION_MS)
@@ -34,7 +34,7 @@ def test_a_silent_consumer(sessions: int) -> None:
     assert len(group.describe_consumers().members) == 0
 
 
-def test_a_silent_sharer() -> None:
+def test_a_silent_share_consumer_is_removed() -> None:
     group = ShareContext()
     group.enter("a")
     refuse_for(group, CONSUMER_SESSION_MS)
@@ -44,7 +44,7 @@ def test_a_silent_sharer() -> None:
     assert len(shares.members) == 0
 
 
-def test_the_last_consumer_among_members_by_the_classic_protocol() -> None:
+def test_the_last_consumer_among_classic_members_times_out() -> None:
     group = ConsumerContext()
     _, (a,) = settled_classic(group, None)
     b = Consumer(group, "b")
@@ -66,7 +66,7 @@ def test_the_last_consumer_among_members_by_the_classic_protocol() -> None:
     assert group.list(types=["classic"]) == {GROUP: "PreparingRebalance"}
 
 
-def test_a_consumer_that_keeps_what_it_is_to_give_up() -> None:
+def test_a_consumer_that_does_not_revoke_is_removed() -> None:
     group = ConsumerContext()
     a, b = Consumer(group, "a"), Consumer(group, "b")
     a.poll()
@@ -86,7 +86,7 @@ def test_a_consumer_that_keeps_what_it_is_to_give_up() -> None:
 
 @pytest.mark.parametrize("context", [ConsumerContext, ShareContext])
 @pytest.mark.parametrize("are_together", [True, False], ids=["one group", "groups of one"])
-def test_many_that_fall_silent_at_a_restart_are_put_out_a_few_at_a_time(
+def test_members_that_time_out_after_a_restart_are_removed_in_small_batches(
     context: type[ConsumerContext | ShareContext], are_together: bool
 ) -> None:
     before = context()

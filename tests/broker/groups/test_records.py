@@ -42,7 +42,7 @@ def of_kind(*kinds: RecordKind) -> list[tuple[bytes, bytes | None, Any, Any]]:
 
 
 @pytest.mark.parametrize(("key", "value", "kafka_key", "kafka_value"), of_kind(RecordKind.OFFSET_COMMIT))
-def test_offset_commits_are_kafkas_byte_for_byte(
+def test_offset_commits_match_kafka_byte_for_byte(
     key: bytes, value: bytes | None, kafka_key: Any, kafka_value: Any
 ) -> None:
     decoded_key = records.decode_key(key)
@@ -69,7 +69,7 @@ def test_offset_commits_are_kafkas_byte_for_byte(
 
 
 @pytest.mark.parametrize(("key", "value", "kafka_key", "kafka_value"), of_kind(RecordKind.GROUP_METADATA))
-def test_group_metadata_is_kafkas_byte_for_byte(
+def test_group_metadata_matches_kafka_byte_for_byte(
     key: bytes, value: bytes | None, kafka_key: Any, kafka_value: Any
 ) -> None:
     assert records.decode_key(key) == GroupMetadataKey(group=kafka_key["group"])
@@ -115,7 +115,7 @@ def test_only_records_of_unknown_kinds_stay_undecoded(kind: int) -> None:
         for record in of_kind(*(RecordKind(each.kind) for each in codec.types))
     ],
 )
-def test_records_of_consumer_and_share_groups_are_kafkas_byte_for_byte(
+def test_consumer_and_share_group_records_match_kafka_byte_for_byte(
     codec: RecordCodec, key: bytes, value: bytes | None, kafka_key: Any, kafka_value: Any
 ) -> None:
     content = records.decode(key, value)
@@ -150,7 +150,7 @@ def as_kafka_reads(data: Any) -> Any:
     return [as_kafka_reads(item) for item in data] if isinstance(data, list) else data
 
 
-def test_values_of_older_kafkas_are_read() -> None:
+def test_values_of_older_kafka_versions_are_read() -> None:
     # Built by hand from the schemas: a 4.3 broker no longer writes these.
     legacy = b"\0\0" + (7).to_bytes(8, "big") + b"\0\1m" + (9).to_bytes(8, "big")
     assert records.decode_offset_commit_value(legacy) == OffsetCommitValue(7, -1, "m", 9)
@@ -202,7 +202,7 @@ def test_offset_commits_survive_the_round_trip(
 
 
 @given(st.binary(max_size=80), st.sampled_from(GOLDEN), st.data())
-def test_broken_bytes_are_malformed_and_nothing_worse(noise: bytes, golden: Any, data: st.DataObject) -> None:
+def test_corrupt_bytes_raise_only_the_malformed_error(noise: bytes, golden: Any, data: st.DataObject) -> None:
     def attempt(key: bytes, value: bytes) -> None:
         for decode, given_bytes in (
             (lambda key: records.decode(key, value), key),
@@ -221,12 +221,12 @@ def test_broken_bytes_are_malformed_and_nothing_worse(noise: bytes, golden: Any,
 
 
 @given(st.binary(max_size=40))
-def test_any_bytes_may_stand_for_a_subscription(noise: bytes) -> None:
+def test_any_bytes_are_accepted_as_a_subscription(noise: bytes) -> None:
     subscribed_topics(noise)
     subscribed_topics(b"\0\0" + noise)
 
 
-def test_a_subscription_that_promises_more_than_it_holds_is_none() -> None:
+def test_a_truncated_subscription_is_parsed_as_none() -> None:
     assert subscribed_topics(b"\0\1\0\0\0\2\0\1a\0\1b") == {"a", "b"}
     assert subscribed_topics(b"\0\1\0\0\0\2\0\1a") is None
     assert subscribed_topics(b"\xff\xff\0\0\0\0") is None
@@ -240,7 +240,7 @@ def test_an_empty_group_has_no_protocol() -> None:
     )
 
 
-def test_a_log_written_by_kafka_makes_its_groups() -> None:
+def test_a_log_written_by_kafka_restores_its_groups() -> None:
     group = GroupContext(
         [
             CoordinatorRecord(bytes.fromhex(r["key"]), None if r["value"] is None else bytes.fromhex(r["value"]))

@@ -55,7 +55,7 @@ def consumer_group() -> tuple[ConsumerContext, list[Consumer], Seen]:
     return group, consumers, Seen(group)
 
 
-def test_members_of_a_settled_group_are_answered_without_the_machine_and_stay() -> None:
+def test_heartbeats_of_a_stable_group_are_served_from_the_cache_and_renew_sessions() -> None:
     group, generation_id, members, seen = classic_group()
     for _ in range(30):
         for member_id in members:
@@ -65,7 +65,7 @@ def test_members_of_a_settled_group_are_answered_without_the_machine_and_stay() 
     assert seen.count == 0
 
 
-def test_a_member_that_is_not_heard_of_any_more_has_its_session_from_when_it_last_was() -> None:
+def test_a_session_counts_from_the_last_cached_heartbeat() -> None:
     group, generation_id, members, _ = classic_group()
     group.advance(SESSION_MS - 1)
     for member_id in members:
@@ -92,7 +92,7 @@ OTHER = protocols(range=subscription("other"))
     ],
     ids=["a join", "a new subscription", "a leave", "the end of all"],
 )
-def test_members_hear_of_a_rebalance_by_their_next_heartbeat(
+def test_members_learn_of_a_rebalance_from_their_next_heartbeat(
     change: Callable[[GroupContext, list[str], int], object], expected: ErrorCode
 ) -> None:
     group, generation_id, members, _ = classic_group()
@@ -101,27 +101,27 @@ def test_members_hear_of_a_rebalance_by_their_next_heartbeat(
     assert group.standing_heartbeat(members[0], generation_id) is expected
 
 
-def test_in_a_rebalance_nothing_stands() -> None:
+def test_nothing_is_cached_during_a_rebalance() -> None:
     group, generation_id, members, seen = classic_group()
     group.leave(members[1])
     assert seen.by(lambda: group.standing_heartbeat(members[0], generation_id)) == 1
     assert seen.by(lambda: group.standing_heartbeat(members[0], generation_id)) == 1
 
 
-def test_commits_leave_standing_what_stands() -> None:
+def test_commits_keep_cached_responses() -> None:
     group, generation_id, members, seen = classic_group()
     group.commit_offsets({("topic", 0): 5}, member_id=members[0], generation_id=generation_id)
     assert seen.by(lambda: group.standing_heartbeat(members[0], generation_id)) == 0
 
 
-def test_another_group_leaves_standing_what_stands() -> None:
+def test_another_group_does_not_invalidate_cached_responses() -> None:
     group, generation_id, members, seen = classic_group()
     group.begin_join(group.ask_for_id(group_id="other"), group_id="other")
     group.advance(0)
     assert seen.by(lambda: group.standing_heartbeat(members[0], generation_id)) == 0
 
 
-def test_a_log_that_is_cut_ends_what_stands() -> None:
+def test_log_truncation_invalidates_cached_responses() -> None:
     group, generation_id, members, seen = classic_group()
     group.holding = True
     group.begin_commit({("topic", 0): 5}, member_id=members[0], generation_id=generation_id)
@@ -129,7 +129,7 @@ def test_a_log_that_is_cut_ends_what_stands() -> None:
     assert seen.by(lambda: group.standing_heartbeat(members[0], generation_id)) == 1
 
 
-def test_a_consumer_that_says_nothing_new_is_answered_without_the_machine_and_stays() -> None:
+def test_an_unchanged_consumer_heartbeat_is_served_from_the_cache_and_renews_the_session() -> None:
     group, consumers, seen = consumer_group()
     for _ in range(10):
         for consumer in consumers:
@@ -166,7 +166,7 @@ def lose_the_log(group: ConsumerContext) -> None:
 
 
 @pytest.mark.parametrize("change", [join_another, leave, subscribe_anew, add_partitions, lose_the_log])
-def test_a_change_of_a_consumer_group_ends_what_stands(change: Callable[[ConsumerContext], None]) -> None:
+def test_a_consumer_group_change_invalidates_cached_responses(change: Callable[[ConsumerContext], None]) -> None:
     group, consumers, seen = consumer_group()
     change(group)
     group.holding = False
@@ -176,13 +176,13 @@ def test_a_change_of_a_consumer_group_ends_what_stands(change: Callable[[Consume
         assert consumers[0].epoch > 3 or group.describe_consumers().group_epoch > 3
 
 
-def test_a_commit_of_a_consumer_group_leaves_standing_what_stands() -> None:
+def test_a_consumer_group_commit_keeps_cached_responses() -> None:
     group, consumers, seen = consumer_group()
     group.commit_offsets({("topic", 0): 5}, member_id="a", generation_id=consumers[0].epoch)
     assert seen.by(lambda: group.stay("a", consumers[0].epoch)) == 0
 
 
-def test_nothing_stands_where_expressions_are_looked_at_again_in_time() -> None:
+def test_nothing_is_cached_if_expressions_need_periodic_refresh() -> None:
     group = ConsumerContext()
     group.beat("a", 0, rebalance_timeout_ms=30_000, owned={}, subscribed_topic_regex="top.*")
     a = Consumer(group, "a", epoch=group.describe_consumers().group_epoch)

@@ -38,7 +38,7 @@ def test_the_hash_follows_topics_partitions_and_racks() -> None:
     assert Topics(replace(base, offset=9)).hash_of(["b", "a", "a"]) == hashes[0]
 
 
-def test_what_changed_is_known_by_name() -> None:
+def test_changed_topics_are_tracked_by_name() -> None:
     before = Topics(image({"a": 1, "b": 1}))
     assert Topics(before.image, before).changed_since(before) == set()
     grown = Topics(image({"a": 2, "c": 1}), before)
@@ -48,7 +48,7 @@ def test_what_changed_is_known_by_name() -> None:
     assert racked.hash_of(["a"]) != before.hash_of(["a"])
 
 
-def test_only_new_topics_outdate_expressions() -> None:
+def test_only_new_topics_invalidate_expressions() -> None:
     first = Topics(image({"a": 1}, offset=5))
     assert first.newest_topics_offset == 5
     fewer = Topics(image({}, offset=6), first)

@@ -23,7 +23,7 @@ def stable(group: TransactionalContext, *partitions: tuple[str, int]) -> dict[tu
 
 
 class TestWhoMayCommit:
-    def test_anybody_to_a_group_without_members(self) -> None:
+    def test_any_producer_may_commit_to_a_group_without_members(self) -> None:
         group = TransactionalContext()
         assert group.txn_commit(PRODUCER, {A: 5}) == {ErrorCode.NONE}
         assert group.state() == "Empty"
@@ -55,7 +55,7 @@ class TestWhoMayCommit:
         assert commit(generation_id=generation_id, member_id="stranger") == {ErrorCode.UNKNOWN_MEMBER_ID}
         assert commit(generation_id=-1, member_id=member_id) == {ErrorCode.ILLEGAL_GENERATION}
 
-    def test_the_earlier_incarnation_of_a_static_member_may_not(self) -> None:
+    def test_an_earlier_incarnation_of_a_static_member_may_not_commit(self) -> None:
         group = TransactionalContext()
         token = group.begin_join(instance_id="i")
         group.advance(group.config.group_initial_rebalance_delay_ms)
@@ -70,7 +70,7 @@ class TestWhoMayCommit:
         }
         assert errors == {first.member_id: {ErrorCode.FENCED_INSTANCE_ID}, second.member_id: {ErrorCode.NONE}}
 
-    def test_a_rebalance_that_is_not_over_is_no_reason_to_refuse(self) -> None:
+    def test_a_commit_is_accepted_during_a_rebalance(self) -> None:
         group = TransactionalContext()
         member_id, token = group.begin_joining()
         group.advance(group.config.group_initial_rebalance_delay_ms)
@@ -83,7 +83,7 @@ class TestWhoMayCommit:
         assert group.txn_commit(PRODUCER, {A: 5}, metadata="long") == {ErrorCode.OFFSET_METADATA_TOO_LARGE}
         assert group.txn_commit(PRODUCER, {A: 5}, metadata="abc") == {ErrorCode.NONE}
 
-    def test_a_refused_append_answers_with_its_error(self) -> None:
+    def test_a_rejected_append_returns_its_error(self) -> None:
         group = TransactionalContext()
         group.append_error = ErrorCode.INVALID_TXN_STATE
         assert group.error_of(group.begin_txn_commit(PRODUCER, {A: 5})) is ErrorCode.INVALID_TXN_STATE
@@ -92,7 +92,7 @@ class TestWhoMayCommit:
 
 class TestPending:
     @pytest.mark.parametrize("restarts", [False, True])
-    def test_offsets_count_once_their_transaction_is_committed(self, *, restarts: bool) -> None:
+    def test_offsets_apply_once_their_transaction_is_committed(self, *, restarts: bool) -> None:
         group = TransactionalContext()
         group.commit_offsets({A: 1})
         group.txn_commit(PRODUCER, {A: 5, B: 6})
@@ -105,7 +105,7 @@ class TestPending:
             group = group.restarted()
         assert group.fetch_offsets(A, B) == stable(group, A, B) == {A: 5, B: 6}
 
-    def test_offsets_of_an_aborted_transaction_never_count(self) -> None:
+    def test_offsets_of_an_aborted_transaction_never_apply(self) -> None:
         group = TransactionalContext()
         group.commit_offsets({A: 1})
         group.txn_commit(PRODUCER, {A: 5, B: 6})
@@ -113,7 +113,7 @@ class TestPending:
         assert group.fetch_offsets(A, B) == stable(group, A, B) == {A: 1, B: -1}
         assert group.restarted().fetch_offsets(A, B) == {A: 1, B: -1}
 
-    def test_each_transaction_ends_for_itself(self) -> None:
+    def test_transactions_end_independently(self) -> None:
         group = TransactionalContext()
         group.txn_commit(PRODUCER, {A: 5})
         group.txn_commit(OTHER, {A: 9, B: 9})
@@ -131,7 +131,7 @@ class TestPending:
         assert group.fetch_offsets(A) == {A: 8}
         assert group.restarted().fetch_offsets(A) == {A: 8}
 
-    def test_a_marker_that_comes_again_changes_nothing(self) -> None:
+    def test_a_duplicate_marker_changes_nothing(self) -> None:
         group = TransactionalContext()
         group.txn_commit(PRODUCER, {A: 5})
         group.end(PRODUCER, commit=True)
@@ -148,7 +148,7 @@ class TestPending:
         group.end(PRODUCER, commit=True)
         assert group.fetch_offsets(A) == {A: -1}
 
-    def test_a_deleted_group_takes_its_pending_offsets_along(self) -> None:
+    def test_deleting_a_group_deletes_its_pending_offsets(self) -> None:
         group = TransactionalContext()
         group.txn_commit(PRODUCER, {A: 5})
         assert group.delete_groups("group") == {"group": ErrorCode.NONE}
@@ -156,7 +156,7 @@ class TestPending:
         assert group.fetch_offsets(A) == {A: -1}
         assert group.restarted().fetch_offsets(A) == {A: -1}
 
-    def test_a_deleted_topic_takes_its_pending_offsets_along(self) -> None:
+    def test_deleting_a_topic_deletes_its_pending_offsets(self) -> None:
         """A group that has them committed later would begin in the middle of a new topic of the same name."""
         group = TransactionalContext()
         group.txn_commit(PRODUCER, {A: 5, ("other", 0): 6})
@@ -167,7 +167,7 @@ class TestPending:
         assert group.fetch_offsets() == {("other", 0): 6}
         assert group.fetch_offsets(group_id="second") == {}
 
-    def test_offsets_do_not_expire_while_a_transaction_wants_them(self) -> None:
+    def test_offsets_do_not_expire_while_pending_in_a_transaction(self) -> None:
         config = GroupConfig(offsets_retention_ms=1_000, offsets_retention_check_interval_ms=1_000)
         group = TransactionalContext(config=config)
         group.commit_offsets({A: 1, B: 1})
@@ -182,7 +182,7 @@ class TestPending:
 
 
 class TestCommitting:
-    def test_a_marker_counts_when_the_high_watermark_is_above_it(self) -> None:
+    def test_a_marker_applies_once_the_high_watermark_passes_it(self) -> None:
         group = TransactionalContext()
         group.txn_commit(PRODUCER, {A: 5})
         with group.holding_commits():

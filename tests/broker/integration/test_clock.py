@@ -80,7 +80,7 @@ def joined(wire: Wire) -> HeartbeatRequest:
     return HeartbeatRequest(group_id="g", generation_id=answer.generation_id, member_id=answer.member_id)
 
 
-def test_a_clock_that_jumps_disturbs_nobody(tmp_path: Path, wrong_by_s: Path) -> None:
+def test_a_clock_jump_disrupts_no_client(tmp_path: Path, wrong_by_s: Path) -> None:
     settings = {"group.initial.rebalance.delay.ms": "0", "log.retention.check.interval.ms": "50"}
     with BrokerProcess(tmp_path / "data", settings=settings) as broker, Wire(broker.port) as wire:
         wire.create_with("stamped", message_timestamp_type="LogAppendTime", retention_ms="-1")

@@ -66,7 +66,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Any:
         yield running
 
 
-def test_fresh_nodes_agree_on_one_cluster_and_each_knows_all(cluster: LocalCluster) -> None:
+def test_new_nodes_form_one_cluster_and_discover_each_other(cluster: LocalCluster) -> None:
     ids = {cluster_id_of(node) for node in cluster.nodes.values()}
     assert len(ids) == 1
     for node in cluster.nodes.values():
@@ -75,7 +75,7 @@ def test_fresh_nodes_agree_on_one_cluster_and_each_knows_all(cluster: LocalClust
         assert {(b.node_id, b.port) for b in described.brokers} == {(i, n.port) for i, n in cluster.nodes.items()}
 
 
-def test_any_broker_takes_what_the_controller_decides(cluster: LocalCluster) -> None:
+def test_any_broker_accepts_controller_requests(cluster: LocalCluster) -> None:
     for node_id, node in cluster.nodes.items():
         new = NewTopic(name=f"made-by-{node_id}", partitions=6, replication_factor=1)
         create_topic(node.bootstrap_servers, new)
@@ -89,7 +89,7 @@ def test_any_broker_takes_what_the_controller_decides(cluster: LocalCluster) -> 
     trio.run(write_and_read, cluster.nodes[1].bootstrap_servers, "made-by-3", 30)
 
 
-def test_the_controller_refuses_a_stale_broker_epoch(cluster: LocalCluster) -> None:
+def test_the_controller_rejects_a_stale_broker_epoch(cluster: LocalCluster) -> None:
     controller_id = active_controller(cluster)
     port = int(cluster.nodes[controller_id].settings["listeners"].rpartition(":")[2])
     peer = Peer(controller_id, lambda: ("127.0.0.1", port))
@@ -108,7 +108,7 @@ def test_the_controller_refuses_a_stale_broker_epoch(cluster: LocalCluster) -> N
     assert changed_offset == -1
 
 
-def test_the_cluster_goes_on_when_its_controller_is_killed(cluster: LocalCluster) -> None:
+def test_the_cluster_continues_when_its_controller_is_killed(cluster: LocalCluster) -> None:
     killed = active_controller(cluster)
     cluster.nodes[killed].kill()
     others = [node for node_id, node in cluster.nodes.items() if node_id != killed]
@@ -123,7 +123,7 @@ def test_the_cluster_goes_on_when_its_controller_is_killed(cluster: LocalCluster
 
 
 @pytest.mark.slow
-def test_a_broker_without_a_controller_follows_and_a_stranger_is_refused(tmp_path: Path) -> None:
+def test_a_broker_only_node_joins_and_a_node_of_another_cluster_is_rejected(tmp_path: Path) -> None:
     settings = PATIENT | {"offsets.topic.replication.factor": "1"}
     with LocalCluster(tmp_path, brokers=2, controllers=1, settings=settings) as pair:
         new = NewTopic(name="spread", partitions=2, replication_factor=1)

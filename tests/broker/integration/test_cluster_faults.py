@@ -15,7 +15,9 @@ import pytest
 @pytest.mark.soak
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("ip"), reason="network namespaces need root and iproute2")
 @pytest.mark.parametrize(("brokers", "voters"), [(3, 3), (5, 3), (5, 5)])
-def test_no_anomaly_through_kills_freezes_cuts_and_full_disks(brokers: int, voters: int, tmp_path: Path) -> None:
+def test_no_anomaly_under_kills_freezes_network_partitions_and_full_disks(
+    brokers: int, voters: int, tmp_path: Path
+) -> None:
     seconds = int(os.environ.get("SOAK_SECONDS", "300"))
     options = f"--brokers {brokers} --voters {voters} --seconds {seconds} --seed {random.randrange(1 << 20)}".split()
     subprocess.run(

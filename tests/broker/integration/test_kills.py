@@ -11,12 +11,12 @@ from tests.kit.kills import battle
 
 
 @pytest.mark.slow
-def test_what_was_promised_is_kept_through_some_kills(tmp_path: Path) -> None:
+def test_acknowledged_data_survives_a_few_kills(tmp_path: Path) -> None:
     assert battle(tmp_path / "data", seed=1, kills=3, seconds=60) == 3
 
 
 @pytest.mark.soak
-def test_what_was_promised_is_kept_through_many_kills(tmp_path: Path) -> None:
+def test_acknowledged_data_survives_many_kills(tmp_path: Path) -> None:
     seed = int.from_bytes(os.urandom(4), "big")
     print("seed", seed)
     seconds = float(os.environ.get("SOAK_SECONDS", "60"))

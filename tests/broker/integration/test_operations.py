@@ -42,7 +42,7 @@ def wipe(node: BrokerProcess) -> None:
 
 
 @pytest.mark.slow
-def test_a_node_that_lost_its_disk_is_refused_and_then_replaced(tmp_path: Path) -> None:
+def test_a_node_that_lost_its_disk_is_rejected_and_then_replaced(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, settings=PATIENT) as cluster:
         one, two, three = cluster.nodes.values()
         create(one, "t", [3, 1, 2], VALUES)
@@ -66,7 +66,7 @@ def test_a_node_that_lost_its_disk_is_refused_and_then_replaced(tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_a_lone_broker_grows_and_its_controller_is_replaced_under_load(tmp_path: Path) -> None:
+def test_a_standalone_broker_grows_into_a_cluster_and_its_controller_is_replaced_under_load(tmp_path: Path) -> None:
     cluster = LocalCluster(
         tmp_path, brokers=1, settings=PATIENT | {"metadata.log.max.record.bytes.between.snapshots": "200"}
     )
@@ -131,7 +131,7 @@ def test_one_survivor_of_three_is_recovered(tmp_path: Path) -> None:
 
 
 @pytest.mark.soak
-def test_a_used_id_and_another_nodes_directory_are_refused(tmp_path: Path) -> None:
+def test_a_used_id_and_another_nodes_directory_are_rejected(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, brokers=2, controllers=1) as cluster:
         one, two = cluster.nodes.values()
         create(one, "t", [2], VALUES)

@@ -10,7 +10,7 @@ from ottla.broker.node import Server
 from tests.kit.wire import Wire
 
 
-def test_two_brokers_in_one_event_loop_serve_without_noticing_each_other(tmp_path: Path) -> None:
+def test_two_brokers_in_one_event_loop_are_independent(tmp_path: Path) -> None:
     def settings(name: str) -> dict[str, str]:
         return {"log.dirs": str(tmp_path / name), "listeners": "PLAINTEXT://127.0.0.1:0"}
 

@@ -52,7 +52,7 @@ def requests_that_take_long() -> list[bytes]:
 
 
 @pytest.mark.slow
-def test_a_stop_under_load_is_clean_and_quick(tmp_path: Path) -> None:
+def test_shutdown_under_load_is_clean_and_fast(tmp_path: Path) -> None:
     data_dir = tmp_path / "data"
     with BrokerProcess(data_dir, settings=SETTINGS) as broker:
         everybody = clients(broker)
@@ -83,7 +83,7 @@ def test_a_stop_under_load_is_clean_and_quick(tmp_path: Path) -> None:
         assert "Traceback" not in broker.output_path.read_text()
 
 
-def test_what_was_taken_is_acknowledged_before_a_stop(tmp_path: Path) -> None:
+def test_accepted_records_are_acknowledged_before_shutdown(tmp_path: Path) -> None:
     records = build_batch([(None, b"x", int(time.time() * 1000), ())])
     data = TopicProduceData(name="synced", partition_data=(PartitionProduceData(index=0, records=records),))
     request = framed(ApiKey.PRODUCE, 9, ProduceRequest(acks=-1, timeout_ms=60_000, topic_data=(data,)))

@@ -123,7 +123,7 @@ def write_together(broker: BrokerProcess) -> None:
 
 
 @pytest.mark.slow
-def test_what_was_promised_is_kept_where_calls_are_short_or_interrupted(tmp_path: Path, weak_calls: Path) -> None:
+def test_acknowledged_data_survives_short_and_interrupted_system_calls(tmp_path: Path, weak_calls: Path) -> None:
     with BrokerProcess(tmp_path / "together") as broker:
         write_together(broker)
     assert battle(tmp_path / "data", seed=2, kills=2, seconds=60) == 2

@@ -56,7 +56,7 @@ REGISTERED = BrokerRegistrationResponse(broker_epoch=5)
 SERVING = BrokerHeartbeatResponse(is_caught_up=True, is_fenced=False)
 
 
-def test_what_may_pass_is_waited_for() -> None:
+def test_transient_errors_are_retried() -> None:
     duplicate = refused(ErrorCode.DUPLICATE_BROKER_REGISTRATION)
     controller = Controller(duplicate, KafkaError(ErrorCode.NOT_CONTROLLER), duplicate, REGISTERED, SERVING)
     assert start(controller).broker_epoch == 5
@@ -69,7 +69,7 @@ def test_what_may_pass_is_waited_for() -> None:
         (ErrorCode.INCONSISTENT_CLUSTER_ID, "belong to another cluster"),
     ],
 )
-def test_what_will_not_change_ends_the_start(code: ErrorCode, text: str) -> None:
+def test_a_permanent_error_fails_startup(code: ErrorCode, text: str) -> None:
     """A remote controller returns only an error code; one in this process adds a message."""
     with pytest.raises(KafkaError, match=text):
         start(Controller(refused(code)))
@@ -77,12 +77,12 @@ def test_what_will_not_change_ends_the_start(code: ErrorCode, text: str) -> None
         start(Controller(KafkaError(code, "said here")))
 
 
-def test_records_that_fit_no_batch_end_the_start_too() -> None:
+def test_records_too_large_for_a_batch_fail_startup() -> None:
     with pytest.raises(KafkaError, match="too many"):
         start(Controller(REGISTERED, KafkaError(ErrorCode.MESSAGE_TOO_LARGE, "too many")))
 
 
-def test_a_broker_that_is_forgotten_while_it_starts_registers_anew() -> None:
+def test_a_broker_that_is_unregistered_during_startup_registers_again() -> None:
     forgotten = BrokerHeartbeatResponse(error_code=ErrorCode.BROKER_ID_NOT_REGISTERED)
     controller = Controller(REGISTERED, forgotten, REGISTERED, SERVING)
     start(controller)

@@ -28,7 +28,7 @@ from tests.kit.metadata_log import KAFKAS_LOG, KAFKAS_RECORDS, values_in
 TOPIC = uuid.UUID(int=1)
 
 
-def test_kafkas_log_adds_up() -> None:
+def test_kafkas_metadata_log_replays_correctly() -> None:
     delta = MetadataDelta().replay_all(decode_record(value) for value in values_in(KAFKAS_LOG.read_bytes()))
     image = delta.image(offset=0, epoch=0)
     assert set(image.topic_ids) == {"a", "orders", "manual", "orders2"}
@@ -44,7 +44,7 @@ def test_kafkas_log_adds_up() -> None:
     assert not image.brokers[1].in_controlled_shutdown
 
 
-def test_records_without_a_function_here_are_kept_until_kafka_removes_them() -> None:
+def test_unused_records_are_kept_until_kafka_removes_them() -> None:
     of_kafka = {kind: decode_record(bytes.fromhex(value)) for kind, _, value in KAFKAS_RECORDS}
     kept = ["DelegationTokenRecord", "UserScramCredentialRecord", "ClientQuotaRecord", "AccessControlEntryRecord"]
     image = MetadataDelta().replay_all(of_kafka[kind] for kind in kept).image(offset=0, epoch=0)
@@ -56,7 +56,7 @@ def test_records_without_a_function_here_are_kept_until_kafka_removes_them() -> 
     assert not MetadataDelta(image).replay_all(removals).image(offset=1, epoch=0).held
 
 
-def test_a_leader_that_is_set_raises_the_epoch_even_if_it_stays() -> None:
+def test_setting_the_leader_bumps_the_epoch_even_if_it_is_unchanged() -> None:
     delta = MetadataDelta().replay_all(
         [
             TopicRecord(name="t", topic_id=TOPIC),
@@ -109,7 +109,7 @@ def test_a_new_replica_without_a_directory_is_unassigned() -> None:
         [EndTransactionRecord()],
     ],
 )
-def test_a_record_that_contradicts_the_metadata_is_refused(records: list[MetadataRecord]) -> None:
+def test_a_record_that_contradicts_the_metadata_is_rejected(records: list[MetadataRecord]) -> None:
     delta = MetadataDelta().replay_all(records[:-1])
     with pytest.raises(InconsistentMetadata):
         delta.replay(records[-1])

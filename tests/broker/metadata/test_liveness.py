@@ -71,7 +71,7 @@ def test_responses_share_one_round_trip_to_a_live_leader() -> None:
     run(peers, scenario)
 
 
-def test_an_answer_from_before_the_crash_releases_no_later_response() -> None:
+def test_a_reply_from_before_the_crash_releases_no_later_response() -> None:
     peers = Peers(b2="up")
 
     async def scenario(liveness: Liveness, nursery: trio.Nursery) -> None:
@@ -92,7 +92,7 @@ def test_an_answer_from_before_the_crash_releases_no_later_response() -> None:
 
 
 @pytest.mark.parametrize("state", ["dead", "silent"])
-def test_a_leader_that_stays_unfenced_holds_responses_once(state: str) -> None:
+def test_a_leader_that_stays_unfenced_delays_responses_once(state: str) -> None:
     peers = Peers(b2=state)
 
     async def scenario(liveness: Liveness, _: trio.Nursery) -> None:

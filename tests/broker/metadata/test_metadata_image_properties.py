@@ -141,7 +141,7 @@ def image_of(records: list[MetadataRecord]) -> MetadataImage:
 
 @settings(max_examples=500)
 @given(kind=st.sampled_from(sorted(RECORD_TYPES)), version=st.integers(0, 5), rest=st.binary(max_size=80))
-def test_bytes_are_a_record_or_refused(kind: int, version: int, rest: bytes) -> None:
+def test_any_bytes_are_decoded_as_a_record_or_rejected(kind: int, version: int, rest: bytes) -> None:
     with contextlib.suppress(MalformedRecord):
         record = decode_record(bytes((1, kind, version)) + rest)
         assert decode_record(encode_record(record)) == record
@@ -158,7 +158,7 @@ def test_a_snapshot_rebuilds_the_image(records: list[MetadataRecord]) -> None:
 
 @settings(max_examples=200)
 @given(records=histories(), data=st.data())
-def test_it_does_not_matter_where_a_history_is_cut_into_deltas(
+def test_the_image_does_not_depend_on_how_the_history_is_split_into_deltas(
     records: list[MetadataRecord], data: st.DataObject
 ) -> None:
     cut = data.draw(st.integers(0, len(records)))
@@ -192,7 +192,7 @@ def test_a_delta_names_everything_that_differs(records: list[MetadataRecord], da
 
 @settings(max_examples=200)
 @given(records=histories(), data=st.data())
-def test_the_difference_of_two_images_makes_the_one_of_the_other(
+def test_the_difference_of_two_images_transforms_one_into_the_other(
     records: list[MetadataRecord], data: st.DataObject
 ) -> None:
     """With a common history, as for a node that was offline, and without."""
@@ -206,7 +206,7 @@ def test_the_difference_of_two_images_makes_the_one_of_the_other(
 
 @settings(max_examples=50)
 @given(records=histories())
-def test_a_metadata_transaction_counts_whole_or_not_at_all(records: list[MetadataRecord]) -> None:
+def test_a_metadata_transaction_is_atomic(records: list[MetadataRecord]) -> None:
     assert image_of([BeginTransactionRecord(name="t"), *records, EndTransactionRecord()]) == image_of(records)
     aborted = MetadataDelta().replay_all([BeginTransactionRecord(), *records, AbortTransactionRecord()])
     assert aborted.image(offset=-1, epoch=-1) == EMPTY_IMAGE

@@ -64,7 +64,7 @@ def test_every_version_is_read_and_written_back_at_its_level(kind: str, version:
     assert value in written or (kind, version) == ("RegisterBrokerRecord", "0")
 
 
-def test_optional_fields_survive() -> None:
+def test_optional_fields_round_trip() -> None:
     partition = PartitionRecord(
         partition_id=3,
         topic_id=uuid.UUID(int=7),
@@ -85,7 +85,7 @@ def test_optional_fields_survive() -> None:
         assert decode_record(encode_record(record)) == record
 
 
-def test_every_kind_has_its_own_key() -> None:
+def test_every_record_type_has_a_unique_key() -> None:
     assert all(cls.__api_key__ == key for key, cls in RECORD_TYPES.items())
     assert len(RECORD_TYPES) == 27
 
@@ -104,12 +104,12 @@ def test_every_kind_has_its_own_key() -> None:
         b"\x01\x80\x01\x00",
     ],
 )
-def test_other_bytes_are_refused(value: bytes) -> None:
+def test_invalid_bytes_are_rejected(value: bytes) -> None:
     with pytest.raises(MalformedRecord):
         decode_record(value)
 
 
-def test_damage_never_escapes_as_another_error() -> None:
+def test_corruption_never_raises_another_error_type() -> None:
     for value in values_in(KAFKAS_LOG.read_bytes()):
         for cut in range(len(value)):
             with pytest.raises(MalformedRecord):

@@ -63,35 +63,35 @@ def describe(
 OK, UNKNOWN = ErrorCode.NONE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
-def test_topics_come_sorted_and_once() -> None:
+def test_topics_are_sorted_and_unique() -> None:
     found = describe(context(b=1, a=2), "b", "absent", "b", "a")
     assert found == ([("a", OK, [0, 1]), ("absent", UNKNOWN, []), ("b", OK, [0])], None)
 
 
-def test_no_topics_are_all_topics_from_the_cursor_on() -> None:
+def test_an_empty_topic_list_means_all_topics_from_the_cursor_on() -> None:
     assert describe(context(c=1, a=1, b=1), cursor=("aa", 7)) == ([("b", OK, [0]), ("c", OK, [0])], None)
 
 
-def test_a_full_page_says_where_to_go_on() -> None:
+def test_a_full_page_returns_the_next_cursor() -> None:
     where = context(a=3, b=1, c=1)
     assert describe(where, limit=2) == ([("a", OK, [0, 1])], ("a", 2))
     assert describe(where, limit=2, cursor=("a", 2)) == ([("a", OK, [2]), ("b", OK, [0])], ("c", 0))
     assert describe(where, limit=2, cursor=("c", 0)) == ([("c", OK, [0])], None)
 
 
-def test_unknown_topics_take_no_room() -> None:
+def test_unknown_topics_do_not_count_toward_the_page_limit() -> None:
     assert describe(context(b=1), "a", "b", "c", limit=1) == ([("a", UNKNOWN, []), ("b", OK, [0])], ("c", 0))
 
 
 @pytest.mark.parametrize("limit", [0, -1])
-def test_a_page_has_room_for_one_partition_at_least(limit: int) -> None:
+def test_a_page_holds_at_least_one_partition(limit: int) -> None:
     assert describe(context(a=2), limit=limit) == ([("a", OK, [0])], ("a", 1))
 
 
-def test_a_cursor_behind_the_last_partition_finds_nothing() -> None:
+def test_a_cursor_after_the_last_partition_finds_nothing() -> None:
     assert describe(context(a=2), "a", cursor=("a", 5)) == ([("a", OK, [])], None)
 
 
 @pytest.mark.parametrize("cursor", [("a", -1), ("b", 0)])
-def test_a_cursor_that_fits_no_topic_asked_for_is_refused(cursor: tuple[str, int]) -> None:
+def test_a_cursor_for_a_topic_that_was_not_requested_is_rejected(cursor: tuple[str, int]) -> None:
     assert describe(context(a=1, b=1), "a", cursor=cursor) == ([("a", ErrorCode.INVALID_REQUEST, [])], None)

@@ -80,11 +80,11 @@ async def ask(connection: Connection, _nursery: trio.Nursery) -> None:
     connection.on_request(REQUEST)
 
 
-def test_a_request_is_answered_by_a_task() -> None:
+def test_a_request_is_handled_by_a_task() -> None:
     assert run(ask) == [(1, b"ok")]
 
 
-def test_what_can_be_answered_at_once_has_no_task() -> None:
+def test_an_immediate_response_needs_no_task() -> None:
     async def scenario(connection: Connection, nursery: trio.Nursery) -> None:
         connection.on_request(REQUEST)
         assert not nursery.child_tasks
@@ -92,7 +92,7 @@ def test_what_can_be_answered_at_once_has_no_task() -> None:
     assert run(scenario, at_once=lambda _request: b"now") == [(1, b"now")]
 
 
-def test_a_refusal_or_a_bug_ends_the_connection_and_not_the_broker() -> None:
+def test_a_rejection_or_a_bug_closes_the_connection_without_stopping_the_broker() -> None:
     def bug(_request: Any) -> Response:
         raise RuntimeError("a bug")
 
@@ -108,7 +108,7 @@ def test_a_refusal_or_a_bug_ends_the_connection_and_not_the_broker() -> None:
     assert run(ask, at_once=bug) == ["internal error"]
 
 
-def test_an_answer_that_comes_later_has_no_task() -> None:
+def test_a_deferred_response_needs_no_task() -> None:
     later = PendingReply(lambda: None)
 
     async def scenario(connection: Connection, nursery: trio.Nursery) -> None:
@@ -120,7 +120,7 @@ def test_an_answer_that_comes_later_has_no_task() -> None:
     assert run(scenario, at_once=lambda _request: later) == [(1, b"later")]
 
 
-def test_a_client_that_leaves_does_not_want_its_answer_any_more() -> None:
+def test_a_disconnect_cancels_the_pending_response() -> None:
     dropped: list[str] = []
 
     async def scenario(connection: Connection, _nursery: trio.Nursery) -> None:
@@ -131,7 +131,7 @@ def test_a_client_that_leaves_does_not_want_its_answer_any_more() -> None:
     assert dropped == ["answer"]
 
 
-def test_a_bug_in_what_comes_later_ends_one_connection_and_not_who_brings_it() -> None:
+def test_a_bug_in_a_deferred_response_closes_the_connection_without_raising_to_the_completer() -> None:
     later = PendingReply(lambda: None)
 
     def bug() -> Response:
@@ -144,7 +144,7 @@ def test_a_bug_in_what_comes_later_ends_one_connection_and_not_who_brings_it() -
     assert run(scenario, at_once=lambda _request: later) == ["internal error"]
 
 
-def test_a_client_that_leaves_ends_what_waits_for_others_on_its_behalf() -> None:
+def test_a_disconnect_cancels_handlers_that_wait_for_other_clients() -> None:
     async def wait_for_ever(_connection: Connection, _request: Any) -> Response:
         await trio.sleep_forever()
 
@@ -157,7 +157,7 @@ def test_a_client_that_leaves_ends_what_waits_for_others_on_its_behalf() -> None
     assert run(scenario, wait_for_ever) == []
 
 
-def test_nothing_begins_to_wait_for_a_client_that_has_left() -> None:
+def test_no_wait_starts_for_a_disconnected_client() -> None:
     """The request and the disconnect may arrive in one batch of events, before the task runs."""
     begun = []
 
@@ -173,7 +173,7 @@ def test_nothing_begins_to_wait_for_a_client_that_has_left() -> None:
     assert not begun
 
 
-def test_a_client_that_leaves_does_not_end_work_that_was_begun_for_it() -> None:
+def test_a_disconnect_does_not_cancel_work_in_progress() -> None:
     done: list[str] = []
     go_on = trio.Event()
 

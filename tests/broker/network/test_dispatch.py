@@ -51,7 +51,7 @@ def heartbeat_code(found: Response | PendingReply | NeedsTask) -> ErrorCode:
     return response.error_code
 
 
-def test_a_kafka_error_becomes_the_responses_code() -> None:
+def test_a_kafka_error_becomes_the_response_error_code() -> None:
     found = answer(KafkaError(ErrorCode.NOT_COORDINATOR))
     assert heartbeat_code(found) is ErrorCode.NOT_COORDINATOR
 
@@ -60,16 +60,16 @@ def test_a_bug_becomes_an_unknown_server_error() -> None:
     assert heartbeat_code(answer(RuntimeError("a bug"))) is ErrorCode.UNKNOWN_SERVER_ERROR
 
 
-def test_a_bug_closes_where_the_response_has_no_place_for_it() -> None:
+def test_a_bug_closes_the_connection_if_the_response_has_no_error_field() -> None:
     found = answer(RuntimeError("a bug"), api=ApiKey.DESCRIBE_LOG_DIRS, version=1)
     assert isinstance(found, CloseConnection)
 
 
-def test_a_response_that_cannot_be_encoded_closes() -> None:
+def test_an_unencodable_response_closes_the_connection() -> None:
     assert isinstance(answer(HeartbeatResponse(throttle_time_ms=2**40)), CloseConnection)
 
 
-def test_a_failure_names_its_reason_where_the_response_can() -> None:
+def test_a_failure_includes_its_message_if_the_response_has_a_field_for_it() -> None:
     assert failure(ApiKey.DESCRIBE_CLUSTER, 0, ErrorCode.INVALID_REQUEST, "why").error_message == "why"
     assert isinstance(failure(ApiKey.CREATE_TOPICS, 7, ErrorCode.INVALID_REQUEST, "why"), CloseConnection)
 
@@ -100,7 +100,7 @@ class Quick:
         return self.dispatcher.begin(CLIENT, self.request(body, version))
 
 
-def test_a_plain_handler_answers_at_once() -> None:
+def test_a_synchronous_handler_responds_immediately() -> None:
     quick = Quick(HeartbeatResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS))
     found = quick.begin()
     assert not isinstance(found, PendingReply)
@@ -108,7 +108,7 @@ def test_a_plain_handler_answers_at_once() -> None:
     assert quick.metrics.apis[ApiKey.HEARTBEAT].requests == 2
 
 
-def test_what_a_plain_handler_has_to_wait_for_comes_later() -> None:
+def test_a_synchronous_handler_may_defer_its_response() -> None:
     def fail() -> HeartbeatResponse:
         raise KafkaError(ErrorCode.NOT_COORDINATOR)
 
@@ -130,25 +130,25 @@ def test_what_a_plain_handler_has_to_wait_for_comes_later() -> None:
         (RuntimeError("a bug"), ErrorCode.UNKNOWN_SERVER_ERROR),
     ],
 )
-def test_a_plain_handler_that_fails_is_answered_at_once(outcome: Exception, code: ErrorCode) -> None:
+def test_a_failing_synchronous_handler_responds_immediately(outcome: Exception, code: ErrorCode) -> None:
     found = Quick(outcome).begin()
     assert not isinstance(found, PendingReply)
     assert heartbeat_code(found) is code
 
 
-def test_what_cannot_be_read_is_refused_at_once() -> None:
+def test_an_undecodable_request_is_rejected_immediately() -> None:
     quick = Quick(HeartbeatResponse())
     assert isinstance(quick.begin(b"\xff"), CloseConnection)
     assert quick.metrics.malformed_requests == 1
 
 
-def test_a_version_that_nobody_serves_is_refused() -> None:
+def test_an_unsupported_version_is_rejected() -> None:
     quick = Quick(HeartbeatResponse())
     assert quick.begin(version=99) is NEEDS_TASK
     assert isinstance(trio.run(quick.dispatcher, CLIENT, quick.request(version=99)), CloseConnection)
 
 
-def test_large_requests_are_left_to_a_thread() -> None:
+def test_large_requests_are_offloaded_to_a_thread() -> None:
     quick = Quick(HeartbeatResponse())
     large = encode_request(ApiKey.HEARTBEAT, 4, HeartbeatRequest(group_id="g" * module.LARGE_BYTES_MIN))
     assert quick.begin(large) is NEEDS_TASK

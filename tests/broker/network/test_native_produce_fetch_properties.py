@@ -83,7 +83,7 @@ class Sent:
 
 @given(seed=SEEDS)
 @SETTINGS
-def test_produce_is_answered_for_each_partition(lab: NativeLab, seed: int) -> None:
+def test_produce_has_a_result_for_each_partition(lab: NativeLab, seed: int) -> None:
     rng = Random(seed)
     version = rng.choice(PRODUCE_VERSIONS)
     ends = {key: partition.offsets().log_end_offset for key, partition in lab.partitions.items()}
@@ -127,7 +127,7 @@ def check_success(partition: PartitionProduceResponse, version: int) -> None:
 
 
 @pytest.mark.parametrize("version", PRODUCE_VERSIONS)
-def test_the_records_to_blame_are_named_from_version_8_on(lab: NativeLab, version: int) -> None:
+def test_invalid_records_are_identified_from_version_8_on(lab: NativeLab, version: int) -> None:
     lab.plane.update_config("b", 0, {"cleanup.policy": "compact"})
     batch = build_batch([(key, b"v", wall_ms(), []) for key in (b"k", None, b"k", None)])
     data = TopicProduceData(
@@ -296,7 +296,7 @@ def check_offsets(log: Log, partition: PartitionData, version: int, isolation_le
 
 
 @pytest.mark.parametrize("version", [version for version in FETCH_VERSIONS if version >= 12])
-def test_a_diverging_epoch_is_told_from_version_12_on(lab: NativeLab, version: int) -> None:
+def test_a_diverging_epoch_is_reported_from_version_12_on(lab: NativeLab, version: int) -> None:
     logs = fill(lab, Random(1))
     end_offset = logs["a", 0].end_offset
     lab.plane.set_leadership("a", 0, 4, 0, 0)
@@ -313,7 +313,7 @@ def test_a_diverging_epoch_is_told_from_version_12_on(lab: NativeLab, version: i
 
 
 @pytest.mark.parametrize("version", [12, 15, 16, 18])
-def test_an_old_leader_epoch_is_told_the_leader_from_version_16_on(lab: NativeLab, version: int) -> None:
+def test_a_stale_leader_epoch_returns_the_current_leader_from_version_16_on(lab: NativeLab, version: int) -> None:
     lab.plane.set_leadership("a", 0, 4, 0, 0)
     fields = topic_fields(lab, "a", version)
     wanted = FetchPartition(partition=0, current_leader_epoch=2, partition_max_bytes=100)

@@ -23,12 +23,12 @@ def counted(get: Callable[[], int]) -> int:
 
 
 @pytest.mark.parametrize(("begin", "expected"), [(lambda: 1, 2), (fail, -1)])
-def test_what_is_there_at_once_is_finished_at_once(begin: Callable[[], int], expected: int) -> None:
+def test_an_available_result_completes_immediately(begin: Callable[[], int], expected: int) -> None:
     assert finished(begin, counted) == expected
 
 
 @pytest.mark.parametrize(("begin", "expected"), [(lambda: 1, [3]), (fail, [0])])
-def test_each_step_is_given_what_the_one_before_made(begin: Callable[[], int], expected: list[int]) -> None:
+def test_each_step_receives_the_result_of_the_previous_one(begin: Callable[[], int], expected: list[int]) -> None:
     came: list[int] = []
     later = PendingReply(lambda: None)
     found = finished(lambda: later, counted)
@@ -39,7 +39,7 @@ def test_each_step_is_given_what_the_one_before_made(begin: Callable[[], int], e
     assert came == expected
 
 
-def test_who_waits_in_a_task_gets_it_there() -> None:
+def test_a_waiting_task_receives_the_result() -> None:
     async def wait_for(later: PendingReply, into: list[object]) -> None:
         try:
             into.append(await later.wait())
@@ -63,7 +63,7 @@ def test_who_waits_in_a_task_gets_it_there() -> None:
     trio.run(main)
 
 
-def test_who_is_cancelled_does_not_want_it_any_more() -> None:
+def test_a_cancelled_waiter_abandons_the_reply() -> None:
     dropped: list[str] = []
 
     async def main() -> None:

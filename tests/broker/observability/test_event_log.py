@@ -44,13 +44,13 @@ def test_json_carries_level_fields_and_traceback(stream: io.StringIO) -> None:
     assert "Traceback" in line["traceback"]
 
 
-def test_levels_below_are_left_out(stream: io.StringIO) -> None:
+def test_lower_levels_are_filtered_out(stream: io.StringIO) -> None:
     configure_logging(level="warning", as_json=False, stream=stream)
     EventLog("test").info("opened")
     assert stream.getvalue() == ""
 
 
-def test_an_event_in_a_storm_is_cut_and_counted(stream: io.StringIO, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_event_storm_is_suppressed_and_counted(stream: io.StringIO, monkeypatch: pytest.MonkeyPatch) -> None:
     configure_logging(level="info", as_json=False, stream=stream)
     now_s = [100]
     monkeypatch.setattr("ottla.broker.observability.event_log.time.monotonic_ns", lambda: now_s[0] * 1_000_000_000)

@@ -23,7 +23,7 @@ def pipe() -> Iterator[tuple[int, int]]:
             os.close(end)
 
 
-def test_what_nobody_reads_is_left_out_and_counted(pipe: tuple[int, int], caplog: pytest.LogCaptureFixture) -> None:
+def test_unread_output_is_dropped_and_counted(pipe: tuple[int, int], caplog: pytest.LogCaptureFixture) -> None:
     output = Output(pipe[1], queued_bytes_max=200_000)
     for _ in range(1000):
         print("x" * 999, file=output)
@@ -44,7 +44,7 @@ def test_what_nobody_reads_is_left_out_and_counted(pipe: tuple[int, int], caplog
     assert os.read(pipe[0], 100) == b"after\n"
 
 
-def test_a_reader_that_is_gone_disturbs_nobody(pipe: tuple[int, int]) -> None:
+def test_a_closed_reader_causes_no_error(pipe: tuple[int, int]) -> None:
     output = Output(pipe[1])
     os.close(pipe[0])
     print("lost", file=output)
@@ -53,7 +53,7 @@ def test_a_reader_that_is_gone_disturbs_nobody(pipe: tuple[int, int]) -> None:
     output.finish(time.monotonic() + 10)
 
 
-def test_a_line_without_an_end_is_written_at_the_end(pipe: tuple[int, int]) -> None:
+def test_an_unterminated_line_is_flushed_at_the_end(pipe: tuple[int, int]) -> None:
     output = Output(pipe[1])
     print("half", end="", file=output)
     output.finish(time.monotonic() + 10)

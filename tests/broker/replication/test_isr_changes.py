@@ -115,23 +115,23 @@ def outcome(*answers: ErrorCode, topic: str = "t", is_made_again: bool = False) 
     return trio.run(main), len(asked)
 
 
-def test_what_the_controller_grants_counts_at_once() -> None:
+def test_an_approved_isr_change_applies_immediately() -> None:
     assert outcome(ErrorCode.NONE) == ([("lead", "t", 0, (1, 2), 8)], 1)
 
 
-def test_a_controller_that_is_lost_or_knows_less_is_asked_again() -> None:
+def test_a_request_to_a_lost_or_stale_controller_is_retried() -> None:
     answers = (ErrorCode.NETWORK_EXCEPTION, ErrorCode.NOT_CONTROLLER, ErrorCode.NONE)
     assert outcome(*answers) == ([("lead", "t", 0, (1, 2), 8)], 3)
 
 
-def test_the_old_isr_counts_only_where_the_change_was_surely_not_made() -> None:
+def test_the_old_isr_applies_only_if_the_change_definitely_failed() -> None:
     assert outcome(ErrorCode.INELIGIBLE_REPLICA) == ([("refused", "t", 0, 7)], 1)
     assert outcome(ErrorCode.INVALID_UPDATE_VERSION) == ([], 1)
 
 
-def test_an_answer_about_a_deleted_topic_does_not_reach_its_namesake() -> None:
+def test_a_response_for_a_deleted_topic_does_not_affect_its_recreated_successor() -> None:
     assert outcome(ErrorCode.NONE, is_made_again=True) == ([], 1)
 
 
-def test_a_topic_that_is_gone_needs_no_controller() -> None:
+def test_a_deleted_topic_needs_no_controller() -> None:
     assert outcome(topic="deleted") == ([("refused", "deleted", 0, 7)], 0)

@@ -135,7 +135,7 @@ def test_a_new_topic_is_served_before_requests_see_it() -> None:
     run(scenario)
 
 
-def test_a_replica_is_led_copied_or_removed_as_the_metadata_says() -> None:
+def test_a_replica_leads_follows_or_is_removed_according_to_the_metadata() -> None:
     async def scenario(_publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         others = [
             RegisterBrokerRecord(
@@ -187,7 +187,7 @@ def test_followers_know_whether_the_broker_has_registered_since_it_started() -> 
     run(scenario)
 
 
-def test_a_raised_epoch_is_led_and_a_set_key_configured() -> None:
+def test_epoch_bumps_and_config_changes_are_applied() -> None:
     async def scenario(_publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         await commit(TopicRecord(name="t", topic_id=TOPIC), partition_record(0))
         plane.calls.clear()
@@ -211,7 +211,7 @@ def test_dynamic_settings_reach_topics_and_followers() -> None:
     run(scenario)
 
 
-def test_a_namesake_opens_after_the_old_topic_is_gone() -> None:
+def test_a_recreated_topic_opens_after_the_old_one_is_deleted() -> None:
     async def scenario(_publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         await commit(TopicRecord(name="t", topic_id=TOPIC), partition_record(0))
         plane.calls.clear()
@@ -226,7 +226,7 @@ def test_a_namesake_opens_after_the_old_topic_is_gone() -> None:
     run(scenario)
 
 
-def test_what_cannot_be_opened_is_tried_again_and_the_rest_is_served() -> None:
+def test_a_failed_open_is_retried_and_other_partitions_are_served() -> None:
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         retried: list[Published] = []
         publisher.follow(lambda published: retried.append(published) if published.is_retry else None)
@@ -249,7 +249,7 @@ def test_what_cannot_be_opened_is_tried_again_and_the_rest_is_served() -> None:
     run(scenario)
 
 
-def test_what_may_be_in_a_directory_out_of_reach_is_not_made_anew_when_its_leadership_changes() -> None:
+def test_a_replica_that_may_be_in_an_offline_directory_is_not_recreated_on_a_leader_change() -> None:
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         await commit(TopicRecord(name="t", topic_id=TOPIC), partition_record(0))
         await commit(TopicRecord(name="new", topic_id=NAMESAKE), partition_record(0, NAMESAKE))
@@ -263,7 +263,7 @@ def test_what_may_be_in_a_directory_out_of_reach_is_not_made_anew_when_its_leade
     run(scenario, offline=OfflineReplicas(NODE, dirs, inventory=PartitionInventory({})))
 
 
-def test_what_could_not_be_opened_is_forgotten_with_its_topic() -> None:
+def test_a_failed_open_is_dropped_with_its_topic() -> None:
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         plane.is_full = True
         await commit(TopicRecord(name="t", topic_id=TOPIC), partition_record(0))
@@ -290,7 +290,7 @@ class Asking:
         self.is_answered = True
 
 
-def test_a_disk_that_stalls_while_it_opens_a_partition_holds_up_nobody_else() -> None:
+def test_a_disk_that_stalls_during_an_open_blocks_no_other_partition() -> None:
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         late: list[Published] = []
         publisher.follow(lambda published: late.append(published) if published.is_retry else None)
@@ -325,7 +325,7 @@ def test_a_disk_that_stalls_while_it_opens_a_partition_holds_up_nobody_else() ->
     run(scenario, stall_timeout_s=STALL_TIMEOUT_S)
 
 
-def test_a_topic_that_is_deleted_and_made_again_while_its_disk_stalls() -> None:
+def test_a_topic_that_is_deleted_and_recreated_while_its_disk_stalls() -> None:
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         await commit(*topic("before", uuid.UUID(int=9)))
         plane.calls.clear()
@@ -349,7 +349,7 @@ def test_a_topic_that_is_deleted_and_made_again_while_its_disk_stalls() -> None:
     run(scenario, stall_timeout_s=STALL_TIMEOUT_S)
 
 
-def test_a_disk_that_stalls_while_it_deletes_holds_up_its_namesake_only() -> None:
+def test_a_disk_that_stalls_during_a_delete_blocks_only_the_recreated_topic() -> None:
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         await commit(*topic("t", TOPIC))
         disk = plane.stall("t")
@@ -370,7 +370,7 @@ def test_a_disk_that_stalls_while_it_deletes_holds_up_its_namesake_only() -> Non
 
 
 @pytest.mark.parametrize("stalls_at", ["opening", "deleting"])
-def test_a_topic_waits_for_every_partition_of_its_namesake(stalls_at: str) -> None:
+def test_a_recreated_topic_waits_for_every_partition_of_its_predecessor(stalls_at: str) -> None:
     """The two have different partitions here, and the data plane holds one topic per name."""
 
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
@@ -415,7 +415,7 @@ def test_a_replica_that_moves_before_a_stalled_disk_has_deleted_it_follows_the_l
     run(scenario, stall_timeout_s=STALL_TIMEOUT_S)
 
 
-def test_many_partitions_may_take_their_time_as_long_as_they_come() -> None:
+def test_opening_many_partitions_is_no_stall_while_it_makes_progress() -> None:
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         await commit(*topic("before", uuid.UUID(int=9)))
         seen: list[int] = []

@@ -6,7 +6,7 @@ from ottla.broker.replication.core.roles import Follower, Leader, role_of
 from tests.kit.controller import crash, create, started
 
 
-def test_a_broker_leads_follows_or_has_nothing() -> None:
+def test_a_broker_is_leader_follower_or_no_replica() -> None:
     cluster = started(1, 2)
     cluster.start(3)
     partition = cluster.partition("t")
@@ -18,7 +18,7 @@ def test_a_broker_leads_follows_or_has_nothing() -> None:
     assert role_of(cluster.partition("t"), 1) == Follower(leader_id=-1, leader_epoch=2, partition_epoch=2)
 
 
-def test_a_broker_leads_by_no_metadata_from_before_its_start() -> None:
+def test_a_broker_does_not_lead_based_on_metadata_from_before_its_start() -> None:
     cluster = started(1, 2)
     create(cluster, "lone", (1,))
     partition = cluster.partition("t")

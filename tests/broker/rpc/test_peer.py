@@ -61,7 +61,7 @@ def with_peer(work: Callable[[Node, Peer], Awaitable[None]], **options: Any) -> 
     trio.run(main)
 
 
-def test_a_request_that_waits_holds_up_no_other() -> None:
+def test_a_waiting_request_blocks_no_other() -> None:
     async def work(node: Node, peer: Peer) -> None:
         async with trio.open_nursery() as nursery:
             answers: list[bytes] = []
@@ -77,7 +77,7 @@ def test_a_request_that_waits_holds_up_no_other() -> None:
     with_peer(work)
 
 
-def test_what_is_not_answered_in_time_is_said_to_be_late() -> None:
+def test_a_request_without_a_response_times_out() -> None:
     async def work(_: Node, peer: Peer) -> None:
         with pytest.raises(KafkaError) as late:
             await peer.call(WAIT, b"", timeout_s=0.05)
@@ -87,7 +87,7 @@ def test_what_is_not_answered_in_time_is_said_to_be_late() -> None:
     with_peer(work)
 
 
-def test_a_lost_connection_is_told_and_made_again() -> None:
+def test_a_lost_connection_is_reported_and_reestablished() -> None:
     lost: list[str] = []
 
     async def work(node: Node, peer: Peer) -> None:
@@ -100,7 +100,7 @@ def test_a_lost_connection_is_told_and_made_again() -> None:
     with_peer(work, on_lost=lambda: lost.append("lost"))
 
 
-def test_messages_without_an_answer_arrive_in_order() -> None:
+def test_one_way_messages_arrive_in_order() -> None:
     async def work(node: Node, peer: Peer) -> None:
         assert not peer.send_nowait(TELL, b"lost: there is no connection yet")
         await peer.connected()
@@ -112,7 +112,7 @@ def test_messages_without_an_answer_arrive_in_order() -> None:
     with_peer(work)
 
 
-def test_a_peer_that_cannot_be_reached_says_why() -> None:
+def test_an_unreachable_peer_reports_the_reason() -> None:
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as taken:
             address = taken.getsockname()
@@ -126,7 +126,7 @@ def test_a_peer_that_cannot_be_reached_says_why() -> None:
     trio.run(main)
 
 
-def test_bytes_that_are_no_frames_end_the_connection_and_nothing_else() -> None:
+def test_invalid_frames_close_only_that_connection() -> None:
     async def work(node: Node, peer: Peer) -> None:
         async with await trio.open_tcp_stream(*node.address) as stream:
             await stream.send_all(b"\xff\xff\xff\xff" * 4)

@@ -26,7 +26,7 @@ class Whole(Struct, frozen=True, kw_only=True):
     share: float = 0.0
 
 
-def test_a_value_comes_back_as_it_was() -> None:
+def test_values_round_trip() -> None:
     topic_id = uuid.UUID(int=7)
     value = Whole(
         code=ErrorCode.NOT_CONTROLLER,
@@ -38,7 +38,7 @@ def test_a_value_comes_back_as_it_was() -> None:
     assert decode_value(Whole, encode_value(Whole())) == Whole()
 
 
-def test_nodes_of_two_releases_understand_each_other() -> None:
+def test_nodes_of_two_releases_interoperate() -> None:
     assert decode_value(Whole, b'{"share":1.5,"added_later":[1]}') == Whole(share=1.5)
     assert decode_value(Whole, b'{"code":30000}').code is ErrorCode.UNKNOWN_SERVER_ERROR
     assert decode_value(Part, b'{"name":"","ids":["%032x"]}' % 7).ids == (uuid.UUID(int=7),)
@@ -47,12 +47,12 @@ def test_nodes_of_two_releases_understand_each_other() -> None:
 @pytest.mark.parametrize(
     "data", [b"", b"[]", b'{"code":"x"}', b'{"parts":[{}]}', b'{"parts":[{"name":1}]}', b"[" * 9000]
 )
-def test_what_is_no_such_value_is_refused(data: bytes) -> None:
+def test_invalid_values_are_rejected(data: bytes) -> None:
     with pytest.raises(MalformedMessage, match="invalid Whole"):
         decode_value(Whole, data)
 
 
-def test_everything_that_the_controller_serves_can_travel() -> None:
+def test_every_controller_message_is_serializable() -> None:
     for cls in REQUESTS.values():
         try:
             empty = cls()

@@ -42,7 +42,7 @@ def allows(
     return authorizer.decide(principal, host, operation, TOPIC, name).is_allowed
 
 
-def test_what_no_acl_allows_is_denied() -> None:
+def test_access_without_a_matching_acl_is_denied() -> None:
     authorizer = Authorizer([acl()])
     assert allows(authorizer)
     assert not allows(authorizer, Operation.WRITE)
@@ -51,7 +51,7 @@ def test_what_no_acl_allows_is_denied() -> None:
     assert not authorizer.decide("User:alice", "::1", Operation.READ, ResourceType.GROUP, "clicks").is_allowed
 
 
-def test_names_may_be_prefixes_or_any() -> None:
+def test_resource_names_may_be_prefixes_or_wildcards() -> None:
     assert allows(Authorizer([acl(name="cl", prefixed=True)]))
     assert not allows(Authorizer([acl(name="cl", prefixed=True)]), name="c")
     assert allows(Authorizer([acl(name="*")]))
@@ -59,7 +59,7 @@ def test_names_may_be_prefixes_or_any() -> None:
     assert allows(Authorizer([acl(principal="User:*")]), principal="User:bob")
 
 
-def test_a_denial_wins_wherever_it_is() -> None:
+def test_a_deny_acl_always_wins() -> None:
     everything = acl(Operation.ALL, "*")
     for denial in (acl(deny=True), acl(name="c", prefixed=True, deny=True), acl(name="*", deny=True)):
         for acls in ([everything, denial], [denial, everything]):
@@ -77,7 +77,7 @@ def test_an_allowed_operation_implies_describing_and_a_denied_one_does_not() -> 
     assert allows(Authorizer([acl(Operation.WRITE), acl(Operation.READ, deny=True)]), Operation.DESCRIBE)
 
 
-def test_hosts_are_addresses_however_they_are_written() -> None:
+def test_hosts_are_compared_as_normalized_addresses() -> None:
     authorizer = Authorizer([acl(host="0:0:0:0:0:0:0:1"), acl(host="10.0.0.1")])
     assert allows(authorizer, host="::1")
     assert allows(authorizer, host="::ffff:10.0.0.1")
@@ -110,11 +110,11 @@ def test_only_resources_without_any_acl_may_be_open() -> None:
         ([acl(Operation.ALL, "*"), acl(Operation.ALL, "*", deny=True)], False),
     ],
 )
-def test_whether_there_is_any_resource_to_write_to(acls: list[Acl], expected: bool) -> None:
+def test_authorization_by_resource_type(acls: list[Acl], expected: bool) -> None:
     assert Authorizer(acls).allows_any("User:alice", "::1", Operation.WRITE, TOPIC) is expected
 
 
-def test_filters_name_acls_or_resources() -> None:
+def test_filters_match_acls_or_resources() -> None:
     literal, prefixed, every = acl(), acl(name="cl", prefixed=True), acl(name="*")
     acls = [literal, prefixed, every, acl(name="other")]
 

@@ -50,7 +50,7 @@ def log_in(to: ScramServer, mechanism: str, name: str, password: str) -> None:
 
 
 @pytest.mark.parametrize("mechanism", MECHANISMS)
-def test_scram_takes_the_password_and_proves_that_it_knows_the_user(mechanism: str) -> None:
+def test_scram_accepts_the_password_and_proves_the_server_identity(mechanism: str) -> None:
     users = {"a,b=c": credential(mechanism, "päss")}
     right = server(mechanism, users)
     log_in(right, mechanism, "a,b=c", "päss")
@@ -73,7 +73,7 @@ def test_our_client_proves_the_password_and_has_the_server_prove_it(mechanism: s
         client.check(answer[:-1])
 
 
-def test_a_name_that_nobody_has_is_answered_the_same_each_time() -> None:
+def test_an_unknown_user_gets_the_same_challenge_each_time() -> None:
     first = b"n,,n=nobody,r=x"
     answers = {server("SCRAM-SHA-256", {}).respond(first) for _ in range(3)}
     assert len(answers) == 1
@@ -84,13 +84,13 @@ def test_a_name_that_nobody_has_is_answered_the_same_each_time() -> None:
     "message",
     [b"", b"\xff", b"y,,n=a,r=b", b"p=tls-unique,,n=a,r=b", b"n,,n=,r=b", b"n,,n=a", b"n,,n=a,r=b,c", b"n,a=b,n=a,r=b"],
 )
-def test_scram_refuses_what_is_no_first_message(message: bytes) -> None:
+def test_scram_rejects_an_invalid_first_message(message: bytes) -> None:
     with pytest.raises(AuthenticationFailed):
         server("SCRAM-SHA-256", {}).respond(message)
 
 
 @pytest.mark.parametrize("final", [b"", b"c=biws,r=x", b"c=biws,r=xof-the-server,p=AAAA", b"c=eSws,r=x,p=AAAA", b"\0"])
-def test_scram_refuses_what_proves_nothing(final: bytes) -> None:
+def test_scram_rejects_an_invalid_proof(final: bytes) -> None:
     begun = server("SCRAM-SHA-256", {"a": credential("SCRAM-SHA-256", "b")})
     begun.respond(b"n,,n=a,r=x")
     with pytest.raises(AuthenticationFailed):
@@ -107,7 +107,7 @@ def test_a_delegation_token_is_a_name_and_a_password() -> None:
     assert by_token.is_token
 
 
-def test_plain_takes_name_and_password() -> None:
+def test_plain_accepts_name_and_password() -> None:
     users = users_of({"username": "broker", "user_alice": "secret", "user_bob": ""})
     assert users == {"alice": "secret", "bob": ""}
     right = PlainServer(users)
@@ -145,13 +145,13 @@ def test_jaas_is_read_as_java_writes_it() -> None:
         'M required a="secret;',
     ],
 )
-def test_wrong_jaas_is_refused_without_repeating_it(text: str) -> None:
+def test_invalid_jaas_is_rejected_without_echoing_it(text: str) -> None:
     with pytest.raises(InvalidLogin) as refused:
         parse_login(text)
     assert "secret" not in str(refused.value)
 
 
-def test_names_of_certificates_follow_rules() -> None:
+def test_certificate_names_follow_the_mapping_rules() -> None:
     rules = parse_certificate_rules(
         r"RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/, RULE:^CN=(.*?),OU=(.*?),O=.*$/$1@$2/L,RULE:^.*[Cc][Nn]=([a-z]*)$/$1/U"
     )
@@ -166,7 +166,7 @@ def test_names_of_certificates_follow_rules() -> None:
             parse_certificate_rules(text)
 
 
-def test_names_of_kerberos_follow_rules() -> None:
+def test_kerberos_names_follow_the_mapping_rules() -> None:
     def short(principal: str, *rules: str) -> str:
         return name_of_kerberos(principal, parse_kerberos_rules(rules), realm="EXAMPLE.COM")
 

@@ -23,7 +23,7 @@ def quota(value: float, **names: str | None) -> ClientQuotaRecord:
         ("c", "y", 5, ("c", "")),
     ],
 )
-def test_the_most_particular_quota_counts(user: str, client: str, value: float, shared_with: tuple[str, str]) -> None:
+def test_the_most_specific_quota_applies(user: str, client: str, value: float, shared_with: tuple[str, str]) -> None:
     quotas = Quotas(
         [
             quota(1, user="a", client_id="x"),
@@ -40,12 +40,12 @@ def test_the_most_particular_quota_counts(user: str, client: str, value: float, 
     assert found[0][1:] == shared_with
 
 
-def test_no_quota_is_none() -> None:
+def test_no_quota_applies_by_default() -> None:
     assert not Quotas()
     assert Quotas([quota(1, client_id="x")]).find(PRODUCER_BYTE_RATE, "a", "y") is None
 
 
-def test_a_client_waits_until_its_mean_is_at_the_quota() -> None:
+def test_a_client_is_throttled_until_its_mean_rate_meets_the_quota() -> None:
     meter = Meter(windows=11, window_ms=1000)
     meter.record(10_000, 0)
     assert meter.wait_ms(1000, 0) == 0, "as much as ten seconds allow"
@@ -56,7 +56,7 @@ def test_a_client_waits_until_its_mean_is_at_the_quota() -> None:
     assert meter.wait_ms(1000, 11_000) == 0, "what was long ago does not count"
 
 
-def test_new_client_ids_displace_old_ones_but_not_a_sharer_in_use() -> None:
+def test_new_client_ids_evict_old_quota_groups_but_not_one_in_use() -> None:
     recent, steady = QuotaGroupCache[object](bytes_max=100_000), QuotaGroup("key", "alice", "")
     meter = recent.get(steady, object)
     for number in range(1_000):

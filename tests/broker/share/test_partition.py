@@ -60,7 +60,7 @@ def write(machine: SharePartition) -> StateWrite:
     return found
 
 
-def test_a_write_that_was_kept_although_it_failed_brings_nothing_back() -> None:
+def test_a_failed_write_that_was_persisted_revives_no_record() -> None:
     """The write advanced the start offset, and the share coordinator dropped the state before it."""
     coordinator = Coordinator()
     machine = coordinator.load()
@@ -81,7 +81,7 @@ def test_a_write_that_was_kept_although_it_failed_brings_nothing_back() -> None:
     assert not {1, 2, 3} & set(acquire(coordinator.load(), range(5))), "they were accepted"
 
 
-def test_a_start_that_the_coordinator_does_not_know_is_told() -> None:
+def test_a_new_start_offset_is_written_to_the_coordinator() -> None:
     assert SharePartition(SETTINGS, 7).next_write() is None
     machine = SharePartition(SETTINGS, 7, is_start_new=True)
     told = write(machine)
@@ -94,7 +94,7 @@ def test_a_start_that_the_coordinator_does_not_know_is_told() -> None:
     assert write(machine).start_offset == 7
 
 
-def test_one_record_that_is_kept_for_long_does_not_make_all_behind_it_be_remembered() -> None:
+def test_one_long_held_record_does_not_cause_unbounded_state_after_it() -> None:
     machine = Coordinator().load()
     acquired: list[int] = []
     while found := acquire(machine, range(100)):
@@ -109,7 +109,7 @@ def test_one_record_that_is_kept_for_long_does_not_make_all_behind_it_be_remembe
     assert acquire(machine, range(100)) == list(range(10, 20))
 
 
-def test_a_batch_that_is_very_large_is_given_out_in_parts() -> None:
+def test_a_very_large_batch_is_acquired_in_parts() -> None:
     machine = Coordinator().load()
     batch = FetchedBatch(0, WHOLE_BATCH_MAX + 9)
     found: list[Acquired] = []
@@ -122,7 +122,7 @@ def test_a_batch_that_is_very_large_is_given_out_in_parts() -> None:
     assert rest == [(WHOLE_BATCH_MAX, WHOLE_BATCH_MAX + 9, 1)]
 
 
-def test_of_acknowledgements_the_first_that_makes_no_sense_decides() -> None:
+def test_the_first_invalid_acknowledgement_determines_the_error() -> None:
     machine = SharePartition(SETTINGS, 0)
     acquire(machine, range(5))
     say(machine, AcknowledgeType.ACCEPT, 2, 2)
@@ -139,7 +139,7 @@ def test_of_acknowledgements_the_first_that_makes_no_sense_decides() -> None:
         assert list(machine.runs()) == before, "all of it or nothing"
 
 
-def test_a_record_whose_lock_is_renewed_may_be_named_again() -> None:
+def test_a_record_with_a_renewed_lock_may_be_acknowledged_again() -> None:
     """As in Kafka 4.3.1, where each acknowledgement sees what those before it did."""
     machine = SharePartition(SETTINGS, 0)
     acquire(machine, range(5))
@@ -158,14 +158,14 @@ def test_a_record_whose_lock_is_renewed_may_be_named_again() -> None:
     assert refused.value.code is ErrorCode.INVALID_RECORD_STATE
 
 
-def test_nothing_can_be_said_where_nothing_was_acquired() -> None:
+def test_an_unacquired_record_cannot_be_acknowledged() -> None:
     """As in Kafka 4.3.1: this fails as an unacquired record, not as an offset beyond the end."""
     with pytest.raises(KafkaError) as refused:
         SharePartition(SETTINGS, 3).acknowledge("m", (Acknowledgement(3, 3, (AcknowledgeType.ACCEPT,)),), 0)
     assert refused.value.code is ErrorCode.INVALID_RECORD_STATE
 
 
-def test_what_lies_below_the_start_may_be_acknowledged_again_and_again() -> None:
+def test_offsets_below_the_start_may_be_acknowledged_repeatedly() -> None:
     """As in Kafka 4.3.1."""
     machine = SharePartition(SETTINGS, 0)
     acquire(machine, range(3))
@@ -188,7 +188,9 @@ def test_what_lies_below_the_start_may_be_acknowledged_again_and_again() -> None
         (((1, 0),), True),
     ],
 )
-def test_acknowledgements_of_a_request_go_forwards(ranges: tuple[tuple[int, int], ...], *, is_refused: bool) -> None:
+def test_acknowledgements_in_a_request_must_be_ascending(
+    ranges: tuple[tuple[int, int], ...], *, is_refused: bool
+) -> None:
     """As in Kafka 4.3.1: none begins below the end of the one before it."""
     said = [Acknowledgement(first, last, (AcknowledgeType.ACCEPT,)) for first, last in ranges]
     if not is_refused:
@@ -199,7 +201,7 @@ def test_acknowledgements_of_a_request_go_forwards(ranges: tuple[tuple[int, int]
     assert refused.value.code is ErrorCode.INVALID_REQUEST
 
 
-def test_what_is_said_of_each_of_thousands_of_records() -> None:
+def test_individual_acknowledgements_of_thousands_of_records() -> None:
     count = 10_000
     machine = SharePartition(ShareSettings(partition_max_record_locks=count), 0)
     machine.acquire(
@@ -220,7 +222,7 @@ def test_what_is_said_of_each_of_thousands_of_records() -> None:
     assert [run.state for run in machine.runs()] == states * (count // 4)
 
 
-def test_what_is_given_up_is_done_with_when_it_has_a_dead_letter() -> None:
+def test_a_rejected_record_is_finished_once_it_has_a_dead_letter() -> None:
     settings = SETTINGS._replace(has_dead_letters=True)
     coordinator = Coordinator()
     machine = SharePartition(settings, 0)
@@ -252,7 +254,7 @@ def test_what_is_given_up_is_done_with_when_it_has_a_dead_letter() -> None:
     assert machine.start_offset == 3
 
 
-def test_a_record_that_was_delivered_in_vain_too_often_gets_a_dead_letter() -> None:
+def test_a_record_over_the_delivery_limit_gets_a_dead_letter() -> None:
     settings = SETTINGS._replace(has_dead_letters=True, delivery_count_limit=2)
     machine = SharePartition(settings, 0)
     for _ in range(2):
@@ -264,14 +266,14 @@ def test_a_record_that_was_delivered_in_vain_too_often_gets_a_dead_letter() -> N
     assert acquire(machine, range(1)) == []
 
 
-def test_where_there_is_no_record_there_is_no_dead_letter() -> None:
+def test_an_offset_gap_gets_no_dead_letter() -> None:
     machine = SharePartition(SETTINGS._replace(has_dead_letters=True), 0)
     acquire(machine, range(1))
     say(machine, AcknowledgeType.GAP, 0, 0)
     assert write(machine).start_offset == 1
 
 
-def test_what_is_given_up_while_dead_letters_are_written_waits_for_its_own() -> None:
+def test_a_record_rejected_during_a_dead_letter_write_waits_for_its_own() -> None:
     machine = SharePartition(SETTINGS._replace(has_dead_letters=True), 0)
     acquire(machine, range(3))
     for offsets in ((0, 2), (1,)):

@@ -27,7 +27,7 @@ def refusal(sessions: ShareSessions, epoch: int, *, wanted: Iterable[int] = (), 
     return refused.value.code
 
 
-def test_a_session_goes_on_from_epoch_to_epoch() -> None:
+def test_a_session_advances_epoch_by_epoch() -> None:
     sessions = ShareSessions(10)
     assert refusal(sessions, 1) is ErrorCode.SHARE_SESSION_NOT_FOUND
     assert refusal(sessions, 0, acknowledges=True) is ErrorCode.INVALID_REQUEST
@@ -44,7 +44,7 @@ def test_a_session_goes_on_from_epoch_to_epoch() -> None:
     assert session.epoch == 1
 
 
-def test_nothing_is_acknowledged_as_a_session_begins() -> None:
+def test_the_first_request_of_a_session_cannot_acknowledge() -> None:
     with pytest.raises(KafkaError) as refused:
         ShareSessions(10).acknowledge(KEY, 0)
     assert refused.value.code is ErrorCode.INVALID_SHARE_SESSION_EPOCH
@@ -73,7 +73,7 @@ def test_sessions_end_with_their_connection() -> None:
     assert not sessions.has_group("g")
 
 
-def test_there_are_only_so_many() -> None:
+def test_the_number_of_sessions_is_limited() -> None:
     sessions = ShareSessions(1)
     fetch(sessions, 0)
     fetch(sessions, 0)
@@ -82,7 +82,7 @@ def test_there_are_only_so_many() -> None:
     fetch(sessions, 0, key=SessionKey("g", "n"))
 
 
-def test_a_session_has_no_more_partitions_than_there_can_be() -> None:
+def test_the_partitions_of_a_session_are_limited() -> None:
     sessions = ShareSessions(10)
     assert refusal(sessions, 0, wanted=range(6)) is ErrorCode.INVALID_REQUEST
     session = fetch(sessions, 0, 0, 1, 2, 3)
@@ -91,7 +91,7 @@ def test_a_session_has_no_more_partitions_than_there_can_be() -> None:
     assert len(session.partitions) == 4
 
 
-def test_each_partition_has_its_turn() -> None:
+def test_partitions_are_served_round_robin() -> None:
     sessions = ShareSessions(10)
     session = fetch(sessions, 0, 0, 1, 2)
     firsts = []

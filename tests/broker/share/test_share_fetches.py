@@ -101,7 +101,7 @@ def produce(world: World, count: int) -> None:
     world.partitions.on_high_watermark("t", 0)
 
 
-def test_a_log_that_loses_its_beginning_while_it_is_read_loses_no_more() -> None:
+def test_a_log_start_that_advances_during_a_read_skips_no_further_records() -> None:
     async def test(world: World) -> None:
         world.start_offset = 0
         member = Member(world)
@@ -117,7 +117,7 @@ def test_a_log_that_loses_its_beginning_while_it_is_read_loses_no_more() -> None
     run(test)
 
 
-def test_records_that_are_deleted_hold_up_no_fetch_any_more() -> None:
+def test_deleted_records_no_longer_block_a_fetch() -> None:
     """Another member had acquired them, and its locks blocked all further fetches."""
 
     async def test(world: World) -> None:
@@ -138,7 +138,7 @@ def test_records_that_are_deleted_hold_up_no_fetch_any_more() -> None:
     run(test)
 
 
-def test_a_fetch_of_a_session_that_has_begun_anew_ends() -> None:
+def test_a_fetch_ends_when_its_session_is_reopened() -> None:
     async def test(world: World) -> None:
         member = Member(world)
         async with trio.open_nursery() as nursery:
@@ -158,7 +158,7 @@ def test_a_fetch_of_a_session_that_has_begun_anew_ends() -> None:
     run(test)
 
 
-def test_what_became_of_an_acknowledgement_is_told_however_late() -> None:
+def test_the_result_of_an_acknowledgement_is_reported_however_late() -> None:
     async def test(world: World) -> None:
         world.native.high_watermark = 8
         member = Member(world)
@@ -186,7 +186,7 @@ def test_what_became_of_an_acknowledgement_is_told_however_late() -> None:
     run(test)
 
 
-def test_settings_that_change_while_a_fetch_waits_count() -> None:
+def test_settings_changed_during_a_waiting_fetch_apply() -> None:
     async def test(world: World) -> None:
         member = Member(world)
         async with trio.open_nursery() as nursery:
@@ -202,7 +202,7 @@ def test_settings_that_change_while_a_fetch_waits_count() -> None:
     run(test)
 
 
-def test_records_that_come_just_before_a_fetch_watches_are_not_waited_for() -> None:
+def test_records_that_arrive_just_before_a_fetch_waits_are_not_missed() -> None:
     async def test(world: World) -> None:
         member = Member(world)
 
@@ -217,7 +217,7 @@ def test_records_that_come_just_before_a_fetch_watches_are_not_waited_for() -> N
     run(test)
 
 
-def test_of_many_fetches_that_wait_one_looks_for_a_record() -> None:
+def test_a_new_record_wakes_only_one_of_many_waiting_fetches() -> None:
     async def test(world: World) -> None:
         acquired = Acquired()
         async with trio.open_nursery() as nursery:
@@ -233,7 +233,7 @@ def test_of_many_fetches_that_wait_one_looks_for_a_record() -> None:
     run(test)
 
 
-def test_what_one_fetch_leaves_is_for_the_next() -> None:
+def test_records_left_by_one_fetch_go_to_the_next() -> None:
     async def test(world: World) -> None:
         acquired = Acquired()
         async with trio.open_nursery() as nursery:
@@ -248,7 +248,7 @@ def test_what_one_fetch_leaves_is_for_the_next() -> None:
 
 
 @pytest.mark.parametrize("leaving", range(4))
-def test_a_fetch_that_is_told_of_records_and_ends_leaves_them_to_others(leaving: int) -> None:
+def test_a_woken_fetch_that_ends_leaves_its_records_to_others(leaving: int) -> None:
     async def test(world: World) -> None:
         acquired = Acquired()
         scopes = [trio.CancelScope() for _ in range(4)]
@@ -270,7 +270,7 @@ def test_a_fetch_that_is_told_of_records_and_ends_leaves_them_to_others(leaving:
 
 
 @pytest.mark.parametrize("first", [0, 1])
-def test_who_waits_for_many_records_keeps_none_from_others(first: int) -> None:
+def test_a_fetch_that_waits_for_many_records_does_not_starve_others(first: int) -> None:
     async def test(world: World) -> None:
         acquired = Acquired()
         async with trio.open_nursery() as nursery:
@@ -285,7 +285,7 @@ def test_who_waits_for_many_records_keeps_none_from_others(first: int) -> None:
     run(test)
 
 
-def test_the_end_of_a_session_is_not_that_of_the_next() -> None:
+def test_closing_a_session_does_not_close_its_successor() -> None:
     """Its last request waited for a write while the client came back on another connection."""
 
     async def test(world: World) -> None:
@@ -304,7 +304,7 @@ def test_the_end_of_a_session_is_not_that_of_the_next() -> None:
     run(test)
 
 
-def test_a_client_that_leaves_while_its_fetch_reads_leaves_nothing_in_memory() -> None:
+def test_a_disconnect_during_a_fetch_read_leaks_no_memory() -> None:
     async def test(world: World) -> None:
         world.start_offset = 0
         member = Member(world)

@@ -48,7 +48,7 @@ EXPECTED: Final = {
 
 
 @pytest.mark.parametrize("row", [json.loads(line) for line in GOLDEN.read_text().splitlines()], ids=lambda r: r["name"])
-def test_records_are_kafkas(row: dict[str, Any]) -> None:
+def test_records_match_kafka(row: dict[str, Any]) -> None:
     ours = EXPECTED[row["name"]]
     assert ours.key.hex() == row["key"]
     assert (None if ours.value is None else ours.value.hex()) == row["value"]
@@ -59,7 +59,7 @@ def test_records_are_kafkas(row: dict[str, Any]) -> None:
         assert decoded == ours.content
 
 
-def test_a_share_partition_lives_where_kafka_puts_it() -> None:
+def test_a_share_partition_maps_to_the_same_coordinator_as_in_kafka() -> None:
     assert KEY.coordinator_key == "g:MkU3OEVBNTcwNTJENDM2Qg:0"
     assert is_share_partition_key(KEY.coordinator_key)
     assert not any(
@@ -68,7 +68,7 @@ def test_a_share_partition_lives_where_kafka_puts_it() -> None:
     assert 0 <= partition_of(KEY.coordinator_key, 50) < 50
 
 
-def test_a_state_is_begun_read_written_and_forgotten() -> None:
+def test_a_state_is_initialized_read_written_and_deleted() -> None:
     lab = ShareLab()
     assert lab.read().error_code is ErrorCode.INVALID_REQUEST
     assert lab.write().error_code is ErrorCode.INVALID_REQUEST
@@ -89,7 +89,7 @@ def test_a_state_is_begun_read_written_and_forgotten() -> None:
 
 
 @pytest.mark.parametrize("group_id", ["g", "g" * 40_000], ids=["short", "too long for a record"])
-def test_only_a_coordinator_that_can_commit_denies_a_state(group_id: str) -> None:
+def test_reading_a_missing_state_fails_only_after_a_commit(group_id: str) -> None:
     lab = ShareLab()
     outcome = lab.machine.read(KEY._replace(group_id=group_id), PartitionData(partition=0), 1, lab.now)
     assert lab.shard.submit(outcome, lab.now) == []
@@ -97,7 +97,7 @@ def test_only_a_coordinator_that_can_commit_denies_a_state(group_id: str) -> Non
     assert reply.response.error_code is ErrorCode.INVALID_REQUEST
 
 
-def test_a_state_that_begins_at_an_offset_is_of_the_leader_of_that_time() -> None:
+def test_a_state_initialized_at_an_offset_gets_the_current_leader_epoch() -> None:
     """Otherwise the state would appear older than the records that it describes."""
     lab = ShareLab()
     lab.machine.follow(image_of(leader_epoch=6))
@@ -110,7 +110,7 @@ def test_a_state_that_begins_at_an_offset_is_of_the_leader_of_that_time() -> Non
     assert len(lab.log) == written
 
 
-def test_a_late_copy_of_the_request_that_began_a_state_undoes_nothing() -> None:
+def test_a_late_duplicate_initialize_request_undoes_nothing() -> None:
     lab = ShareLab()
     lab.initialize(-1)
     lab.read(leader_epoch=1)
@@ -119,7 +119,7 @@ def test_a_late_copy_of_the_request_that_began_a_state_undoes_nothing() -> None:
     assert (lab.summary().start_offset, lab.summary().leader_epoch) == (141, 1)
 
 
-def test_a_state_that_was_begun_anew_is_of_the_leader_that_reads_it_again() -> None:
+def test_a_reinitialized_state_gets_the_epoch_of_the_leader_that_reads_it() -> None:
     lab = ShareLab()
     lab.initialize(-1)
     lab.read(leader_epoch=1)
@@ -128,7 +128,7 @@ def test_a_state_that_was_begun_anew_is_of_the_leader_that_reads_it_again() -> N
     assert (lab.summary().start_offset, lab.summary().leader_epoch) == (-1, 1)
 
 
-def test_a_leader_that_has_been_succeeded_is_fenced() -> None:
+def test_a_superseded_leader_is_fenced() -> None:
     lab = ShareLab()
     lab.initialize()
     assert lab.read(leader_epoch=4).error_code is ErrorCode.NONE
@@ -142,7 +142,7 @@ def test_a_leader_that_has_been_succeeded_is_fenced() -> None:
     assert lab.summary().leader_epoch == 4, "only reading makes a leader known"
 
 
-def test_a_state_begun_anew_fences_those_of_before() -> None:
+def test_a_reinitialized_state_fences_older_state_epochs() -> None:
     lab = ShareLab()
     lab.initialize(0, state_epoch=2)
     lab.write((0, 3, 2, 1), state_epoch=2)
@@ -164,7 +164,7 @@ def test_partitions_that_do_not_exist_have_no_state(key: SharePartition) -> None
     assert lab.initialize(key=KEY._replace(partition=-1)).error_code is ErrorCode.INVALID_REQUEST
 
 
-def test_snapshots_come_in_time_and_let_what_is_before_them_go() -> None:
+def test_snapshots_are_written_in_time_and_allow_pruning() -> None:
     lab = ShareLab(ShareCoordinatorConfig(snapshot_update_records_per_snapshot=3))
     lab.initialize()
     for offset in range(10):
@@ -179,7 +179,7 @@ def test_snapshots_come_in_time_and_let_what_is_before_them_go() -> None:
     assert batches_of(lab.read()) == [(9, 9, 2, 1)]
 
 
-def test_a_cold_state_is_written_anew_so_that_it_holds_nothing_up() -> None:
+def test_a_cold_state_is_rewritten_so_that_it_does_not_block_pruning() -> None:
     lab = ShareLab()
     other = KEY._replace(partition=1)
     lab.initialize()
@@ -196,7 +196,7 @@ def test_a_cold_state_is_written_anew_so_that_it_holds_nothing_up() -> None:
     assert batches_of(lab.read(key=other)) == [(0, 0, 2, 1)]
 
 
-def test_states_go_with_their_topics() -> None:
+def test_states_are_deleted_with_their_topics() -> None:
     lab = ShareLab()
     lab.initialize()
     lab.drain(lab.shard.submit(lab.machine.on_topics_deleted({TOPIC}), NOW), NOW)

@@ -15,7 +15,7 @@ from ottla.errors import ErrorCode, KafkaError
 from tests.broker.share.share_fakes import KEY, SETTINGS, TOPIC, World, run
 
 
-def test_is_read_once_for_all_who_want_it() -> None:
+def test_state_is_read_once_for_all_waiters() -> None:
     async def test(world: World) -> None:
         world.stall()
         async with trio.open_nursery() as nursery:
@@ -29,7 +29,7 @@ def test_is_read_once_for_all_who_want_it() -> None:
     run(test)
 
 
-def test_offsets_that_move_while_they_are_read_are_read_again() -> None:
+def test_offsets_altered_during_a_read_are_read_again() -> None:
     async def test(world: World) -> None:
         world.stall()
         found: list[LedSharePartition] = []
@@ -57,7 +57,7 @@ def test_offsets_that_move_while_they_are_read_are_read_again() -> None:
         (ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.FENCED_LEADER_EPOCH),
     ],
 )
-def test_members_are_told_what_they_understand(said: ErrorCode, told: ErrorCode) -> None:
+def test_errors_are_translated_for_members(said: ErrorCode, told: ErrorCode) -> None:
     async def test(world: World) -> None:
         world.read_error = said
         with pytest.raises(KafkaError) as refused:
@@ -69,7 +69,7 @@ def test_members_are_told_what_they_understand(said: ErrorCode, told: ErrorCode)
     run(test)
 
 
-def test_what_is_said_during_a_write_goes_with_the_next() -> None:
+def test_acknowledgements_during_a_write_go_into_the_next_write() -> None:
     async def test(world: World) -> None:
         led = await world.load()
         world.acquire(led, 4)
@@ -87,7 +87,7 @@ def test_what_is_said_during_a_write_goes_with_the_next() -> None:
     run(test)
 
 
-def test_a_write_that_fails_for_a_while_leaves_the_records_with_their_member() -> None:
+def test_a_temporarily_failing_write_leaves_the_records_with_their_member() -> None:
     async def test(world: World) -> None:
         led = await world.load()
         world.acquire(led, 1)
@@ -100,7 +100,7 @@ def test_a_write_that_fails_for_a_while_leaves_the_records_with_their_member() -
     run(test)
 
 
-def test_a_state_that_others_have_taken_over_is_read_again() -> None:
+def test_a_fenced_state_is_read_again() -> None:
     async def test(world: World) -> None:
         led = await world.load()
         world.acquire(led, 2)
@@ -120,7 +120,7 @@ def test_a_state_that_others_have_taken_over_is_read_again() -> None:
     run(test)
 
 
-def test_is_forgotten_when_nobody_reads_it() -> None:
+def test_an_unused_partition_is_evicted() -> None:
     async def test(world: World) -> None:
         await world.load()
         world.partitions.retire("other")
@@ -136,7 +136,7 @@ def test_is_forgotten_when_nobody_reads_it() -> None:
 
 
 @pytest.mark.parametrize(("start", "told"), [(LATEST, [5]), (EARLIEST, [])])
-def test_where_a_group_begins_is_kept_unless_it_is_where_the_log_does(start: int, told: list[int]) -> None:
+def test_the_initial_offset_is_persisted_unless_it_is_the_log_start(start: int, told: list[int]) -> None:
     """A returning group must not skip the records produced meanwhile."""
 
     async def test(world: World) -> None:
@@ -148,7 +148,7 @@ def test_where_a_group_begins_is_kept_unless_it_is_where_the_log_does(start: int
     run(test)
 
 
-def test_a_state_of_records_that_the_log_has_lost_is_cut() -> None:
+def test_state_for_records_that_the_log_lost_is_truncated() -> None:
     """New records at the lost offsets must not count as processed, however many there are."""
 
     async def test(world: World) -> None:
@@ -170,7 +170,7 @@ def test_a_state_of_records_that_the_log_has_lost_is_cut() -> None:
 
 
 @pytest.mark.parametrize("ends", [{1: 3}, {}])
-def test_a_group_that_was_further_than_the_log_goes_begins_at_its_end(ends: dict[int, int]) -> None:
+def test_a_group_beyond_the_log_end_restarts_at_the_log_end(ends: dict[int, int]) -> None:
     async def test(world: World) -> None:
         world.written_by, world.start_offset, world.native.high_watermark = 1, 5, 3
         world.native.epoch_ends |= ends
@@ -182,7 +182,7 @@ def test_a_group_that_was_further_than_the_log_goes_begins_at_its_end(ends: dict
 
 
 @pytest.mark.parametrize(("written_by", "end"), [(1, 5), (1, 9), (3, 2)])
-def test_a_state_that_the_log_reaches_or_of_this_leader_stays(written_by: int, end: int) -> None:
+def test_a_state_within_the_log_or_from_this_leader_is_kept(written_by: int, end: int) -> None:
     async def test(world: World) -> None:
         world.written_by = written_by
         world.native.epoch_ends[written_by] = end
@@ -193,7 +193,7 @@ def test_a_state_that_the_log_reaches_or_of_this_leader_stays(written_by: int, e
     run(test)
 
 
-def test_is_forgotten_once_it_is_written_if_nobody_reads_it_then() -> None:
+def test_an_unused_partition_is_evicted_after_its_write() -> None:
     async def test(world: World) -> None:
         world.start_offset = -1
         world.partitions.has_readers = lambda _group_id: False
@@ -205,7 +205,7 @@ def test_is_forgotten_once_it_is_written_if_nobody_reads_it_then() -> None:
     run(test)
 
 
-def test_a_topic_that_has_taken_the_place_of_another_of_its_name() -> None:
+def test_a_recreated_topic() -> None:
     """The metadata does not show the change yet."""
 
     async def test(world: World) -> None:
@@ -217,7 +217,7 @@ def test_a_topic_that_has_taken_the_place_of_another_of_its_name() -> None:
     run(test)
 
 
-def test_a_topic_that_is_not_there() -> None:
+def test_an_unknown_topic() -> None:
     async def test(world: World) -> None:
         world.image = MetadataImage()
         with pytest.raises(KafkaError) as refused:
@@ -228,7 +228,7 @@ def test_a_topic_that_is_not_there() -> None:
     run(test)
 
 
-def test_a_partition_that_is_not_there() -> None:
+def test_an_unknown_partition() -> None:
     async def test(world: World) -> None:
         with pytest.raises(KafkaError) as refused:
             await world.partitions.load(KEY._replace(partition=1), SETTINGS)
@@ -237,7 +237,7 @@ def test_a_partition_that_is_not_there() -> None:
     run(test)
 
 
-def test_members_that_leave_once_the_broker_stops() -> None:
+def test_members_that_leave_during_shutdown_write_nothing() -> None:
     """Their connections are closed when nothing can be written any more."""
 
     async def main() -> None:

@@ -37,14 +37,14 @@ def copied(runs: Runs) -> Runs:
 
 
 @given(runs_of_states(), ascending_ranges())
-def test_runs_within_ranges(runs: Runs, ranges: Sequence[tuple[int, int]]) -> None:
+def test_within_matches_between_for_each_range(runs: Runs, ranges: Sequence[tuple[int, int]]) -> None:
     found = runs.within((first, last, number) for number, (first, last) in enumerate(ranges))
     cut = [(run.cut(first, last), number) for run, first, last, number in found]
     assert cut == [(run, number) for number, (first, last) in enumerate(ranges) for run in runs.between(first, last)]
 
 
 @given(runs_of_states(), ascending_ranges(), st.data())
-def test_runs_put_all_at_once(runs: Runs, ranges: Sequence[tuple[int, int]], data: st.DataObject) -> None:
+def test_put_all_matches_repeated_put(runs: Runs, ranges: Sequence[tuple[int, int]], data: st.DataObject) -> None:
     new = [Run(first, last, data.draw(states)) for first, last in ranges]
     one_by_one = copied(runs)
     for run in new:
@@ -54,7 +54,7 @@ def test_runs_put_all_at_once(runs: Runs, ranges: Sequence[tuple[int, int]], dat
 
 
 @given(st.lists(st.integers(0, 4), min_size=1, max_size=20), st.integers(0, 30))
-def test_an_acknowledgement_in_parts_and_in_counts(types: list[int], start_offset: int) -> None:
+def test_parts_and_counts_match_the_acknowledgement_types(types: list[int], start_offset: int) -> None:
     one = Acknowledgement(5, 4 + len(types), types)
     parts = list(one.parts())
     assert [kind for first, last, kind in parts for _ in range(first, last + 1)] == types

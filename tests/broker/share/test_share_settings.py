@@ -8,13 +8,13 @@ from ottla.broker.config import BrokerConfig
 from ottla.broker.share.settings import EARLIEST, LATEST, share_group_settings
 
 
-def test_defaults_are_kafkas() -> None:
+def test_defaults_match_kafka() -> None:
     settings = share_group_settings(BrokerConfig.load({}), {})
     assert settings.partitions == (30_000, 5, 2_000, True, False)
     assert (settings.committed_only, settings.start) == (False, LATEST)
 
 
-def test_a_groups_own_within_what_the_broker_allows() -> None:
+def test_group_overrides_stay_within_the_broker_limits() -> None:
     texts = {
         "share.record.lock.duration.ms": "100000",
         "share.delivery.count.limit": "7",
@@ -38,5 +38,5 @@ def test_a_groups_own_within_what_the_broker_allows() -> None:
         ("by_duration:P2D", 2 * 86_400_000),
     ],
 )
-def test_where_it_begins(text: str, start: int) -> None:
+def test_the_start_position_setting(text: str, start: int) -> None:
     assert share_group_settings(BrokerConfig.load({}), {"share.auto.offset.reset": text}).start == start

@@ -32,7 +32,7 @@ def by_offset(given_batches: list[StateBatch] | tuple[StateBatch, ...], start_of
 
 
 @given(batches(), st.integers(-1, 35))
-def test_the_furthest_delivery_of_each_offset_counts(given_batches: list[StateBatch], start_offset: int) -> None:
+def test_the_most_advanced_delivery_of_each_offset_wins(given_batches: list[StateBatch], start_offset: int) -> None:
     combined = combine(given_batches, start_offset)
     assert by_offset(combined, start_offset) == by_offset(given_batches, start_offset)
     for before, after in itertools.pairwise(combined):
@@ -42,7 +42,7 @@ def test_the_furthest_delivery_of_each_offset_counts(given_batches: list[StateBa
 
 
 @given(st.lists(batches(), max_size=5), st.integers(-1, 35))
-def test_it_does_not_matter_in_how_many_steps(steps: list[list[StateBatch]], start_offset: int) -> None:
+def test_the_result_does_not_depend_on_the_number_of_steps(steps: list[list[StateBatch]], start_offset: int) -> None:
     so_far: tuple[StateBatch, ...] = ()
     for step in steps:
         so_far = combine((*so_far, *step), start_offset)

@@ -43,14 +43,14 @@ def test_a_directory_that_cannot_be_used_is_offline_and_the_others_keep_their_id
     assert open_data_dirs(paths, node_id=1) == whole
 
 
-def test_the_one_with_the_metadata_must_be_usable(tmp_path: Path, paths: list[str]) -> None:
+def test_the_metadata_directory_must_be_usable(tmp_path: Path, paths: list[str]) -> None:
     open_data_dirs(paths, node_id=1)
     break_disk(tmp_path / "a")
     with pytest.raises(OSError, match="levels of symbolic links"):
         open_data_dirs(paths, node_id=1, metadata_dir=paths[0])
 
 
-def test_a_fresh_directory_does_not_take_the_place_of_the_metadata(paths: list[str]) -> None:
+def test_an_empty_directory_does_not_replace_the_metadata_directory(paths: list[str]) -> None:
     """All partitions of the others would be strays."""
     open_data_dirs(paths[1:], node_id=1)
     with pytest.raises(InvalidDataDirectory, match="should hold the metadata but is empty"):
@@ -58,9 +58,7 @@ def test_a_fresh_directory_does_not_take_the_place_of_the_metadata(paths: list[s
     assert not (Path(paths[0]) / META_PROPERTIES).exists()
 
 
-def test_no_fresh_directory_is_formatted_while_the_ones_that_know_the_cluster_are_away(
-    tmp_path: Path, paths: list[str]
-) -> None:
+def test_no_empty_directory_is_formatted_while_all_formatted_ones_are_offline(tmp_path: Path, paths: list[str]) -> None:
     """It would permanently belong to a separate cluster."""
     open_data_dirs(paths[:1], node_id=1)
     break_disk(tmp_path / "a")
@@ -69,7 +67,7 @@ def test_no_fresh_directory_is_formatted_while_the_ones_that_know_the_cluster_ar
     assert not (Path(paths[1]) / META_PROPERTIES).exists()
 
 
-def test_the_metadata_is_where_it_was(tmp_path: Path, paths: list[str]) -> None:
+def test_the_metadata_stays_in_its_directory(tmp_path: Path, paths: list[str]) -> None:
     """Started without it, all partitions would be strays."""
     outside = str(tmp_path / "m")
     open_data_dirs(paths, node_id=1, metadata_dir=paths[0])
@@ -82,7 +80,7 @@ def test_the_metadata_is_where_it_was(tmp_path: Path, paths: list[str]) -> None:
         open_data_dirs(paths, node_id=1, metadata_dir=outside)
 
 
-def test_a_directory_for_the_metadata_alone_belongs_to_the_broker_too(tmp_path: Path, paths: list[str]) -> None:
+def test_a_dedicated_metadata_directory_belongs_to_the_broker_too(tmp_path: Path, paths: list[str]) -> None:
     outside = str(tmp_path / "m")
     found = open_data_dirs(paths, node_id=1, metadata_dir=outside)
     assert list(found.directory_ids) == paths
@@ -94,7 +92,7 @@ def test_a_directory_for_the_metadata_alone_belongs_to_the_broker_too(tmp_path: 
     lock_directory(outside).close()
 
 
-def test_the_same_directory_may_be_written_in_other_words(paths: list[str]) -> None:
+def test_a_directory_may_be_given_by_an_equivalent_path(paths: list[str]) -> None:
     assert same_directory(f"{paths[1]}/../data/", paths) == paths[1]
     assert same_directory("elsewhere", paths) == "elsewhere"
 
@@ -105,7 +103,7 @@ class Died(Exception):
 
 @pytest.mark.parametrize("how", [Died, OSError], ids=["crash", "no room"])
 @pytest.mark.parametrize("at", range(4))
-def test_formatting_that_was_cut_off_is_done_again(
+def test_interrupted_formatting_is_repeated(
     paths: list[str], monkeypatch: pytest.MonkeyPatch, at: int, how: type[Exception]
 ) -> None:
     """Crash at each sync, two per directory."""
@@ -136,7 +134,7 @@ def test_formatting_that_was_cut_off_is_done_again(
         ({"version": None}, "its version is None"),
     ],
 )
-def test_a_file_that_makes_no_sense_is_not_replaced(paths: list[str], change: dict[str, str | None], said: str) -> None:
+def test_an_invalid_file_is_not_replaced(paths: list[str], change: dict[str, str | None], said: str) -> None:
     open_data_dirs(paths, node_id=1)
     path = Path(paths[1]) / META_PROPERTIES
     changed = {**parse_properties(path.read_text()), **change}
@@ -147,7 +145,7 @@ def test_a_file_that_makes_no_sense_is_not_replaced(paths: list[str], change: di
     assert path.read_text() == text
 
 
-def test_a_copy_is_no_other_directory(paths: list[str]) -> None:
+def test_a_copied_directory_is_not_a_distinct_directory(paths: list[str]) -> None:
     open_data_dirs(paths, node_id=1)
     first, second = (Path(path) / META_PROPERTIES for path in paths)
     second.write_text(first.read_text())
@@ -164,7 +162,7 @@ def open_plane(paths: list[str]) -> DataPlane:
     return DataPlane(broker_id=1, log_dirs=paths, options={})
 
 
-def test_the_data_plane_does_without_a_directory_that_its_disk_does_not_give(paths: list[str]) -> None:
+def test_the_data_plane_starts_without_a_directory_that_it_cannot_open(paths: list[str]) -> None:
     open_data_dirs(paths, node_id=1)
     in_the_way = Path(paths[0]) / ".lock"
     in_the_way.mkdir()

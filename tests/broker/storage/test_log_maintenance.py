@@ -25,7 +25,7 @@ class Plane:
         return slow + ([("quick", 0, 1, 2)] if second == 2 * RECOVERY_PROGRESS_S else [])
 
 
-def test_a_recovery_that_takes_long_says_how_far_it_is(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_long_recovery_reports_progress(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         with trio.move_on_after(20):
             await log_recovery_progress(cast(Any, Plane()))

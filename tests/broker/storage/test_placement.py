@@ -51,11 +51,11 @@ def give_back(path: Path) -> None:
     (path.parent / f"of-{path.name}").rename(path / "meta.properties")
 
 
-def test_the_emptiest_comes_first(directories: Directories) -> None:
+def test_the_emptiest_directory_is_chosen_first(directories: Directories) -> None:
     assert Counter(directories.make() for _ in range(6)) == {"a": 3, "b": 3}
 
 
-def test_what_cannot_be_made_in_one_is_made_in_another(directories: Directories) -> None:
+def test_creation_falls_back_to_another_directory(directories: Directories) -> None:
     take_away(directories.paths[1])
     assert [directories.make() for _ in range(4)] == ["a"] * 4
     told = directories.plane.warnings()
@@ -66,14 +66,14 @@ def test_what_cannot_be_made_in_one_is_made_in_another(directories: Directories)
     assert [directories.make(START_MS + SHUNNED_FOR_MS) for _ in range(5)] == ["b"] * 5
 
 
-def test_a_clock_that_goes_back_makes_nobody_wait(directories: Directories) -> None:
+def test_a_backward_clock_jump_does_not_prolong_the_wait(directories: Directories) -> None:
     take_away(directories.paths[1])
     assert [directories.make() for _ in range(2)] == ["a", "a"]
     give_back(directories.paths[1])
     assert directories.make(START_MS - 1) == "b"
 
 
-def test_where_none_takes_it_the_error_says_so(directories: Directories) -> None:
+def test_creation_fails_clearly_if_no_directory_works(directories: Directories) -> None:
     for path in directories.paths:
         take_away(path)
     with pytest.raises(FileNotFoundError, match=r"meta\.properties"):
@@ -83,7 +83,7 @@ def test_where_none_takes_it_the_error_says_so(directories: Directories) -> None
         give_back(path)
 
 
-def test_what_could_only_be_begun_is_taken_back(directories: Directories) -> None:
+def test_a_partially_created_partition_is_removed(directories: Directories) -> None:
     """As on a full disk: a directory can be created, but no file can be written in it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))
@@ -96,7 +96,7 @@ def test_what_could_only_be_begun_is_taken_back(directories: Directories) -> Non
     assert len([line for line in directories.plane.warnings() if "t1-0 is created in another" in line]) == 1
 
 
-def test_what_stands_there_already_is_not_made_elsewhere_however_often_it_is_tried(directories: Directories) -> None:
+def test_an_existing_partition_directory_is_never_recreated_elsewhere(directories: Directories) -> None:
     """It would be in two directories at the next start."""
     directories.make()
     left_over = directories.paths[1] / "t2-0"
@@ -113,7 +113,7 @@ def test_what_stands_there_already_is_not_made_elsewhere_however_often_it_is_tri
     assert directories.make() == "b"
 
 
-def test_a_name_that_is_taken_again_is_not_bound_to_where_it_was(directories: Directories) -> None:
+def test_a_reused_name_is_not_bound_to_its_old_directory(directories: Directories) -> None:
     first, second = directories.make(), directories.make()
     assert (first, second) == ("a", "b")
     directories.plane.delete_partition("t2", 0, now_ms(), START_MS)

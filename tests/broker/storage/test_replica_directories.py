@@ -62,7 +62,7 @@ def dirs(*, offline: bool) -> DataDirs:
     )
 
 
-def test_what_was_assigned_elsewhere_is_offline_unless_it_is_here() -> None:
+def test_a_replica_assigned_to_another_directory_is_offline_unless_found_here() -> None:
     image, topic = topic_in(GONE, GONE, B)
     for offline in (True, False):
         replicas = OfflineReplicas(
@@ -76,7 +76,7 @@ def test_what_was_assigned_elsewhere_is_offline_unless_it_is_here() -> None:
 
 
 @pytest.mark.parametrize("is_any_offline", [True, False])
-def test_what_was_never_assigned_may_be_in_a_directory_that_is_offline_if_it_is_older_than_the_start(
+def test_an_unassigned_replica_from_before_startup_may_be_in_an_offline_directory(
     is_any_offline: bool,
 ) -> None:
     image, _ = topic_in(DIRECTORY_UNASSIGNED)
@@ -90,7 +90,7 @@ def test_what_was_never_assigned_may_be_in_a_directory_that_is_offline_if_it_is_
         assert found == [is_any_offline, False]
 
 
-def test_a_directory_that_was_registered_and_is_not_here_is_away() -> None:
+def test_a_registered_directory_that_is_missing_is_offline() -> None:
     """An unmounted or no longer configured directory cannot be detected otherwise."""
     image, topic = topic_in(DIRECTORY_UNASSIGNED)
     for had, is_dir_offline in (((A,), False), ((A, B), False), ((B, GONE), True)):
@@ -105,13 +105,13 @@ def test_a_directory_that_was_registered_and_is_not_here_is_away() -> None:
         assert replicas.is_offline(topic, 0) is is_dir_offline, had
 
 
-def test_what_is_lost_is_offline_until_it_is_found() -> None:
+def test_a_lost_replica_is_offline_until_it_is_found() -> None:
     _, topic = topic_in(DIRECTORY_LOST, DIRECTORY_LOST)
     replicas = OfflineReplicas(NODE, dirs(offline=False), inventory=PartitionInventory({("t", 1): {"a": TOPIC.bytes}}))
     assert [replicas.is_offline(topic, index) for index in range(2)] == [True, False]
 
 
-def test_what_is_held_of_an_earlier_topic_is_not_the_partition() -> None:
+def test_a_directory_of_an_earlier_topic_is_not_the_partition() -> None:
     image, topic = topic_in(GONE)
     for held, is_offline in ((GONE.bytes, True), (TOPIC.bytes, False), (None, False)):
         replicas = OfflineReplicas(NODE, dirs(offline=False), inventory=PartitionInventory({("t", 0): {"a": held}}))
@@ -119,7 +119,7 @@ def test_what_is_held_of_an_earlier_topic_is_not_the_partition() -> None:
         assert replicas.is_offline(topic, 0) is is_offline, held
 
 
-def test_the_name_of_what_may_be_out_of_reach_can_be_used_again() -> None:
+def test_the_name_of_a_possibly_offline_topic_can_be_reused() -> None:
     image, _ = topic_in(DIRECTORY_UNASSIGNED)
     replicas = OfflineReplicas(NODE, dirs(offline=True), inventory=PartitionInventory({}))
     replicas.on_start(image)
@@ -169,7 +169,7 @@ class Assigning:
         trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
-def test_what_the_metadata_does_not_know_is_told() -> None:
+def test_assignments_missing_from_the_metadata_are_reported() -> None:
     found = Assigning()
     found.log_dirs = {("t", 0): 0, ("t", 1): 1, ("t", 2): 1}
     found.publish(TopicRecord(name="t", topic_id=TOPIC), placed(0), placed(1, GONE), placed(2, B))
@@ -182,7 +182,7 @@ def test_what_the_metadata_does_not_know_is_told() -> None:
     assert found.told == []
 
 
-def test_what_is_opened_late_is_told_then() -> None:
+def test_a_replica_that_opens_late_is_reported_then() -> None:
     found = Assigning()
     found.publish(TopicRecord(name="t", topic_id=TOPIC), placed(0))
     found.log_dirs = {("t", 0): 1}
@@ -191,7 +191,7 @@ def test_what_is_opened_late_is_told_then() -> None:
     assert found.told == [{(TOPIC, 0): B}]
 
 
-def test_a_controller_that_is_away_is_told_later() -> None:
+def test_reporting_to_an_unavailable_controller_is_retried() -> None:
     found = Assigning()
     found.refusals = 3
     found.log_dirs = {("t", 0): 0}
@@ -200,7 +200,7 @@ def test_a_controller_that_is_away_is_told_later() -> None:
     assert found.told == [{(TOPIC, 0): A}]
 
 
-def test_many_are_told_in_parts() -> None:
+def test_many_assignments_are_reported_in_batches() -> None:
     found = Assigning()
     count = 2 * ASSIGNMENTS_MAX + 1
     found.log_dirs = {("t", index): 0 for index in range(count)}
@@ -210,7 +210,7 @@ def test_many_are_told_in_parts() -> None:
     assert {index for told in found.told for _, index in told} == set(range(count))
 
 
-def test_a_failed_log_may_come_back_shorter_once_the_controller_knows_of_the_loss() -> None:
+def test_a_failed_log_may_return_shorter_once_the_controller_knows_of_the_loss() -> None:
     def must_recover_fully(**change: Any) -> bool:
         broker.publish(PartitionChangeRecord(partition_id=0, topic_id=TOPIC, **change))
         return broker.assignments.must_recover_fully("t", 0, TOPIC.bytes)

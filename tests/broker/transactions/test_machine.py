@@ -23,7 +23,7 @@ def opened(bench: TransactionBench | None = None) -> tuple[TransactionBench, tup
     return bench, (producer_id, epoch)
 
 
-def test_a_commit_is_answered_when_decided_and_carried_out_when_the_decision_is_committed() -> None:
+def test_a_commit_is_acknowledged_when_decided_and_completed_once_the_decision_is_committed() -> None:
     bench, producer = opened()
     bench.holding = True
     token = bench.send_end(producer, commit=True)
@@ -53,7 +53,7 @@ def test_old_clients_keep_their_epoch() -> None:
     assert bench.add((producer_id, epoch), B, client_version=0) is NONE
 
 
-def test_what_comes_while_a_transaction_is_being_ended_waits_for_its_end() -> None:
+def test_requests_wait_while_a_transaction_is_completing() -> None:
     bench, producer = opened()
     _, producer_id, epoch = bench.end(producer, commit=True)
     first = bench.send_add((producer_id, epoch), A)
@@ -81,7 +81,7 @@ def test_the_end_of_the_next_transaction_waits_for_the_end_of_this_one() -> None
     assert bench.ended(bench.send_end((producer_id, epoch - 1), commit=False))[0] is ErrorCode.PRODUCER_FENCED
 
 
-def test_the_end_of_the_next_transaction_is_refused_when_this_one_takes_long() -> None:
+def test_the_end_of_the_next_transaction_is_rejected_when_this_one_takes_long() -> None:
     bench, producer = opened(TransactionBench(config=TransactionConfig(add_partitions_to_txn_retry_backoff_max_ms=100)))
     _, producer_id, epoch = bench.end(producer, commit=True)
     abort = bench.send_end((producer_id, epoch), commit=False)
@@ -90,7 +90,7 @@ def test_the_end_of_the_next_transaction_is_refused_when_this_one_takes_long() -
     assert bench.state().state is TransactionState.PREPARE_COMMIT
 
 
-def test_nobody_waits_longer_than_the_configured_time() -> None:
+def test_no_request_waits_longer_than_the_configured_time() -> None:
     bench, producer = opened(TransactionBench(config=TransactionConfig(add_partitions_to_txn_retry_backoff_max_ms=100)))
     _, producer_id, epoch = bench.end(producer, commit=True)
     add, init = bench.send_add((producer_id, epoch)), bench.send_init()
@@ -122,7 +122,7 @@ def test_a_transaction_that_takes_too_long_is_aborted_and_its_producer_fenced(ve
     assert bench.init() == (NONE, producer[0], producer[1] + 2)
 
 
-def test_the_time_that_was_left_is_what_a_restart_leaves() -> None:
+def test_a_restart_keeps_the_remaining_timeout() -> None:
     bench, _ = opened()
     bench.advance(TIMEOUT_MS - 1_000)
     loaded = bench.again()
@@ -134,14 +134,14 @@ def test_the_time_that_was_left_is_what_a_restart_leaves() -> None:
 
 
 @pytest.mark.parametrize("jump_ms", [-(10**9), 10**9])
-def test_a_jump_of_the_wall_clock_takes_at_most_the_time_that_was_given(jump_ms: int) -> None:
+def test_a_wall_clock_jump_does_not_extend_the_timeout(jump_ms: int) -> None:
     bench, _ = opened()
     loaded = TransactionBench(bench.log, now_ms=bench.now.now_ms + jump_ms)
     loaded.advance(TIMEOUT_MS)
     assert [completion.commit for completion in loaded.completions] == [False]
 
 
-def test_a_decision_in_the_log_is_carried_out_after_a_restart() -> None:
+def test_a_logged_decision_is_completed_after_a_restart() -> None:
     bench, producer = opened()
     bench.end(producer, commit=True)
     loaded = bench.again()
@@ -176,7 +176,7 @@ def test_a_decision_that_cannot_be_written_leaves_the_transaction_open() -> None
     assert len(bench.completions) == 1
 
 
-def test_a_decision_that_is_committed_late_is_carried_out() -> None:
+def test_a_decision_that_is_committed_late_is_completed() -> None:
     bench, producer = opened()
     bench.holding = True
     token = bench.send_end(producer, commit=True)
@@ -187,7 +187,7 @@ def test_a_decision_that_is_committed_late_is_carried_out() -> None:
     assert [completion.commit for completion in bench.completions] == [True]
 
 
-def test_an_end_that_is_lost_is_carried_out_again() -> None:
+def test_a_lost_completion_is_repeated() -> None:
     bench, producer = opened()
     bench.end(producer, commit=True)
     (completion,) = bench.completions
@@ -223,7 +223,7 @@ def test_the_last_epoch_is_followed_by_a_new_producer_id() -> None:
     assert bench.add((100, 0)) is NONE
 
 
-def test_a_client_goes_on_with_its_new_producer_id_while_the_last_transaction_is_being_ended() -> None:
+def test_a_client_continues_with_its_new_producer_id_while_the_last_transaction_completes() -> None:
     """The new id is in the EndTxn response, which is sent before the markers are written."""
     bench = with_epoch(LAST)
     assert bench.add((7, LAST)) is NONE
@@ -235,7 +235,7 @@ def test_a_client_goes_on_with_its_new_producer_id_while_the_last_transaction_is
     assert bench.state().partitions == {B}
 
 
-def test_a_client_gives_up_with_its_new_producer_id_while_the_last_transaction_is_being_ended() -> None:
+def test_a_client_aborts_with_its_new_producer_id_while_the_last_transaction_completes() -> None:
     bench = with_epoch(LAST)
     assert bench.add((7, LAST)) is NONE
     assert bench.end((7, LAST), commit=True) == (NONE, 100, 0)
@@ -258,7 +258,7 @@ def test_after_fencing_the_last_epoch_a_producer_gets_a_new_id() -> None:
     assert producer_id != 7
 
 
-def test_after_a_timeout_in_the_last_epoch_a_client_goes_on_and_may_repeat_what_it_says() -> None:
+def test_after_a_timeout_in_the_last_epoch_a_client_continues_and_may_retry() -> None:
     bench = with_epoch(LAST)
     assert bench.add((7, LAST)) is NONE
     bench.advance(TIMEOUT_MS)
@@ -276,7 +276,7 @@ def test_an_exhausted_producer_that_starts_again_gets_a_new_id(epoch: int) -> No
     assert with_epoch(epoch).init() == (NONE, 100, 0)
 
 
-def test_only_unused_ids_at_rest_expire() -> None:
+def test_only_unused_idle_ids_expire() -> None:
     config = TransactionConfig(
         transactional_id_expiration_ms=100_000, transaction_remove_expired_transaction_cleanup_interval_ms=10_000
     )
@@ -296,7 +296,7 @@ def test_only_unused_ids_at_rest_expire() -> None:
     assert not list(bench.machine.transactions())
 
 
-def test_reads_see_what_is_committed_only() -> None:
+def test_reads_see_only_committed_state() -> None:
     bench, producer = opened()
     bench.holding = True
     bench.send_add(producer, ("c", 0))
@@ -305,7 +305,7 @@ def test_reads_see_what_is_committed_only() -> None:
     assert bench.verify(producer, A, ("c", 0)) == [NONE, NONE]
 
 
-def test_an_answer_that_changes_nothing_waits_for_what_it_rests_on() -> None:
+def test_a_response_without_a_write_waits_for_the_writes_it_depends_on() -> None:
     bench, producer = opened()
     bench.holding = True
     bench.send_add(producer, ("c", 0))
@@ -315,7 +315,7 @@ def test_an_answer_that_changes_nothing_waits_for_what_it_rests_on() -> None:
     assert bench.added(known) is NONE
 
 
-def test_records_that_cannot_be_read_harm_no_others() -> None:
+def test_unreadable_records_do_not_affect_others() -> None:
     bench, _ = opened()
     log = [CoordinatorRecord(b"\0\x09?", b""), CoordinatorRecord(b"\0\0\0\2tx", b"\0\1"), *bench.log]
     loaded = TransactionBench(log)
@@ -351,7 +351,7 @@ class TestThousandsAtOnce:
             ended.append(len(bench.completions) - before[1])
         return written, ended
 
-    def test_transactions_time_out_a_few_at_a_time_the_oldest_first(self) -> None:
+    def test_transactions_time_out_in_small_batches_oldest_first(self) -> None:
         bench = self.begin(100)
         bench.jump(TIMEOUT_MS)
         written, _ = self.parts(bench)
@@ -360,7 +360,7 @@ class TestThousandsAtOnce:
             str(number) for number in range(100)
         ]
 
-    def test_what_a_restart_finds_decided_is_ended_a_few_at_a_time(self) -> None:
+    def test_decided_transactions_are_completed_in_small_batches_after_a_restart(self) -> None:
         bench = self.begin(100)
         bench.jump(TIMEOUT_MS)
         self.parts(bench)
@@ -370,7 +370,7 @@ class TestThousandsAtOnce:
         assert max(ended) <= EVENTS_IN_A_TICK
         assert set(loaded.completions) == set(bench.completions)
 
-    def test_ids_expire_a_few_at_a_time_but_not_one_that_is_used_meanwhile(self) -> None:
+    def test_ids_expire_in_small_batches_unless_used_meanwhile(self) -> None:
         bench = self.begin(100)
         bench.jump(TIMEOUT_MS)
         self.parts(bench)

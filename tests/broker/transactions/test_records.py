@@ -57,13 +57,13 @@ def test_both_versions_of_all_states_are_recorded() -> None:
     assert seen == {(version, state) for version in (0, 1) for state in range(6)}
 
 
-def test_a_tombstone_forgets_the_id() -> None:
+def test_a_tombstone_removes_the_id() -> None:
     written = records.tombstone("tx")
     assert written.value is None
     assert records.decode(written.key, None) == RecordContent("tx", None)
 
 
-def test_unknown_kinds_are_told_apart_from_damage() -> None:
+def test_unknown_record_types_are_distinguished_from_corruption() -> None:
     assert records.decode(b"\0\7whatever", b"") == 7
     good = records.record("tx", Transaction(1, 2), transaction_version=2)
     assert good.value is not None

@@ -66,7 +66,7 @@ def run(test: Callable[[World], Awaitable[None]]) -> None:
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
-def test_it_returns_when_every_marker_is_committed() -> None:
+def test_the_write_returns_when_every_marker_is_committed() -> None:
     async def test(world: World) -> None:
         world.groups_answer.set()
         results: list[Mapping[tuple[str, int], ErrorCode]] = []
@@ -98,7 +98,7 @@ def test_it_returns_when_every_marker_is_committed() -> None:
         (ErrorCode.TRANSACTION_COORDINATOR_FENCED, ErrorCode.TRANSACTION_COORDINATOR_FENCED),
     ],
 )
-def test_what_groups_say_is_put_as_coordinators_expect_it(said: ErrorCode, told: ErrorCode) -> None:
+def test_group_errors_are_translated_for_the_transaction_coordinator(said: ErrorCode, told: ErrorCode) -> None:
     async def test(world: World) -> None:
         world.groups_error = said
         world.groups_answer.set()
@@ -107,7 +107,7 @@ def test_what_groups_say_is_put_as_coordinators_expect_it(said: ErrorCode, told:
     run(test)
 
 
-def test_each_partition_answers_for_itself() -> None:
+def test_each_partition_has_its_own_result() -> None:
     async def test(world: World) -> None:
         world.partitions[A].error = ErrorCode.INVALID_PRODUCER_EPOCH
         with trio.move_on_after(1):
@@ -142,7 +142,7 @@ def test_a_lost_marker_and_a_deleted_partition_are_not_waited_for() -> None:
     run(test)
 
 
-def test_a_disk_that_stalls_is_not_waited_for_for_ever() -> None:
+def test_the_wait_for_a_stalled_disk_is_bounded() -> None:
     async def test(world: World) -> None:
         started_s = trio.current_time()
         assert await world.write(A, GROUPS) == dict.fromkeys((A, GROUPS), ErrorCode.REQUEST_TIMED_OUT)
@@ -151,7 +151,7 @@ def test_a_disk_that_stalls_is_not_waited_for_for_ever() -> None:
     run(test)
 
 
-def test_who_gives_up_leaves_nothing_behind() -> None:
+def test_a_cancelled_caller_leaks_nothing() -> None:
     async def test(world: World) -> None:
         with trio.move_on_after(1):
             await world.write(A, B)
@@ -160,7 +160,7 @@ def test_who_gives_up_leaves_nothing_behind() -> None:
     run(test)
 
 
-def test_who_refuses_a_marker_may_have_the_transaction_open() -> None:
+def test_a_partition_that_rejects_a_marker_may_have_the_transaction_open() -> None:
     async def test(world: World) -> None:
         await trio.lowlevel.checkpoint()
         partition = world.partitions[A]

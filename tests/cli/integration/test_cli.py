@@ -40,7 +40,7 @@ def at(broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch) -> EmbeddedBroke
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_every_command_teaches(ottla: Ottla, command: str) -> None:
+def test_every_command_has_instructive_help(ottla: Ottla, command: str) -> None:
     ran = ottla(command, "--help")
     assert ran.status == 0
     assert b"Usage: ottla " + command.encode() in ran.out
@@ -66,7 +66,7 @@ def test_the_client_file_names_the_broker_unless_a_variable_or_an_option_does(
     assert ottla("topics", "list").status == 0
 
 
-def test_topics_from_birth_to_death(ottla: Ottla, at: EmbeddedBroker) -> None:
+def test_topic_lifecycle(ottla: Ottla, at: EmbeddedBroker) -> None:
     assert ottla("topics", "create", "life", "-p", "3", "-c", "retention.ms=1000", "--dry-run", "--json").json == {
         "name": "life", "created": False, "partitions": 3, "replication_factor": 1,
     }  # fmt: skip
@@ -84,7 +84,7 @@ def test_topics_from_birth_to_death(ottla: Ottla, at: EmbeddedBroker) -> None:
     assert (gone.status, gone.err) == (1, "ottla: topic 'life': UNKNOWN_TOPIC_OR_PARTITION\n")
 
 
-def test_bytes_of_all_kinds_go_through(ottla: Ottla, at: EmbeddedBroker) -> None:
+def test_arbitrary_bytes_round_trip(ottla: Ottla, at: EmbeddedBroker) -> None:
     lines = [
         b"key:value",
         b"",
@@ -102,7 +102,9 @@ def test_bytes_of_all_kinds_go_through(ottla: Ottla, at: EmbeddedBroker) -> None
     assert rows[0]["headers"] == [{"name": "h", "value": "1"}]
 
 
-def test_produce_takes_keys_null_values_files_and_nothing(ottla: Ottla, at: EmbeddedBroker, tmp_path: Path) -> None:
+def test_produce_accepts_keys_null_values_files_and_empty_input(
+    ottla: Ottla, at: EmbeddedBroker, tmp_path: Path
+) -> None:
     ottla("topics", "create", "keys", "-p", "1")
     file = tmp_path / "lines"
     file.write_bytes(b"a=1\na=NULL\nnokey")
@@ -118,7 +120,7 @@ def test_produce_takes_keys_null_values_files_and_nothing(ottla: Ottla, at: Embe
     assert ottla("produce", "keys", "-p", "7", stdin=b"x\n").err == "ottla: keys-7 does not exist\n"
 
 
-def test_what_makes_no_sense_is_refused_with_a_reason(ottla: Ottla, at: EmbeddedBroker, tmp_path: Path) -> None:
+def test_invalid_input_is_rejected_with_a_reason(ottla: Ottla, at: EmbeddedBroker, tmp_path: Path) -> None:
     taken, not_logs = tmp_path / "taken", tmp_path / "not logs"
     (taken / "broker" / "somebody's").mkdir(parents=True)
     not_logs.mkdir()
@@ -173,7 +175,7 @@ def test_what_makes_no_sense_is_refused_with_a_reason(ottla: Ottla, at: Embedded
         assert ran.err.count("\n") == 1
 
 
-def test_near_names_are_offered(ottla: Ottla, at: EmbeddedBroker, tmp_path: Path) -> None:
+def test_similar_names_are_suggested(ottla: Ottla, at: EmbeddedBroker, tmp_path: Path) -> None:
     ottla("topics", "create", "near-clicks")
     ottla("groups", "reset-offsets", "near-readers", "-t", "near-clicks", "--to-earliest", "--execute")
     for words in (
@@ -201,7 +203,7 @@ def test_near_names_are_offered(ottla: Ottla, at: EmbeddedBroker, tmp_path: Path
     assert (ran.status, ran.err) == (2, f"ottla: {tmp_path} holds no Kafka data; {tmp_path / 'data'} does\n")
 
 
-def test_a_topic_that_nobody_creates_is_not_waited_for(ottla: Ottla, tmp_path: Path) -> None:
+def test_a_topic_that_is_never_created_is_not_waited_for(ottla: Ottla, tmp_path: Path) -> None:
     with EmbeddedBroker(tmp_path / "d", settings={"auto.create.topics.enable": "false"}) as broker:
         began = time.monotonic()
         ran = ottla("produce", "absent", "-b", broker.bootstrap_servers, stdin=b"x\n")
@@ -211,7 +213,9 @@ def test_a_topic_that_nobody_creates_is_not_waited_for(ottla: Ottla, tmp_path: P
 
 
 @pytest.mark.parametrize("words", [("topics", "list"), ("consume", "t"), ("produce", "t"), ("groups", "list")])
-def test_nobody_there_is_said_soon(ottla: Ottla, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]) -> None:
+def test_an_unreachable_broker_is_reported_quickly(
+    ottla: Ottla, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]
+) -> None:
     monkeypatch.setattr("ottla.cli.clients.REACH_TIMEOUT_MS", 200)
     monkeypatch.setattr("ottla.cli.consume.REACH_TIMEOUT_MS", 200)
     monkeypatch.setattr("ottla.cli.produce.REACH_TIMEOUT_MS", 200)
@@ -223,7 +227,7 @@ def test_nobody_there_is_said_soon(ottla: Ottla, monkeypatch: pytest.MonkeyPatch
     assert time.monotonic() - began < 5
 
 
-def test_somebody_who_does_not_answer_is_named(ottla: Ottla, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unresponsive_server_is_reported(ottla: Ottla, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ottla.cli.clients.REACH_TIMEOUT_MS", 200)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
@@ -231,7 +235,7 @@ def test_somebody_who_does_not_answer_is_named(ottla: Ottla, monkeypatch: pytest
     assert (ran.status, ran.err) == (1, f"ottla: {address} cannot be reached: no response within 200 ms\n")
 
 
-def test_changes_are_told_to_programs(ottla: Ottla, at: EmbeddedBroker) -> None:
+def test_changes_are_reported_in_machine_readable_form(ottla: Ottla, at: EmbeddedBroker) -> None:
     topic = "told-to-programs"
     ottla("topics", "create", topic, "-p", "1")
     assert ottla("topics", "grow", topic, "-p", "2", "--json").json == {"name": topic, "partitions": 2}
@@ -314,9 +318,7 @@ def test_groups_of_every_type_are_listed_and_described(ottla: Ottla, at: Embedde
     assert [member["member"] for member in sharers["members"]] == ["s"]
 
 
-def test_members_of_a_consumer_group_are_described_on_their_way_to_their_targets(
-    ottla: Ottla, at: EmbeddedBroker
-) -> None:
+def test_members_of_a_consumer_group_are_described_while_they_reconcile(ottla: Ottla, at: EmbeddedBroker) -> None:
     ottla("topics", "create", "halves", "-p", "2")
     at_once = "consumer.assignment.interval.ms=0"
     assert ottla("configs", "set", "group", "moving", at_once).status == 0
@@ -400,9 +402,7 @@ def test_the_cluster_and_its_directories(ottla: Ottla, at: EmbeddedBroker) -> No
     assert directory["usable_bytes"] > 0
 
 
-def test_directories_have_names_that_say_where_they_are(
-    ottla: Ottla, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_directory_names_identify_their_location(ottla: Ottla, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     with EmbeddedBroker(Path("near")) as broker:
         (directory,) = ottla("cluster", "log-dirs", "--json", "-b", broker.bootstrap_servers).json
@@ -421,7 +421,7 @@ def mortal(data_dir: Path) -> Iterator[BrokerProcess]:
 
 
 @pytest.mark.slow
-def test_consume_ends_in_time_when_the_broker_dies_and_the_directory_is_sound(
+def test_consume_exits_in_time_when_the_broker_dies_and_the_directory_is_intact(
     mortal: BrokerProcess, ottla: Ottla, data_dir: Path
 ) -> None:
     servers = mortal.bootstrap_servers
@@ -497,7 +497,7 @@ def test_a_reader_of_our_output_may_leave_early(at: EmbeddedBroker, ottla: Ottla
     assert reader.wait(timeout=10) == 1
 
 
-def test_dump_and_check_say_what_is_where(ottla: Ottla, tmp_path: Path) -> None:
+def test_dump_and_check_report_contents_and_positions(ottla: Ottla, tmp_path: Path) -> None:
     directory = tmp_path / "d"
     with EmbeddedBroker(directory) as broker:
         servers = broker.bootstrap_servers
@@ -524,7 +524,7 @@ def test_dump_and_check_say_what_is_where(ottla: Ottla, tmp_path: Path) -> None:
     assert b"DAMAGED" in checked.out
 
 
-def test_a_started_interpreter_is_told_by_the_environment(ottla: Ottla, at: EmbeddedBroker) -> None:
+def test_a_subprocess_reads_its_settings_from_the_environment(ottla: Ottla, at: EmbeddedBroker) -> None:
     ottla("topics", "create", "told")
     reader = _process("topics", "list", "--json", stdout=subprocess.PIPE, env=os.environ.copy())
     out, _ = reader.communicate(timeout=20)

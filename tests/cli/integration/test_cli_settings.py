@@ -37,7 +37,7 @@ def client_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         (b"ssl.keystore.key=-----BEGIN\nSECRET+line/of=key\n", "ssl_key_pem has no effect"),
     ],
 )
-def test_a_bad_client_file_is_named_without_its_secrets(client_file: Path, content: bytes, error: str) -> None:
+def test_an_invalid_client_file_is_reported_without_its_secrets(client_file: Path, content: bytes, error: str) -> None:
     client_file.write_bytes(content)
     ran = ottla("topics", "list")
     assert ran.returncode == 1
@@ -56,7 +56,7 @@ def test_migrate_sends_the_targets_credentials_to_no_other_cluster(client_file: 
     assert ran.returncode == 0, ran.stderr
 
 
-def test_a_port_in_use_is_named(broker: EmbeddedBroker, tmp_path: Path) -> None:
+def test_a_port_in_use_is_reported(broker: EmbeddedBroker, tmp_path: Path) -> None:
     (file := tmp_path / "c.yaml").write_text(
         f"worker: {{bootstrap.servers: '{NOBODY}'}}\n"  # -b wins
         f"connectors: {{c: {{connector.class: FileStreamSource, file: '{file}', topic: t}}}}"

@@ -99,7 +99,7 @@ def run(broker: EmbeddedBroker) -> Iterator[Callable[..., subprocess.Popen[bytes
                     pipe.close()
 
 
-def test_lines_leave_as_they_come_and_ctrl_c_loses_none(run: Callable[..., subprocess.Popen[bytes]]) -> None:
+def test_lines_are_printed_as_they_arrive_and_ctrl_c_loses_none(run: Callable[..., subprocess.Popen[bytes]]) -> None:
     producer = run("produce", "tail", stdin=subprocess.PIPE, stderr=subprocess.PIPE)
     assert producer.stdin is not None
     assert producer.stderr is not None
@@ -121,7 +121,7 @@ def test_lines_leave_as_they_come_and_ctrl_c_loses_none(run: Callable[..., subpr
     assert [consumer.stdout.readline() for _ in range(2)] == [b"third\n", b"without an end\n"]
 
 
-def test_a_member_whose_reader_has_left_leaves_too(run: Callable[..., subprocess.Popen[bytes]]) -> None:
+def test_a_member_leaves_when_its_output_pipe_closes(run: Callable[..., subprocess.Popen[bytes]]) -> None:
     run("produce", "headed", stdin=subprocess.PIPE).communicate(b"only\n")
     words = ("consume", "headed", "--from-beginning", "-g", "headed")
     reader = run(*words, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
@@ -155,7 +155,7 @@ def test_typed_lines_are_written_at_once(
 
 
 @pytest.mark.parametrize("words", [("consume", "typed"), ("topics", "list", "-b", "127.0.0.1:1")])
-def test_ctrl_c_ends_every_command_without_a_word(terminal: Open, words: tuple[str, ...]) -> None:
+def test_ctrl_c_ends_every_command_silently(terminal: Open, words: tuple[str, ...]) -> None:
     waiting = terminal(*words)
     waiting.wait_for("aiting for ")
     waiting.type("\x03")
@@ -163,7 +163,9 @@ def test_ctrl_c_ends_every_command_without_a_word(terminal: Open, words: tuple[s
     assert not [word for word in NO_TRACEBACK if word in waiting.text]
 
 
-def test_tables_fit_the_terminal_and_cut_nothing(terminal: Open, run: Callable[..., subprocess.Popen[bytes]]) -> None:
+def test_tables_fit_the_terminal_without_truncation(
+    terminal: Open, run: Callable[..., subprocess.Popen[bytes]]
+) -> None:
     listed = terminal("cluster", "log-dirs")
     assert listed.end() == 0
     assert max(map(len, listed.text.splitlines())) <= 80
@@ -180,7 +182,7 @@ def test_names_that_a_terminal_cannot_show_are_escaped(terminal: Open) -> None:
     assert "\\u4f60" in listed.text
 
 
-def test_a_web_server_is_known_by_its_answer(run: Callable[..., subprocess.Popen[bytes]]) -> None:
+def test_a_web_server_is_recognized_by_its_response(run: Callable[..., subprocess.Popen[bytes]]) -> None:
     def answer(listener: socket.socket) -> None:
         with suppress(OSError):
             while True:

@@ -65,7 +65,7 @@ def test_a_transaction_that_hangs_is_found_and_aborted(ottla: Ottla, wire: Wire)
     assert committed_values(wire, "t", until=2) == []
 
 
-def test_what_does_not_exist_is_said(ottla: Ottla, wire: Wire) -> None:
+def test_missing_resources_are_reported(ottla: Ottla, wire: Wire) -> None:
     absent = ottla("transactions", "describe", "absent")
     assert (absent.status, absent.err) == (1, "ottla: absent: TRANSACTIONAL_ID_NOT_FOUND\n")
     assert ottla("transactions", "fence", "absent").status == 1
@@ -79,7 +79,7 @@ def test_what_does_not_exist_is_said(ottla: Ottla, wire: Wire) -> None:
     assert time.monotonic() - began_s < SOON_S
 
 
-def test_the_log_of_transactions_is_dumped_in_words(ottla: Ottla, wire: Wire, data_dir: Path) -> None:
+def test_the_transaction_log_is_dumped_in_readable_form(ottla: Ottla, wire: Wire, data_dir: Path) -> None:
     producer = TransactionalProducer(wire, "payments").init()
     assert producer.produce("t", b"v") is ErrorCode.NONE
     index = partition_of("payments", 50)

@@ -40,7 +40,7 @@ def test_both_groups_are_proven_to_have_read_everything(tmp_path: Path) -> None:
     }
 
 
-def test_what_to_try_next_can_be_typed_as_it_stands(data_dir: Path) -> None:
+def test_suggested_next_commands_work_verbatim(data_dir: Path) -> None:
     printed = demo(path="/usr/bin:/bin")
     assert len(re.findall(r"^proven .* 3,000 of 3,000 records read, each once", printed, re.MULTILINE)) == 2
     activate, serve, kcat, consume, *python = next_steps(printed)
@@ -59,6 +59,6 @@ def test_what_to_try_next_can_be_typed_as_it_stands(data_dir: Path) -> None:
         assert (read.returncode, read.stdout) == (0, b"from Python\n")
 
 
-def test_a_shell_that_finds_the_command_is_not_told_how_to(data_dir: Path) -> None:
+def test_no_path_hint_is_shown_if_the_shell_finds_the_command(data_dir: Path) -> None:
     printed = demo("--data-dir", str(data_dir), path=f"{BIN}:/usr/bin:/bin")
     assert next_steps(printed)[0].startswith("ottla serve")

@@ -46,7 +46,7 @@ def broker(data_dir: Path) -> Iterator[EmbeddedBroker]:
         yield broker
 
 
-def test_a_consumer_hands_out_columns(broker: EmbeddedBroker) -> None:
+def test_a_consumer_returns_columns(broker: EmbeddedBroker) -> None:
     with Consumer(broker.bootstrap_servers, auto_offset_reset="earliest") as consumer:
         consumer.assign([TopicPartition("sales", 1)])
         batch = next(consumer.arrow())
@@ -64,7 +64,7 @@ def test_values_in_json_become_columns(broker: EmbeddedBroker) -> None:
     assert table.column("price").to_pylist() == [i / 2 for i in range(10)]
 
 
-def test_polars_duckdb_and_pandas_take_a_topic(broker: EmbeddedBroker) -> None:
+def test_polars_duckdb_and_pandas_read_a_topic(broker: EmbeddedBroker) -> None:
     scan = ottla.scan("sales", servers=broker.bootstrap_servers, schema=PRICES)
     assert pl.DataFrame(scan)["price"].sum() == 45
     assert duckdb.sql("select count(*), max(item) from scan").fetchall() == [(20, "i9")]
@@ -115,7 +115,7 @@ def test_tables_become_records(broker: EmbeddedBroker) -> None:
     assert [record.timestamp_ms for record in records[:2]] == [START_MS, START_MS + 1]
 
 
-def test_what_cannot_be_scanned_is_named(broker: EmbeddedBroker, data_dir: Path) -> None:
+def test_unscannable_input_is_reported(broker: EmbeddedBroker, data_dir: Path) -> None:
     with pytest.raises(KafkaError) as caught:
         ottla.scan("seles", servers=broker.bootstrap_servers).to_arrow()
     assert caught.value.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION

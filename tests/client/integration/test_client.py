@@ -66,7 +66,7 @@ def reading(servers: str, topic: str, **how: object) -> Consumer:
 
 
 @pytest.mark.parametrize("codec", ["none", "gzip", "snappy", "lz4", "zstd"])
-async def test_records_come_back_as_they_were_sent(servers: str, topic: str, codec: Compression) -> None:
+async def test_records_round_trip(servers: str, topic: str, codec: Compression) -> None:
     async with Producer(servers, compression_type=codec) as producer:
         written = await producer.send_and_wait(
             topic, b"value", key=b"key", headers=[("a", b"1"), ("a", None)], timestamp_ms=1_700_000_000_000
@@ -108,7 +108,7 @@ async def test_many_records_keep_their_order_by_key(servers: str, topic: str) ->
     assert by_key == expected
 
 
-async def test_a_record_that_is_too_large_is_heard_of(servers: str, topic: str) -> None:
+async def test_an_oversized_record_is_reported(servers: str, topic: str) -> None:
     async with Producer(servers, linger_ms=0) as producer:
         await producer.send(topic, bytes(200_000))
         with pytest.raises(KafkaError, match=topic) as caught:
@@ -140,7 +140,7 @@ async def test_a_batch_that_is_too_large_is_split(servers: str, topic: str) -> N
         assert await many.wait() == 8
 
 
-async def test_sending_waits_for_room(servers: str, topic: str) -> None:
+async def test_send_waits_for_buffer_space(servers: str, topic: str) -> None:
     async with Producer(servers, linger_ms=60_000, buffer_memory_bytes=50_000) as producer:
         with anyio.fail_after(20):  # a full buffer ends the lingering
             deliveries = [await producer.send(topic, bytes(100)) for _ in range(2_000)]
@@ -160,7 +160,7 @@ async def test_committing_does_not_wait_for_a_fetch(servers: str, topic: str) ->
         assert (await consumer.committed([partition]))[partition].offset == 1
 
 
-async def test_iteration_commits_what_was_handed_out(servers: str, topic: str) -> None:
+async def test_iteration_commits_the_delivered_records(servers: str, topic: str) -> None:
     async with Producer(servers) as producer:
         await (await producer.send_many([(b"k", b"%d" % i) for i in range(10)], topic=topic)).wait()
     async with reading(servers, topic, enable_auto_commit=False) as consumer:
@@ -198,7 +198,7 @@ async def test_seeking_by_time_and_pausing(servers: str, topic: str) -> None:
 
 
 @pytest.mark.parametrize("assignor", ["consumer protocol", "range", "roundrobin", "sticky", "cooperative-sticky"])
-async def test_a_group_shares_and_takes_over(servers: str, topic: str, assignor: str) -> None:
+async def test_group_members_share_partitions_and_take_over(servers: str, topic: str, assignor: str) -> None:
     how = {} if assignor == "consumer protocol" else {"assignors": [assignor], "heartbeat_interval_ms": 100}
     async with Producer(servers) as producer, reading(servers, topic, **how) as one:
         await one.subscribe([topic])
@@ -221,7 +221,7 @@ async def test_a_group_shares_and_takes_over(servers: str, topic: str, assignor:
             assert await one.poll(100) == [], "what the other one had read was committed"
 
 
-async def test_transactions_go_without_a_block_and_with_a_groups_offsets(servers: str, topic: str) -> None:
+async def test_transactions_work_without_a_with_block_and_with_group_offsets(servers: str, topic: str) -> None:
     partition = TopicPartition(topic, 0)
     async with Producer(servers, transactional_id=topic) as producer, reading(servers, topic) as consumer:
         await producer.begin_transaction()
@@ -243,7 +243,7 @@ async def test_transactions_go_without_a_block_and_with_a_groups_offsets(servers
             assert not await consumer.poll(100)
 
 
-async def test_a_transaction_counts_as_a_whole(servers: str, topic: str) -> None:
+async def test_a_transaction_is_atomic(servers: str, topic: str) -> None:
     out = f"{topic}-out"
     async with Admin(servers) as admin:
         await admin.topics.create([NewTopic(name=out, partitions=1)])
@@ -276,7 +276,7 @@ async def test_a_transaction_counts_as_a_whole(servers: str, topic: str) -> None
         assert [r.value for r in await read(consumer, 5)] == [b"01", b"11", b"21", b"31", b"end"]
 
 
-async def test_a_newer_producer_shuts_the_older_one_out(servers: str, topic: str) -> None:
+async def test_a_newer_producer_fences_the_older_one(servers: str, topic: str) -> None:
     async with Producer(servers, transactional_id=topic) as old, Producer(servers, transactional_id=topic) as new:
         async with old.transaction():
             await old.send(topic, b"1")
@@ -307,7 +307,7 @@ async def test_cancelling_leaves_clients_usable(servers: str, topic: str) -> Non
                     break
 
 
-async def test_bad_input_is_told_at_once(servers: str, topic: str) -> None:
+async def test_invalid_input_is_rejected_immediately(servers: str, topic: str) -> None:
     async with Producer(servers) as producer:
         with pytest.raises(TypeError, match="a value must be bytes or None, not str: encode it"):
             await producer.send(topic, "text")  # type: ignore[arg-type]
@@ -328,7 +328,7 @@ async def test_bad_input_is_told_at_once(servers: str, topic: str) -> None:
             reading(servers, topic, assignors=["rangee"])
 
 
-async def test_assigning_and_pausing_keep_what_an_iteration_has_not_handed_out(servers: str) -> None:
+async def test_assigning_and_pausing_keep_records_that_iteration_has_not_delivered(servers: str) -> None:
     async with Admin(servers) as admin:
         (topic,) = await admin.topics.create([NewTopic(name=f"t-{uuid.uuid4()}", partitions=2)])
     first, second = TopicPartition(topic.name, 0), TopicPartition(topic.name, 1)
@@ -367,7 +367,7 @@ async def test_a_fenced_producer_does_not_fence_its_successor(servers: str) -> N
             await new.send(name, b"alive")
 
 
-async def test_a_producer_goes_on_after_a_transaction_with_a_refused_record(servers: str) -> None:
+async def test_a_producer_continues_after_a_transaction_with_a_rejected_record(servers: str) -> None:
     name = f"t-{uuid.uuid4()}"
     async with Producer(servers, transactional_id=name) as producer:
         with pytest.raises(KafkaError, match=r"max\.message\.bytes"):

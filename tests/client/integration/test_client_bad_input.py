@@ -92,7 +92,7 @@ def test_nothing_listens(kind: str) -> None:
 
 
 @each_client
-def test_a_server_that_never_answers(kind: str) -> None:
+def test_a_server_that_never_responds(kind: str) -> None:
     with server(lambda _: b"") as address, pytest.raises(KafkaError, match=address):
         use(kind, address, request_timeout_ms=200)
 
@@ -200,7 +200,7 @@ def test_wrong_values_leave_clients_usable(broker: EmbeddedBroker) -> None:
         assert len(consumer.poll(60_000)) == 1
 
 
-def test_a_position_that_the_log_lacks_is_logged(broker: EmbeddedBroker, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_out_of_range_position_is_logged(broker: EmbeddedBroker, caplog: pytest.LogCaptureFixture) -> None:
     topic = broker.create_topic()
     with Producer(broker.bootstrap_servers) as producer:
         producer.send_many([bytearray(b"a")], topic=topic)

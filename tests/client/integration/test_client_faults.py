@@ -58,7 +58,7 @@ def heartbeats(consumer: Consumer | sync.Consumer) -> int:
 
 
 @PROTOCOLS
-async def test_heartbeats_fetches_and_batches_go_on_while_the_loop_is_blocked(
+async def test_heartbeats_fetches_and_batches_continue_while_the_loop_is_blocked(
     broker: EmbeddedBroker, topic: str, protocol: Any
 ) -> None:
     servers = broker.bootstrap_servers
@@ -130,7 +130,7 @@ async def test_a_cancelled_commit_neither_repeats_nor_loses_input(
     broker.assert_records(out, [*output, "next"], read_committed=True, timeout_s=60)
 
 
-def test_an_abort_that_is_cut_short_does_not_join_the_next_transaction(
+def test_an_interrupted_abort_does_not_affect_the_next_transaction(
     broker: EmbeddedBroker, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(producing, "ABORT_TIMEOUT_MS", 20)
@@ -145,7 +145,7 @@ def test_an_abort_that_is_cut_short_does_not_join_the_next_transaction(
     broker.assert_records(topic, "0123", read_committed=True, timeout_s=60)
 
 
-def test_a_batch_that_an_abort_gives_up_does_not_pass_its_sequence_on(broker: EmbeddedBroker, topic: str) -> None:
+def test_the_sequence_of_an_aborted_batch_is_not_carried_over(broker: EmbeddedBroker, topic: str) -> None:
     with sync.Producer(broker.bootstrap_servers, transactional_id=topic) as producer:
         producer.begin_transaction()
         fault = broker.faults.drop("Produce", times=1_000_000, is_carried_out=True)
@@ -159,7 +159,7 @@ def test_a_batch_that_an_abort_gives_up_does_not_pass_its_sequence_on(broker: Em
 
 
 @PROTOCOLS
-def test_a_member_that_was_dropped_commits_nothing_and_reads_on_from_the_groups_offsets(
+def test_an_evicted_member_commits_nothing_and_resumes_from_the_group_offsets(
     broker: EmbeddedBroker, topic: str, protocol: Any
 ) -> None:
     servers = broker.bootstrap_servers
@@ -177,7 +177,7 @@ def test_a_member_that_was_dropped_commits_nothing_and_reads_on_from_the_groups_
         assert next(record.value for record in consumer if record.partition == 0) == b"2"
 
 
-def test_a_member_that_does_not_poll_leaves_and_says_so(
+def test_a_member_that_does_not_poll_leaves_and_reports_it(
     broker: EmbeddedBroker, topic: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with sync.Consumer(broker.bootstrap_servers, group_id=topic, max_poll_interval_ms=500, **EARLIEST) as consumer:
@@ -199,7 +199,7 @@ def test_a_consumer_that_fails_leaves_its_group_without_committing(
     assert not any(found.offset for found in broker.admin.offsets.committed(topic, None).values())
 
 
-def test_a_consumer_whose_last_commit_is_refused_leaves_all_the_same(broker: EmbeddedBroker, topic: str) -> None:
+def test_a_consumer_whose_last_commit_is_rejected_still_leaves(broker: EmbeddedBroker, topic: str) -> None:
     with sync.Consumer(broker.bootstrap_servers, group_id=topic, **EARLIEST) as consumer:
         consumer.subscribe(topic)
         assert consumer.poll(60_000)
@@ -234,7 +234,7 @@ async def test_run_handles_partitions_that_arrive_while_it_is_full(
     assert sorted(seen) == [b"0", b"1", b"2", b"late"]
 
 
-async def test_a_cancelled_request_leaves_its_connection_to_the_others(broker: EmbeddedBroker, topic: str) -> None:
+async def test_a_cancelled_request_keeps_its_connection_usable(broker: EmbeddedBroker, topic: str) -> None:
     async with Admin(broker.bootstrap_servers, client_id=topic) as admin:
         connection = await admin.network.connection(-1)
         fault = broker.faults.delay("DescribeCluster", seconds=0.2, client_id=topic)
@@ -246,7 +246,7 @@ async def test_a_cancelled_request_leaves_its_connection_to_the_others(broker: E
         assert await admin.network.connection(-1) is connection
 
 
-def test_an_idle_partition_does_not_hold_up_a_busy_one(broker: EmbeddedBroker, topic: str) -> None:
+def test_an_idle_partition_does_not_block_a_busy_one(broker: EmbeddedBroker, topic: str) -> None:
     with sync.Producer(broker.bootstrap_servers) as producer:
         producer.send_and_wait(topic, b"3", partition=0)
     slow = EARLIEST | {"fetch_max_wait_ms": 600_000, "max_partition_fetch_bytes": 1}
@@ -255,7 +255,7 @@ def test_an_idle_partition_does_not_hold_up_a_busy_one(broker: EmbeddedBroker, t
         assert [consumer.poll(30_000, max_records=1)[0].offset for _ in range(4)] == [0, 1, 2, 3]
 
 
-def test_retries_and_the_wait_for_room_have_limits(broker: EmbeddedBroker, topic: str) -> None:
+def test_retries_and_the_wait_for_buffer_space_are_bounded(broker: EmbeddedBroker, topic: str) -> None:
     fault = broker.faults.fail("Produce", "NOT_ENOUGH_REPLICAS", times=1_000_000)
     settings = {"bootstrap.servers": broker.bootstrap_servers, "max.in.flight.requests.per.connection": 5}
     with sync.Producer(settings | {"retries": "2", "retry.backoff.ms": "1"}) as producer:
@@ -269,7 +269,7 @@ def test_retries_and_the_wait_for_room_have_limits(broker: EmbeddedBroker, topic
         broker.faults.clear()
 
 
-def test_a_share_consumer_says_when_acknowledgements_were_lost(broker: EmbeddedBroker, topic: str) -> None:
+def test_a_share_consumer_reports_lost_acknowledgements(broker: EmbeddedBroker, topic: str) -> None:
     broker.admin.configs.alter(ResourceType.GROUP, topic, {"share.auto.offset.reset": "earliest"})
     with sync.ShareConsumer(broker.bootstrap_servers, group_id=topic, fetch_max_wait_ms=20) as consumer:
         consumer.subscribe(topic)
@@ -308,7 +308,7 @@ with Producer(sys.argv[1]) as producer, Consumer(sys.argv[1], group_id="g", auto
 """
 
 
-def test_clients_go_on_after_their_process_slept_past_session_and_connections() -> None:
+def test_clients_continue_after_their_process_slept_past_session_and_connection_timeouts() -> None:
     with ottla.embedded(port=free_ports(1)[0]) as broker, sync.Producer(broker.bootstrap_servers) as producer:
         producer.send_and_wait("in", b"before")
         with subprocess.Popen([sys.executable, "-c", SLEEPER, broker.bootstrap_servers]) as sleeper:

@@ -22,7 +22,7 @@ def raises(use: Callable[[], object], results: multiprocessing.SimpleQueue[str])
 
 
 @pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
-def test_they_raise_and_the_parent_goes_on() -> None:
+def test_clients_raise_in_a_forked_child_and_the_parent_continues() -> None:
     fork = multiprocessing.get_context("fork")
     results = fork.SimpleQueue()
     with ottla.embedded() as broker:

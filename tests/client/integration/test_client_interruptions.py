@@ -98,7 +98,7 @@ def test_ctrl_c_in_a_send_does_not_leave_the_sender_asleep(broker: EmbeddedBroke
         wait_until(lambda: delivery.is_done)
 
 
-def test_a_signal_handler_that_would_wait_for_ever_raises(broker: EmbeddedBroker, topic: str) -> None:
+def test_a_signal_handler_that_would_deadlock_raises(broker: EmbeddedBroker, topic: str) -> None:
     with sync.Producer(broker.bootstrap_servers, linger_ms=NEVER_MS) as producer:
         for wait in (producer.send(topic, b"a").wait, producer.flush):
             with client_thread().lock, pytest.raises(RuntimeError, match="signal handler"):  # as inside of `poll`
@@ -124,7 +124,7 @@ def test_the_interpreter_ends_while_a_generator_holds_clients(broker: EmbeddedBr
     assert "Traceback" not in ended.stderr
 
 
-def test_negative_timestamps_are_refused(broker: EmbeddedBroker, topic: str) -> None:
+def test_negative_timestamps_are_rejected(broker: EmbeddedBroker, topic: str) -> None:
     with sync.Producer(broker.bootstrap_servers) as producer:
         producer.send(topic, b"a")
         for send in (

@@ -41,7 +41,7 @@ def lent(producer: sync.Producer[Any, Any], topic: str) -> Any:
 
 
 @pytest.mark.parametrize("settings", [{}, {"acks": 1}, {"compression_type": "zstd"}])
-def test_a_record_leaves_while_the_client_thread_cannot_run(broker: EmbeddedBroker, topic: str, settings: Any) -> None:
+def test_a_record_is_sent_while_the_client_thread_cannot_run(broker: EmbeddedBroker, topic: str, settings: Any) -> None:
     with sync.Producer(broker.bootstrap_servers, linger_ms=0, **settings) as producer:
         lent(producer, topic)
         for offset in (1, 2):
@@ -54,7 +54,7 @@ def test_a_record_leaves_while_the_client_thread_cannot_run(broker: EmbeddedBrok
     broker.assert_records(topic, ["first", "next", "next"], timeout_s=60)
 
 
-def test_errors_and_lost_answers_are_dealt_with_as_ever(broker: EmbeddedBroker, topic: str) -> None:
+def test_errors_and_lost_responses_are_handled_as_usual(broker: EmbeddedBroker, topic: str) -> None:
     with sync.Producer(broker.bootstrap_servers, linger_ms=0, retry_backoff_ms=1) as producer:
         lent(producer, topic)
         broker.faults.fail("Produce", "NOT_ENOUGH_REPLICAS")
@@ -74,7 +74,7 @@ def test_errors_and_lost_answers_are_dealt_with_as_ever(broker: EmbeddedBroker, 
     broker.assert_records(topic, ["first", "a", "first", "b", "first", "c"], timeout_s=60)
 
 
-def test_a_request_that_is_not_answered_times_out(broker: EmbeddedBroker, topic: str) -> None:
+def test_a_request_without_a_response_times_out(broker: EmbeddedBroker, topic: str) -> None:
     with sync.Producer(broker.bootstrap_servers, linger_ms=0, retries=0) as producer:
         connection = lent(producer, topic)
         with client_thread().lock:
@@ -84,7 +84,7 @@ def test_a_request_that_is_not_answered_times_out(broker: EmbeddedBroker, topic:
             producer.send_and_wait(topic, b"late")
 
 
-def test_closing_gives_up_a_request_that_send_wrote(broker: EmbeddedBroker, topic: str) -> None:
+def test_closing_abandons_a_request_that_send_wrote(broker: EmbeddedBroker, topic: str) -> None:
     with suppress(KeyboardInterrupt), sync.Producer(broker.bootstrap_servers, linger_ms=0) as producer:
         lent(producer, topic)
         broker.faults.delay("Produce", seconds=600)
@@ -93,7 +93,7 @@ def test_closing_gives_up_a_request_that_send_wrote(broker: EmbeddedBroker, topi
     assert "closed" in str(delivery.error)
 
 
-def test_a_socket_that_takes_nothing_costs_no_record(broker: EmbeddedBroker, topic: str) -> None:
+def test_a_full_socket_loses_no_record(broker: EmbeddedBroker, topic: str) -> None:
     with sync.Producer(broker.bootstrap_servers, linger_ms=0, retry_backoff_ms=1) as producer:
         connection = lent(producer, topic)
         with client_thread().lock:

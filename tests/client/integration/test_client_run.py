@@ -57,9 +57,7 @@ async def committed(servers: str, topic: str) -> int:
         return sum(offset.offset for offset in (await admin.offsets.committed(topic, None)).values())
 
 
-async def test_keys_are_handled_beside_one_another_and_each_in_order(
-    servers: str, topic: str, consumer: Consumer
-) -> None:
+async def test_keys_are_handled_concurrently_and_each_in_order(servers: str, topic: str, consumer: Consumer) -> None:
     seen: dict[bytes | None, list[int]] = defaultdict(list)
     at_work, most = 0, 0
     with anyio.fail_after(60), anyio.CancelScope() as scope:
@@ -80,7 +78,7 @@ async def test_keys_are_handled_beside_one_another_and_each_in_order(
     assert await committed(servers, topic) == 20
 
 
-async def test_what_is_not_done_with_is_not_committed(servers: str, topic: str) -> None:
+async def test_unfinished_records_are_not_committed(servers: str, topic: str) -> None:
     async with Consumer(servers, group_id=topic, auto_offset_reset="earliest") as consumer:
         await consumer.subscribe(topic)
 
@@ -101,9 +99,7 @@ async def test_what_is_not_done_with_is_not_committed(servers: str, topic: str) 
     assert (b"cat", b"2") in [(record.key, record.value) for record in left]
 
 
-async def test_handlers_get_a_record_again_and_then_it_goes_to_the_dead_letters(
-    servers: str, topic: str, consumer: Consumer
-) -> None:
+async def test_a_failing_record_is_retried_and_then_dead_lettered(servers: str, topic: str, consumer: Consumer) -> None:
     attempts: list[bytes | None] = []
     found: list[ConsumerRecord] = []
     with anyio.fail_after(60), anyio.CancelScope() as scope:
@@ -169,7 +165,7 @@ async def test_a_lost_partition_waits_for_the_cleanup_of_its_handler(
     assert events.index(f"end {index}") < events.index(taken)
 
 
-async def test_a_scope_is_left_when_its_block_is(servers: str, consumer: Consumer) -> None:
+async def test_a_partition_scope_ends_with_its_block(servers: str, consumer: Consumer) -> None:
     with consumer.partition_scope(TopicPartition("any", 0)) as scope:
         await anyio.lowlevel.checkpoint()
     assert not scope.cancelled_caught
@@ -193,7 +189,7 @@ def test_without_an_event_loop(servers: str) -> None:
     assert seen == [b"%d" % i for i in range(10)]
 
 
-async def test_a_stuck_partition_with_a_backlog_holds_up_no_other(servers: str, topic: str, consumer: Consumer) -> None:
+async def test_a_stuck_partition_with_a_backlog_blocks_no_other(servers: str, topic: str, consumer: Consumer) -> None:
     async with Producer(servers) as producer:
         await producer.send_many(ProducerRecord(b"x", topic=topic, partition=i % 2) for i in range(6_000))
         stuck: list[int] = []
@@ -212,7 +208,7 @@ async def test_a_stuck_partition_with_a_backlog_holds_up_no_other(servers: str, 
     assert await committed(servers, topic) > 3_000
 
 
-def test_a_handler_that_lets_a_foreign_cancellation_out_loses_no_record(servers: str) -> None:
+def test_a_handler_that_leaks_a_foreign_cancellation_loses_no_record(servers: str) -> None:
     topic = f"r-{uuid.uuid4()}"
 
     async def handle(record: ConsumerRecord) -> None:
@@ -233,7 +229,7 @@ def test_a_handler_that_lets_a_foreign_cancellation_out_loses_no_record(servers:
     asyncio.run(main())
 
 
-def test_the_blocking_run_refuses_a_handler_that_it_would_not_await(servers: str) -> None:
+def test_the_blocking_run_rejects_a_handler_that_it_would_not_await(servers: str) -> None:
     async def handle(record: ConsumerRecord) -> None:
         raise AssertionError(record)
 

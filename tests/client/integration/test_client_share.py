@@ -47,7 +47,7 @@ async def read(consumer: ShareConsumer, count: int) -> list[int]:
     return found
 
 
-async def test_what_is_read_is_done_with(servers: str, queue: str) -> None:
+async def test_consumed_records_are_acknowledged(servers: str, queue: str) -> None:
     async with sharing(servers, queue) as consumer:
         await consumer.subscribe(queue)
         assert await read(consumer, 10) == list(range(10))
@@ -64,7 +64,7 @@ async def fail_at_four(servers: str, queue: str, seen: list[int]) -> None:
                 seen.append(1 // (4 - int(record.value or b"")))
 
 
-async def test_what_fails_is_given_to_somebody_else(servers: str, queue: str) -> None:
+async def test_a_failed_record_is_redelivered_to_another_member(servers: str, queue: str) -> None:
     seen: list[int] = []
     with pytest.raises(ZeroDivisionError):
         await fail_at_four(servers, queue, seen)
@@ -102,7 +102,7 @@ async def test_released_rejected_and_accepted(servers: str, queue: str) -> None:
         assert found == {1, 4, 7}
 
 
-async def test_nothing_said_in_explicit_mode_is_an_error(servers: str, queue: str) -> None:
+async def test_a_missing_acknowledgement_in_explicit_mode_is_an_error(servers: str, queue: str) -> None:
     async with sharing(servers, queue, share_acknowledgement_mode="explicit") as consumer:
         await consumer.subscribe(queue)
         assert await consumer.poll(30_000, max_records=1)
@@ -110,7 +110,7 @@ async def test_nothing_said_in_explicit_mode_is_an_error(servers: str, queue: st
             await consumer.poll()
 
 
-async def test_a_lock_is_renewed_and_ends(servers: str, queue: str) -> None:
+async def test_a_lock_is_renewed_and_expires(servers: str, queue: str) -> None:
     async with Admin(servers) as admin:
         await admin.configs.alter(ResourceType.GROUP, queue, {"share.record.lock.duration.ms": "1000"})
     async with sharing(servers, queue) as consumer:

@@ -38,7 +38,7 @@ def reading(servers: str, topic: str) -> Consumer:
     return Consumer(servers, group_id=f"g-{topic}", auto_offset_reset="earliest", enable_auto_commit=False)
 
 
-def test_records_go_round_from_any_thread(servers: str, topic: str) -> None:
+def test_records_round_trip_from_any_thread(servers: str, topic: str) -> None:
     with Producer(servers) as producer:
 
         def send(number: int) -> None:

@@ -56,7 +56,7 @@ def topic_with(broker: Inspector, *values: bytes) -> str:
         (serializers.pydantic(Model), Model(orderId=7), b'{"orderId":7}'),
     ],
 )
-def test_values_go_round(broker: Inspector, serde: Any, value: Any, raw: bytes) -> None:
+def test_values_round_trip(broker: Inspector, serde: Any, value: Any, raw: bytes) -> None:
     topic, text = broker.create_topic(), serializers.string()
     with Producer(
         broker.bootstrap_servers, key_serializer=text.serialize, value_serializer=serde.serialize
@@ -86,7 +86,7 @@ def test_a_bad_value_is_raised_in_its_place_until_the_application_seeks(broker: 
 
 @pytest.mark.parametrize("policy", ["skip", "dead_letter"])
 @pytest.mark.parametrize("kind", ["consumer", "share"])
-def test_bad_values_are_passed_over(broker: Inspector, policy: str, kind: str) -> None:
+def test_bad_values_are_skipped(broker: Inspector, policy: str, kind: str) -> None:
     topic, dead = topic_with(broker, b"x", b"1", b"y", b"z", b"2"), broker.create_topic()
     how: Any = {
         "value_deserializer": int,
@@ -106,7 +106,7 @@ def test_bad_values_are_passed_over(broker: Inspector, policy: str, kind: str) -
     assert letters == ([] if policy == "skip" else [(b"x", b"0"), (b"y", b"2"), (b"z", b"3")])
 
 
-def test_a_bad_value_costs_an_arrow_batch_no_other_record(broker: Inspector) -> None:
+def test_a_bad_value_drops_no_other_record_from_an_arrow_batch(broker: Inspector) -> None:
     pa = pytest.importorskip("pyarrow")
     topic = topic_with(broker, b'{"n": 1}', b'{\n"n": 2}', b"", b'{"n": "text"}', b'{"n": 3}')
     with reading(broker, topic, on_decode_error="skip") as consumer:
@@ -130,7 +130,7 @@ def test_avro_schemas_evolve_in_a_registry(broker: Inspector) -> None:
             serializers.avro(url, '"long"', subject="orders-value").serialize(1)
 
 
-def test_a_registry_that_is_away_makes_no_record_bad(broker: Inspector) -> None:
+def test_an_unavailable_registry_does_not_mark_records_as_bad(broker: Inspector) -> None:
     topic = topic_with(broker, b"\x00\x00\x00\x00\x01\x06tea")
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))

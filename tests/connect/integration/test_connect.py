@@ -21,7 +21,7 @@ PATIENCE_S = 60
 
 
 @pytest.mark.slow
-def test_answers_as_kafka_connect_does(servers: str, tmp_path: Path) -> None:
+def test_responses_match_kafka_connect(servers: str, tmp_path: Path) -> None:
     """Some 170 calls that were sent to Kafka Connect 4.3.1, in the same order."""
     with distributed(servers, tmp_path) as worker:
         for chapter, run in CHAPTERS.items():
@@ -51,7 +51,7 @@ def test_a_file_flows_through_a_topic_into_another(servers: str, tmp_path: Path)
     assert lines_of(target) == ["one", "two", "three"]
 
 
-def test_connectors_outlive_a_killed_worker(servers: str, tmp_path: Path) -> None:
+def test_connectors_survive_a_killed_worker(servers: str, tmp_path: Path) -> None:
     """The next worker resumes from the internal topics, and nothing committed is read again."""
     source = tmp_path / "in.txt"
     source.write_text("one\ntwo\n")

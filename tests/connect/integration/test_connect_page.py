@@ -24,7 +24,7 @@ def ottla(directory: Path, *words: str) -> str:
     return subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=60, check=True).stdout
 
 
-def test_a_connector_of_your_own(tmp_path: Path) -> None:
+def test_a_custom_connector(tmp_path: Path) -> None:
     (tmp_path / "counter.py").write_text(block("python", "class Counter"))
     (tmp_path / "counter.yaml").write_text(block("yaml", "counter:Counter"))
     command, _, expected = block("", "$ ottla connect preview").partition("\n")

@@ -67,7 +67,7 @@ def test_syslog(servers: str, tmp_path: Path) -> None:
     assert {row["message"] for row in rows} == {"by tcp", "by udp"}
 
 
-def test_http_push_is_answered_when_it_is_written(servers: str, tmp_path: Path) -> None:
+def test_http_push_responds_after_the_write(servers: str, tmp_path: Path) -> None:
     port = free_port()
     settings = {"connector.class": "ottla.HttpPushSource", "port": port, "topic": "pushed", "token": "secret"}
 
@@ -90,7 +90,7 @@ def test_http_push_is_answered_when_it_is_written(servers: str, tmp_path: Path) 
     assert read_json_values(servers, "pushed", 2) == [{"id": 1}, {"id": 2}]
 
 
-def test_http_sink_tries_again_and_reports_what_is_refused(servers: str, tmp_path: Path) -> None:
+def test_http_sink_retries_and_reports_rejected_records(servers: str, tmp_path: Path) -> None:
     taken: list[Any] = []
     answers = [503, 200, 400]
 

@@ -84,7 +84,7 @@ def test_a_download_keeps_every_byte(console: httpx.Client) -> None:
     assert get(console, "/topics/odd/messages/0/2?download").content == BINARY
 
 
-def test_bad_addresses_get_sentences(console: httpx.Client) -> None:
+def test_invalid_urls_get_readable_errors(console: httpx.Client) -> None:
     for path, status, words in [
         ("/topics/orders/messages?from=yesterday", 400, "is not latest, earliest"),
         ("/topics/orders/messages?where=key~(", 400, "is not a regular expression"),
@@ -101,7 +101,7 @@ def test_bad_addresses_get_sentences(console: httpx.Client) -> None:
         assert (answer.status_code, words in answer.text) == (status, True), path
 
 
-def test_other_origins_and_host_names_are_refused(console: httpx.Client) -> None:
+def test_other_origins_and_host_names_are_rejected(console: httpx.Client) -> None:
     assert console.base_url.host == "127.0.0.1"
     for headers in [
         {"host": "rebound.test"},
@@ -119,7 +119,7 @@ def test_other_origins_and_host_names_are_refused(console: httpx.Client) -> None
     assert "other origins" in console.post("/topics/orders/delete", headers=FORM | link).text
 
 
-def test_read_only_offers_and_takes_no_change(console: httpx.Client) -> None:
+def test_read_only_mode_offers_and_accepts_no_changes(console: httpx.Client) -> None:
     for path in ("/topics", "/topics/orders/settings", "/topics/orders/messages/0/0", "/groups/billing"):
         assert "hx-post" not in get(console, path).raise_for_status().text
     for path in ("/topics/orders/delete", "/topics/orders/messages", "/groups/billing/offsets", "/connectors/a/stop"):
@@ -140,7 +140,7 @@ def test_why_names_members_that_left_or_fell_silent(servers: str) -> None:
     assert "visitor at 127.0.0.1 left" in said
 
 
-def test_why_cluster_judges_more_groups_and_transactions_than_fit_into_a_round(
+def test_why_cluster_checks_more_groups_and_transactions_than_fit_in_one_round(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("ottla.console.watch.GROUPS_FOR_S", -1)

@@ -51,7 +51,7 @@ world = pytest.fixture(_world, scope="module", name="world")
 other_world = pytest.fixture(_world, scope="module", name="other_world")
 
 
-def test_the_remaining_apis_refuse_as_kafka_does(other_world: World) -> None:
+def test_the_remaining_apis_reject_as_kafka_does(other_world: World) -> None:
     found = {kind: other_world.refusals(kind) for kind in KINDS}
     expected = json.loads(REFUSALS.read_text())
     # These groups do not exist, and Kafka then reports no topics. Ottla checks the topics first.
@@ -62,7 +62,7 @@ def test_the_remaining_apis_refuse_as_kafka_does(other_world: World) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_answers_a_principal_as_kafka_does(world: World, kind: str) -> None:
+def test_responses_to_a_principal_match_kafka(world: World, kind: str) -> None:
     expected = json.loads(ANSWERS.read_text())[kind]
     found = json.loads(json.dumps(world.answers(kind)))
     different = [

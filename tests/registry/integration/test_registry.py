@@ -23,7 +23,7 @@ def call(method: str, url: str, body: object = None) -> tuple[int, Any]:
             return error.code, json.load(error)
 
 
-def test_schemas_outlive_the_registry(tmp_path: Path) -> None:
+def test_schemas_survive_a_registry_restart(tmp_path: Path) -> None:
     with EmbeddedBroker(tmp_path / "data") as broker:
         with serving("registry", "-b", broker.bootstrap_servers) as url:
             status, answer = call("POST", f"{url}/subjects/shop%2Forders/versions", {"schema": '"int"'})

@@ -42,7 +42,7 @@ def test_a_directory_keeps_its_data(tmp_path: Path) -> None:
         broker.assert_records("letters", ["a"])
 
 
-def test_several_at_once_know_nothing_of_each_other() -> None:
+def test_concurrent_brokers_are_independent() -> None:
     with ottla.embedded() as one, ottla.embedded() as other:
         produce(one, "letters", b"a")
         assert [topic.name for topic in one.admin.topics.list_topics()] == ["letters"]
@@ -58,7 +58,7 @@ def test_async_with(backend: str) -> None:
     assert anyio.run(main, backend=backend) == "letters"
 
 
-def test_who_is_cancelled_while_it_starts_leaves_nothing_behind() -> None:
+def test_cancellation_during_startup_leaks_nothing() -> None:
     started = []
 
     async def main() -> None:
@@ -73,7 +73,7 @@ def test_who_is_cancelled_while_it_starts_leaves_nothing_behind() -> None:
     assert not any(broker.data_dir.exists() for broker in started)
 
 
-def test_a_free_port_is_free_again() -> None:
+def test_an_automatically_chosen_port_is_released() -> None:
     with ottla.embedded() as broker:
         port = broker.port
     with ottla.embedded(port=port) as broker:
@@ -93,7 +93,7 @@ def in_child(broker: EmbeddedBroker, topic: str, results: multiprocessing.Simple
     results.put(broker.data_dir.exists())
 
 
-def test_a_forked_child_may_connect_and_not_control() -> None:
+def test_a_forked_child_may_connect_but_not_control_the_broker() -> None:
     fork = multiprocessing.get_context("fork")
     results = fork.SimpleQueue()
     with ottla.embedded() as broker:
@@ -129,7 +129,7 @@ def test_a_forked_child_keeps_neither_port_nor_directory(tmp_path: Path) -> None
 # Shutdown
 
 
-def test_a_killed_broker_comes_back_with_what_was_written() -> None:
+def test_a_killed_broker_restarts_with_its_data() -> None:
     with ottla.embedded() as broker, Producer(broker.bootstrap_servers) as producer:
         port = broker.port
         producer.send_and_wait("letters", b"a")
@@ -154,7 +154,7 @@ def test_a_frozen_broker_keeps_its_clients_waiting() -> None:
 # Data in memory
 
 
-def test_what_a_killed_process_left_in_memory_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shared_memory_left_by_a_killed_process_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "SHARED_MEMORY", tmp_path)
     with ottla.embedded() as broker:
         assert broker.data_dir.parent == tmp_path
@@ -177,7 +177,7 @@ def test_a_small_shared_memory_is_not_used(tmp_path: Path, monkeypatch: pytest.M
 # Time
 
 
-def test_time_ends_sessions() -> None:
+def test_advancing_time_expires_sessions() -> None:
     with ottla.embedded() as broker, Consumer(broker.bootstrap_servers, group_id="g") as consumer:
         topic = broker.create_topic()
         consumer.subscribe(topic)
@@ -192,7 +192,7 @@ def test_time_ends_sessions() -> None:
         assert broker.clock.ahead_ms == 46_000
 
 
-def test_time_ends_transactions() -> None:
+def test_advancing_time_expires_transactions() -> None:
     with ottla.embedded() as broker:
         topic = broker.create_topic()
         with Producer(broker.bootstrap_servers, transactional_id="t", transaction_timeout_ms=60_000) as producer:
@@ -208,7 +208,7 @@ def test_time_ends_transactions() -> None:
         broker.assert_records(topic, [], read_committed=True)
 
 
-def test_time_ends_what_is_retained() -> None:
+def test_advancing_time_triggers_retention() -> None:
     with ottla.embedded() as broker:
         topic = broker.create_topic(configs={"retention.ms": "1000"})
         produce(broker, topic, b"old")
@@ -217,7 +217,7 @@ def test_time_ends_what_is_retained() -> None:
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_a_record_is_retained_for_as_long_after_the_clock_has_advanced(brokers: int) -> None:
+def test_a_record_gets_the_full_retention_after_the_clock_has_advanced(brokers: int) -> None:
     with ottla.embedded(brokers=brokers) as broker:
         topic = broker.create_topic(configs={"retention.ms": "3600000", "message.timestamp.before.max.ms": "60000"})
         broker.clock.advance(minutes=50)
@@ -250,7 +250,7 @@ def test_the_client_file_of_another_cluster_does_not_apply(
 
 
 @pytest.mark.parametrize("compression", ["none", "zstd"])
-def test_only_the_machines_current_time_is_shifted(compression: Any) -> None:
+def test_only_the_current_host_time_is_shifted(compression: Any) -> None:
     with ottla.embedded() as broker:
         earlier_ms = time.time_ns() // 1_000_000 - 1
         broker.clock.advance(minutes=50)
@@ -266,7 +266,9 @@ def test_only_the_machines_current_time_is_shifted(compression: Any) -> None:
 
 
 @pytest.mark.parametrize("options", [{}, {"faults": True}, {"brokers": 2}])
-def test_the_address_before_the_start_is_an_error_that_says_how_to_start(options: Any, tmp_path: Path) -> None:
+def test_reading_the_address_before_startup_raises_an_error_that_explains_how_to_start(
+    options: Any, tmp_path: Path
+) -> None:
     with pytest.raises(BrokerFailed, match=r"has not started.*with ottla.embedded\(\)"):
         ottla.embedded(tmp_path, **options).bootstrap_servers  # noqa: B018
 
@@ -279,7 +281,7 @@ def test_time_does_not_go_back() -> None:
 # Assertions
 
 
-def test_differences_are_shown_in_the_form_that_was_asked_for() -> None:
+def test_differences_are_shown_in_the_requested_format() -> None:
     with ottla.embedded() as broker:
         topic = broker.create_topic()
         with Producer(broker.bootstrap_servers) as producer:

@@ -24,7 +24,7 @@ def wait_in_sync(cluster: EmbeddedCluster) -> None:
     wait_until(is_in_sync)
 
 
-def test_clients_go_on_when_the_leader_is_killed_and_when_it_is_frozen() -> None:
+def test_clients_continue_when_the_leader_is_killed_and_when_it_is_frozen() -> None:
     threads = set(threading.enumerate())
     with ottla.embedded(brokers=3) as cluster:
         topic, servers = cluster.create_topic(), cluster.bootstrap_servers
@@ -89,6 +89,6 @@ def test_the_admin_client_reaches_the_controller() -> None:
             admin.unregister_broker(2)
 
 
-def test_no_brokers_are_no_cluster() -> None:
+def test_a_cluster_needs_at_least_one_broker() -> None:
     with pytest.raises(ValueError, match="brokers=0"):
         ottla.embedded(brokers=0)

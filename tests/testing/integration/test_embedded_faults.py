@@ -20,7 +20,7 @@ def broker() -> Iterator[EmbeddedBroker]:
         yield broker
 
 
-def test_errors_that_pass_are_survived(broker: EmbeddedBroker) -> None:
+def test_clients_survive_transient_errors(broker: EmbeddedBroker) -> None:
     topic = broker.create_topic()
     broker.faults.fail("Produce", "NOT_ENOUGH_REPLICAS", times=2)
     with Producer(broker.bootstrap_servers) as producer:
@@ -29,7 +29,7 @@ def test_errors_that_pass_are_survived(broker: EmbeddedBroker) -> None:
     broker.assert_records(topic, ["a"])
 
 
-def test_an_error_is_for_one_client_and_one_partition(broker: EmbeddedBroker) -> None:
+def test_an_error_can_target_one_client_and_one_partition(broker: EmbeddedBroker) -> None:
     topic = broker.create_topic(partitions=2)
     where = {"client_id": "unlucky", "topic": topic, "partition": 1}
     broker.faults.fail("Produce", ErrorCode.TOPIC_AUTHORIZATION_FAILED, **where)
@@ -43,7 +43,7 @@ def test_an_error_is_for_one_client_and_one_partition(broker: EmbeddedBroker) ->
     broker.assert_records(topic, ["a", "b"])
 
 
-def test_a_lost_answer_makes_no_second_record(broker: EmbeddedBroker) -> None:
+def test_a_lost_response_creates_no_duplicate_record(broker: EmbeddedBroker) -> None:
     topic = broker.create_topic()
     broker.faults.drop("Produce", is_carried_out=True)
     broker.faults.drop("Produce")
@@ -78,7 +78,7 @@ def test_the_address_stays_when_the_broker_is_killed(broker: EmbeddedBroker) -> 
     broker.assert_records("letters", ["a", "b"])
 
 
-def test_what_is_no_fault_is_named(broker: EmbeddedBroker) -> None:
+def test_an_invalid_fault_is_reported(broker: EmbeddedBroker) -> None:
     with pytest.raises(ValueError, match="Kafka has no API 'Producer'"):
         broker.faults.fail("Producer", "NOT_CONTROLLER")
     with pytest.raises(TypeError, match="unknown fault filter topics"):
@@ -100,7 +100,7 @@ def test_a_partition_without_a_topic_and_a_topic_that_comes_later(broker: Embedd
         broker.faults.fail("Produce", "NOT_ENOUGH_REPLICA")
 
 
-def test_apis_with_errors_only_in_their_rows_fail_as_told(broker: EmbeddedBroker) -> None:
+def test_apis_with_only_per_item_errors_fail_as_configured(broker: EmbeddedBroker) -> None:
     topic, admin = broker.create_topic(), broker.admin
     with Producer(broker.bootstrap_servers, transactional_id="t") as producer:
 

@@ -36,14 +36,14 @@ def test_pytest_finds_the_plugin_where_ottla_is_installed() -> None:
 
 @pytest.mark.parametrize("scope", ["function", "session"])
 @pytest.mark.slow
-def test_a_broker_is_shared_as_far_as_is_said(tmp_path: Path, scope: str) -> None:
+def test_a_broker_is_shared_according_to_the_configured_scope(tmp_path: Path, scope: str) -> None:
     ini = f"[pytest]\nottla_broker_scope = {scope}\n"
     status, output = run_pytest(tmp_path, SHARED.format(is_shared=scope == "session"), ini=ini)
     assert status == 0, output
 
 
 @pytest.mark.slow
-def test_processes_of_xdist_have_brokers_of_their_own(tmp_path: Path) -> None:
+def test_each_xdist_worker_has_its_own_broker(tmp_path: Path) -> None:
     code = """
 import pytest
 
@@ -58,7 +58,7 @@ def test(ottla_broker, worker_id, number):
     assert status == 0, output
 
 
-def test_a_wrong_scope_is_named(tmp_path: Path) -> None:
+def test_an_invalid_scope_is_reported(tmp_path: Path) -> None:
     status, output = run_pytest(tmp_path, "def test(ottla_broker): ...", ini="[pytest]\nottla_broker_scope = test\n")
     assert status != 0
     assert "ottla_broker_scope is 'test', not one of function, class" in output

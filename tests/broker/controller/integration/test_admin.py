@@ -73,13 +73,13 @@ def leader_epochs(wire: Wire, name: str) -> set[int]:
     return {partition.leader_epoch for partition in wire.ask(ApiKey.METADATA, 12, request).topics[0].partitions}
 
 
-def test_a_created_topic_takes_records_at_once(wire: Wire) -> None:
+def test_a_created_topic_accepts_records_immediately(wire: Wire) -> None:
     for number in range(20):
         assert create(wire, f"at-once-{number}", partitions=3) == [ErrorCode.NONE]
         assert wire.produce(f"at-once-{number}", b"x", partition=2).error_code is ErrorCode.NONE
 
 
-def test_a_deleted_topic_is_gone_at_once_and_its_name_free(wire: Wire) -> None:
+def test_a_deleted_topic_disappears_immediately_and_frees_its_name(wire: Wire) -> None:
     for number in range(5):
         assert create(wire, "again") == [ErrorCode.NONE]
         assert wire.produce("again", b"%d" % number).base_offset == 0
@@ -99,7 +99,7 @@ def test_a_topic_can_be_deleted_by_its_id(wire: Wire) -> None:
     assert topic_id(wire, "by-id") is None
 
 
-def test_added_partitions_take_records_at_once(wire: Wire) -> None:
+def test_added_partitions_accept_records_immediately(wire: Wire) -> None:
     create(wire, "grown")
     request = CreatePartitionsRequest(
         topics=(CreatePartitionsTopic(name="grown", count=4, assignments=None),), timeout_ms=10_000
@@ -109,7 +109,7 @@ def test_added_partitions_take_records_at_once(wire: Wire) -> None:
     assert wire.produce("grown", b"x", partition=3).error_code is ErrorCode.NONE
 
 
-def test_whose_time_is_up_is_told_so(wire: Wire) -> None:
+def test_an_expired_admin_request_returns_request_timed_out(wire: Wire) -> None:
     assert create(wire, "hurried", timeout_ms=0) == [ErrorCode.REQUEST_TIMED_OUT]
     assert create(wire, "hurried") in ([ErrorCode.NONE], [ErrorCode.TOPIC_ALREADY_EXISTS])
     request = DeleteTopicsRequest(topics=(DeleteTopicState(name="hurried"),), timeout_ms=0)
@@ -117,7 +117,7 @@ def test_whose_time_is_up_is_told_so(wire: Wire) -> None:
     assert (result.name, result.error_code) == ("hurried", ErrorCode.REQUEST_TIMED_OUT)
 
 
-def test_a_changed_configuration_counts_at_once(wire: Wire) -> None:
+def test_a_config_change_takes_effect_immediately(wire: Wire) -> None:
     create(wire, "limited")
     assert wire.produce("limited", b"x" * 1000).error_code is ErrorCode.NONE
     assert change(wire, TOPIC, "limited", "max.message.bytes", "500") is ErrorCode.NONE
@@ -127,7 +127,7 @@ def test_a_changed_configuration_counts_at_once(wire: Wire) -> None:
     assert wire.produce("limited", b"x" * 1000).error_code is ErrorCode.NONE
 
 
-def test_the_rates_of_replication_are_shown_where_they_are_set(wire: Wire) -> None:
+def test_replication_rates_are_described_where_they_are_set(wire: Wire) -> None:
     rate = "leader.replication.throttled.rate"
     assert rate not in described(wire, BROKER, "1")
     assert change(wire, BROKER, "1", rate, "123") is ErrorCode.NONE
@@ -142,7 +142,7 @@ def test_the_rates_of_replication_are_shown_where_they_are_set(wire: Wire) -> No
     ("key_type", "key", "topic"),
     [(1, "tx", "__transaction_state"), (2, "g:AAAAAAAAAAAAAAAAAAAAAA:0", "__share_group_state")],
 )
-def test_a_lone_broker_asks_for_no_more_replicas_in_sync_than_there_are(
+def test_a_standalone_broker_caps_min_insync_replicas_at_the_replica_count(
     wire: Wire, key_type: int, key: str, topic: str
 ) -> None:
     found = wire.ask(ApiKey.FIND_COORDINATOR, 6, FindCoordinatorRequest(key_type=key_type, coordinator_keys=(key,)))
@@ -150,7 +150,7 @@ def test_a_lone_broker_asks_for_no_more_replicas_in_sync_than_there_are(
     assert described(wire, TOPIC, topic)["min.insync.replicas"] == "1"
 
 
-def test_a_brokers_configuration_counts_for_topics_without_their_own(wire: Wire) -> None:
+def test_broker_config_applies_to_topics_without_overrides(wire: Wire) -> None:
     create(wire, "under-all")
     create(wire, "on-its-own", max_message_bytes="100000")
     assert change(wire, BROKER, "", "message.max.bytes", "500") is ErrorCode.NONE
@@ -164,7 +164,7 @@ def test_a_brokers_configuration_counts_for_topics_without_their_own(wire: Wire)
     assert wire.produce("under-all", b"x" * 1000).error_code is ErrorCode.NONE
 
 
-def test_the_old_way_of_altering_replaces_everything(wire: Wire) -> None:
+def test_legacy_alter_configs_replaces_all_values(wire: Wire) -> None:
     create(wire, "replaced", retention_ms="5")
     config = alter_configs.AlterableConfig(name="segment.ms", value="7")
     resource = alter_configs.AlterConfigsResource(resource_type=TOPIC, resource_name="replaced", configs=(config,))
@@ -218,7 +218,7 @@ def test_deletion_can_be_switched_off(data_dir: Path) -> None:
 
 @pytest.mark.parametrize("ending", ["terminate", "kill"])
 @pytest.mark.slow
-def test_metadata_survive_and_every_start_raises_the_leader_epoch(data_dir: Path, ending: str) -> None:
+def test_metadata_survives_a_restart_and_every_start_bumps_the_leader_epoch(data_dir: Path, ending: str) -> None:
     with BrokerProcess(data_dir) as broker:
         with Wire(broker.port) as wire:
             create(wire, "lasting", partitions=5, retention_ms="777")

@@ -24,7 +24,7 @@ def waiting(**options: int) -> GroupContext:
     return GroupContext(config=GroupConfig(**options))
 
 
-def test_a_dynamic_member_is_sent_away_for_an_id_first() -> None:
+def test_a_dynamic_member_first_gets_member_id_required() -> None:
     group = GroupContext()
     member_id = group.ask_for_id()
     assert member_id.startswith("client-")
@@ -36,14 +36,14 @@ def test_a_dynamic_member_is_sent_away_for_an_id_first() -> None:
     assert [m.member_id for m in response.members] == [member_id]
 
 
-def test_before_version_4_a_member_joins_without_that_detour() -> None:
+def test_before_version_4_a_member_joins_without_requesting_an_id() -> None:
     group = GroupContext()
     joined = group.begin_join(version=3)
     group.advance(0)
     assert group.reply_to(joined).generation_id == 1
 
 
-def test_an_id_that_is_not_used_expires_with_the_session() -> None:
+def test_an_unused_member_id_expires_with_the_session() -> None:
     group = GroupContext()
     member_id = group.ask_for_id()
     group.advance(SESSION_MS)
@@ -67,7 +67,7 @@ def test_the_initial_delay_is_extended_by_newcomers_up_to_the_rebalance_timeout(
     assert {group.reply_to(t).generation_id for t in (first, second, third, fourth)} == {1}
 
 
-def test_the_first_generation_waits_for_those_who_are_about_to_come_back_with_an_id() -> None:
+def test_the_first_generation_waits_for_pending_members() -> None:
     group = waiting(newcomers_wait_ms=10)
     _, first = group.begin_joining()
     second, gone = group.ask_for_id(), group.ask_for_id()
@@ -83,7 +83,7 @@ def test_the_first_generation_waits_for_those_who_are_about_to_come_back_with_an
     assert group.is_parked(late), "only the wait for it was over"
 
 
-def test_the_first_generation_begins_with_the_last_who_was_given_an_id() -> None:
+def test_the_first_generation_starts_when_the_last_pending_member_joins() -> None:
     group = waiting(group_initial_rebalance_delay_ms=100, newcomers_wait_ms=10)
     _, first = group.begin_joining()
     second = group.ask_for_id()
@@ -97,14 +97,14 @@ def test_the_first_generation_begins_with_the_last_who_was_given_an_id() -> None
     assert {group.reply_to(t).generation_id for t in (first, joining, last)} == {1}
 
 
-def test_who_joins_alone_waits_for_nobody() -> None:
+def test_a_single_member_joins_without_waiting() -> None:
     group = waiting(newcomers_wait_ms=10)
     _, joining = group.begin_joining()
     group.advance(0)
     assert group.reply_to(joining).generation_id == 1
 
 
-def test_who_is_told_to_be_in_a_group_may_ask_about_it() -> None:
+def test_a_join_response_waits_until_the_group_is_committed() -> None:
     group = GroupContext()
     with group.holding_commits():
         _, joining = group.begin_joining()
@@ -115,7 +115,7 @@ def test_who_is_told_to_be_in_a_group_may_ask_about_it() -> None:
     assert group.state() == "CompletingRebalance"
 
 
-def test_a_join_whose_group_is_not_committed_in_time_has_to_be_tried_again() -> None:
+def test_a_join_must_be_retried_if_its_group_is_not_committed_in_time() -> None:
     group = GroupContext()
     with group.holding_commits():
         member, joining = group.begin_joining()
@@ -124,7 +124,7 @@ def test_a_join_whose_group_is_not_committed_in_time_has_to_be_tried_again() -> 
     assert group.join(member).generation_id == 1, "it finds what the first attempt has made"
 
 
-def test_the_leader_assigns_and_everybody_gets_his_part_only_when_it_is_committed() -> None:
+def test_members_get_their_assignment_only_after_it_is_committed() -> None:
     group = GroupContext()
     a, joining_a = group.begin_joining()
     b, joining_b = group.begin_joining()
@@ -140,7 +140,7 @@ def test_the_leader_assigns_and_everybody_gets_his_part_only_when_it_is_committe
     assert group.state() == "Stable"
 
 
-def test_members_that_the_leader_forgot_get_nothing() -> None:
+def test_members_that_the_leader_omitted_get_an_empty_assignment() -> None:
     group = GroupContext()
     a, joining_a = group.begin_joining()
     b, joining_b = group.begin_joining()
@@ -151,7 +151,7 @@ def test_members_that_the_leader_forgot_get_nothing() -> None:
     assert group.sync(b, 1).assignment == b""
 
 
-def test_a_lost_assignment_makes_everybody_rejoin() -> None:
+def test_a_lost_assignment_makes_all_members_rejoin() -> None:
     group = GroupContext()
     a, joining_a = group.begin_joining()
     b, _ = group.begin_joining()
@@ -165,7 +165,7 @@ def test_a_lost_assignment_makes_everybody_rejoin() -> None:
     assert group.heartbeat(a, 1) is ErrorCode.REBALANCE_IN_PROGRESS
 
 
-def test_an_assignment_that_is_not_committed_in_time_makes_everybody_rejoin() -> None:
+def test_an_assignment_that_is_not_committed_in_time_makes_all_members_rejoin() -> None:
     group = GroupContext()
     a, joining = group.begin_joining()
     group.advance(0)
@@ -188,7 +188,7 @@ def test_a_newcomer_starts_a_rebalance_that_ends_when_all_have_rejoined() -> Non
     assert {group.reply_to(t).generation_id for t in (newcomer, again, last)} == {generation + 1}
 
 
-def test_an_id_that_was_handed_out_holds_the_rebalance_up() -> None:
+def test_a_pending_member_id_delays_the_rebalance() -> None:
     group = GroupContext()
     generation, (leader,) = group.stable_group(1)
     group.ask_for_id()
@@ -198,7 +198,7 @@ def test_an_id_that_was_handed_out_holds_the_rebalance_up() -> None:
     assert group.reply_to(again).generation_id == generation + 1
 
 
-def test_who_does_not_rejoin_in_time_is_out() -> None:
+def test_a_member_that_does_not_rejoin_in_time_is_removed() -> None:
     group = GroupContext()
     generation, (leader, other) = group.stable_group(2, session_ms=60_000, rebalance_ms=20_000)
     again = group.begin_join(leader, session_ms=60_000, rebalance_ms=20_000)
@@ -218,7 +218,7 @@ def test_a_leader_that_does_not_rejoin_is_replaced() -> None:
     assert group.reply_to(again).leader == other
 
 
-def test_who_does_not_sync_in_time_is_out() -> None:
+def test_a_member_that_does_not_sync_in_time_is_removed() -> None:
     group = GroupContext()
     a, joining_a = group.begin_joining(session_ms=60_000)
     b, _ = group.begin_joining(session_ms=60_000)
@@ -230,7 +230,7 @@ def test_who_does_not_sync_in_time_is_out() -> None:
     assert group.heartbeat(a, 1) is ErrorCode.REBALANCE_IN_PROGRESS
 
 
-def test_a_silent_member_is_out_after_its_session_and_heartbeats_renew_it() -> None:
+def test_a_silent_member_is_removed_after_its_session_and_heartbeats_renew_it() -> None:
     group = GroupContext()
     generation, (leader, other) = group.stable_group(2)
     group.advance(SESSION_MS - 1)
@@ -249,7 +249,7 @@ def test_a_heartbeat_during_a_rebalance_renews_the_session_too() -> None:
         assert group.heartbeat(other, generation) is ErrorCode.REBALANCE_IN_PROGRESS
 
 
-def test_a_parked_member_is_excused_from_heartbeats() -> None:
+def test_a_parked_member_needs_no_heartbeats() -> None:
     group = GroupContext()
     generation, (leader, other) = group.stable_group(2)
     again = group.begin_join(leader)
@@ -260,7 +260,7 @@ def test_a_parked_member_is_excused_from_heartbeats() -> None:
     assert group.reply_to(again).generation_id == generation + 1
 
 
-def test_a_newcomer_that_waits_five_minutes_is_told_to_come_again() -> None:
+def test_a_new_member_that_waits_five_minutes_must_rejoin() -> None:
     group = GroupContext()
     _, (leader,) = group.stable_group(1, rebalance_ms=3_600_000, session_ms=1_800_000)
     _, newcomer = group.begin_joining(rebalance_ms=3_600_000, session_ms=1_800_000)
@@ -271,7 +271,7 @@ def test_a_newcomer_that_waits_five_minutes_is_told_to_come_again() -> None:
     assert group.heartbeat(leader, 1) is ErrorCode.REBALANCE_IN_PROGRESS
 
 
-def test_a_follower_that_rejoins_unchanged_gets_the_running_generation() -> None:
+def test_a_follower_that_rejoins_unchanged_gets_the_current_generation() -> None:
     group = GroupContext()
     generation, (leader, other) = group.stable_group(2)
     response = group.join(other)
@@ -288,7 +288,7 @@ def test_changed_metadata_starts_a_rebalance() -> None:
     assert group.state() == "PreparingRebalance"
 
 
-def test_the_last_to_leave_empties_the_group_and_that_is_committed_first() -> None:
+def test_the_last_leave_empties_the_group_and_waits_for_the_commit() -> None:
     group = GroupContext()
     generation, (leader,) = group.stable_group(1)
     with group.holding_commits():
@@ -299,7 +299,7 @@ def test_the_last_to_leave_empties_the_group_and_that_is_committed_first() -> No
     assert group.restarted().machine.table.groups["group"].generation_id == generation + 1
 
 
-def test_leaving_is_answered_for_each_member_of_a_batch() -> None:
+def test_a_batch_leave_has_a_result_for_each_member() -> None:
     group = GroupContext()
     _, (leader, _) = group.stable_group(2)
     response = group.leave(leader, "nobody", MemberIdentity(group_instance_id="nowhere"))
@@ -311,7 +311,7 @@ def test_leaving_is_answered_for_each_member_of_a_batch() -> None:
     assert group.leave("nobody", version=2).error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_an_id_that_was_handed_out_can_leave() -> None:
+def test_a_pending_member_can_leave() -> None:
     group = GroupContext()
     _, (leader,) = group.stable_group(1)
     pending = group.ask_for_id()
@@ -320,7 +320,7 @@ def test_an_id_that_was_handed_out_can_leave() -> None:
     assert group.reply_to(again).generation_id == 2
 
 
-def test_the_protocol_that_most_prefer_of_those_that_all_know_wins() -> None:
+def test_the_most_preferred_common_protocol_wins() -> None:
     group = GroupContext()
     tokens = [
         group.begin_joining(using=protocols(a=b"", b=b"", c=b""))[1],
@@ -331,7 +331,7 @@ def test_the_protocol_that_most_prefer_of_those_that_all_know_wins() -> None:
     assert {group.reply_to(t).protocol_name for t in tokens} == {"c"}
 
 
-def test_a_member_that_shares_no_protocol_is_refused() -> None:
+def test_a_member_that_shares_no_protocol_is_rejected() -> None:
     group = GroupContext()
     group.stable_group(1)
     assert group.join(using=protocols(other=b"")).error_code is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
@@ -344,7 +344,7 @@ def test_session_timeouts_have_bounds(session_ms: int, fits: bool) -> None:
     assert error is (ErrorCode.MEMBER_ID_REQUIRED if fits else ErrorCode.INVALID_SESSION_TIMEOUT)
 
 
-def test_a_full_group_takes_nobody() -> None:
+def test_a_full_group_rejects_new_members() -> None:
     group = waiting(group_max_size=2)
     generation, (leader, _) = group.stable_group(2)
     assert group.join().error_code is ErrorCode.GROUP_MAX_SIZE_REACHED
@@ -359,7 +359,7 @@ def test_a_group_that_is_too_large_when_loaded_keeps_those_that_rejoin_first() -
     assert group.reply_to(tokens[2]).error_code is ErrorCode.GROUP_MAX_SIZE_REACHED
 
 
-def test_an_id_that_is_turned_away_from_a_full_group_is_waited_for_no_more() -> None:
+def test_a_pending_member_rejected_by_a_full_group_is_no_longer_awaited() -> None:
     group = waiting(group_max_size=2)
     ids = [group.ask_for_id() for _ in range(3)]
     first, second, refused = [group.begin_join(member_id) for member_id in ids]
@@ -370,7 +370,7 @@ def test_an_id_that_is_turned_away_from_a_full_group_is_waited_for_no_more() -> 
     assert {group.reply_to(token).generation_id for token in again} == {2}
 
 
-def test_a_rebalance_ends_with_the_last_who_is_turned_away_from_a_full_group() -> None:
+def test_a_rebalance_completes_when_a_full_group_rejects_the_last_pending_member() -> None:
     group = waiting(group_max_size=2)
     generation, (leader, other) = group.stable_group(2)
     joining = group.begin_join(leader)
@@ -381,7 +381,7 @@ def test_a_rebalance_ends_with_the_last_who_is_turned_away_from_a_full_group() -
     assert group.reply_to(joining).generation_id == group.reply_to(rejoining).generation_id == generation + 1
 
 
-def test_a_newcomer_whose_protocol_does_not_fit_is_waited_for_no_more() -> None:
+def test_a_new_member_with_an_incompatible_protocol_is_no_longer_awaited() -> None:
     group = GroupContext()
     ids = [group.ask_for_id() for _ in range(2)]
     first = group.begin_join(ids[0])
@@ -393,7 +393,7 @@ def test_a_newcomer_whose_protocol_does_not_fit_is_waited_for_no_more() -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"using": protocols(other=b"")}, {"instance_id": "static"}], ids=str)
-def test_a_rebalance_ends_with_the_last_who_is_turned_away(wrong: dict[str, Any]) -> None:
+def test_a_rebalance_completes_when_the_last_pending_member_is_rejected(wrong: dict[str, Any]) -> None:
     group = GroupContext()
     generation, (leader,) = group.stable_group(1)
     late = group.ask_for_id()
@@ -404,7 +404,7 @@ def test_a_rebalance_ends_with_the_last_who_is_turned_away(wrong: dict[str, Any]
 
 
 @pytest.mark.parametrize("delay_ms", [0, 3_000, REBALANCE_MS])
-def test_newcomers_are_waited_for_no_longer_than_the_rebalance_timeout(delay_ms: int) -> None:
+def test_new_members_are_awaited_at_most_for_the_rebalance_timeout(delay_ms: int) -> None:
     group = waiting(newcomers_wait_ms=2 * REBALANCE_MS, group_initial_rebalance_delay_ms=delay_ms)
     group.ask_for_id(session_ms=1_800_000)
     _, joined = group.begin_joining()
@@ -426,7 +426,7 @@ def test_an_id_that_expires_does_not_end_the_initial_delay() -> None:
     assert group.reply_to(first).generation_id == group.reply_to(second).generation_id == 1
 
 
-def test_a_request_that_is_sent_again_supersedes_the_one_that_is_parked() -> None:
+def test_a_repeated_request_supersedes_the_parked_one() -> None:
     group = GroupContext()
     _, (leader, _) = group.stable_group(2)
     first = group.begin_join(leader)
@@ -435,7 +435,7 @@ def test_a_request_that_is_sent_again_supersedes_the_one_that_is_parked() -> Non
     assert group.is_parked(second)
 
 
-def test_a_restart_keeps_the_generation_and_gives_each_member_a_whole_session() -> None:
+def test_a_restart_keeps_the_generation_and_gives_each_member_a_full_session() -> None:
     group = GroupContext()
     generation, (leader, other) = group.stable_group(2)
     again = group.restarted()
@@ -446,7 +446,7 @@ def test_a_restart_keeps_the_generation_and_gives_each_member_a_whole_session() 
     assert again.heartbeat(other, generation) is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_what_thousands_of_groups_are_due_for_is_carried_out_a_few_at_a_time() -> None:
+def test_deadlines_of_thousands_of_groups_are_processed_in_small_batches() -> None:
     group = waiting(offsets_retention_ms=1_000)
     names = [f"group-{number}" for number in range(100)]
     for name in names:

@@ -45,7 +45,7 @@ def test_the_new_id_survives_a_restart_of_the_broker() -> None:
     assert group.restarted().heartbeat(member_id, 2, instance_id="s") is ErrorCode.NONE
 
 
-def test_a_restarted_static_leader_is_told_to_skip_the_assignment() -> None:
+def test_a_restarted_static_leader_skips_the_assignment() -> None:
     group = GroupContext()
     joining = group.begin_join(instance_id="s")
     group.advance(0)
@@ -58,7 +58,7 @@ def test_a_restarted_static_leader_is_told_to_skip_the_assignment() -> None:
     assert (older.leader, older.skip_assignment, older.members) == (again.member_id, False, ())
 
 
-def test_another_preference_of_a_restarted_static_member_starts_a_rebalance() -> None:
+def test_a_restarted_static_member_with_another_protocol_preference_starts_a_rebalance() -> None:
     group = GroupContext()
     joining = group.begin_join(instance_id="s", using=protocols(a=b"", b=b""))
     group.advance(0)
@@ -77,7 +77,7 @@ def test_the_reply_waits_until_the_new_id_is_committed() -> None:
     assert group.reply_to(again).error_code is ErrorCode.NONE
 
 
-def test_a_new_id_that_cannot_be_stored_is_taken_back() -> None:
+def test_a_new_id_that_cannot_be_stored_is_rolled_back() -> None:
     group = GroupContext()
     _, old = settled(group)
     group.append_error = ErrorCode.NOT_ENOUGH_REPLICAS
@@ -97,7 +97,7 @@ def test_a_rebalance_may_overtake_the_commit_of_a_new_id() -> None:
     assert group.state() == "CompletingRebalance"
 
 
-def test_a_new_id_that_takes_long_to_be_committed_is_told_so_but_stays() -> None:
+def test_a_slow_commit_of_a_new_id_times_out_but_the_id_stays() -> None:
     group = GroupContext()
     _, old = settled(group)
     with group.holding_commits():
@@ -119,7 +119,7 @@ def test_two_new_ids_that_are_lost_together_leave_the_one_in_the_log() -> None:
     assert group.heartbeat(old, 2, instance_id="s") is ErrorCode.NONE
 
 
-def test_what_the_former_incarnation_has_parked_is_fenced() -> None:
+def test_parked_requests_of_the_former_incarnation_are_fenced() -> None:
     group = GroupContext()
     leader, static = settled(group)
     group.begin_join(version=3)

@@ -38,7 +38,7 @@ def test_the_first_member_gets_everything_at_epoch_2() -> None:
     assert group.list(types=["Consumer"], states=["stable"]) == {GROUP: "Stable"}
 
 
-def test_a_partition_is_given_only_after_its_owner_let_go() -> None:
+def test_a_partition_is_assigned_only_after_its_owner_revoked_it() -> None:
     group = ConsumerContext()
     a, b = Consumer(group, "a"), Consumer(group, "b")
     a.poll()
@@ -59,7 +59,7 @@ def test_a_partition_is_given_only_after_its_owner_let_go() -> None:
     assert group.describe_consumers().group_state == "Stable"
 
 
-def test_while_it_revokes_a_member_is_shown_with_what_it_still_has() -> None:
+def test_a_revoking_member_is_described_with_the_partitions_it_still_owns() -> None:
     group = ConsumerContext()
     group.enter("a")
     group.enter("b")
@@ -81,7 +81,7 @@ def test_a_member_that_leaves_frees_its_partitions() -> None:
     assert group.describe_consumers().group_epoch == 5
 
 
-def test_a_silent_member_is_out_after_its_session() -> None:
+def test_a_silent_member_is_removed_after_its_session() -> None:
     group, a, b = pair()
     for _ in range(9):
         group.advance(4_990)
@@ -96,7 +96,7 @@ def test_a_silent_member_is_out_after_its_session() -> None:
     assert b.poll() is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_members_that_fall_silent_together_go_together() -> None:
+def test_members_that_time_out_together_are_removed_together() -> None:
     group = ConsumerContext()
     group.enter("a", None, subscribed_topic_regex="t.*")
     group.beat("a", 1)
@@ -108,7 +108,7 @@ def test_members_that_fall_silent_together_go_together() -> None:
     assert (len(consumers.regexes), consumers.metadata_hash) == (0, 0)
 
 
-def test_who_does_not_let_go_in_time_is_fenced() -> None:
+def test_a_member_that_does_not_revoke_in_time_is_fenced() -> None:
     group = ConsumerContext()
     a, b = Consumer(group, "a"), Consumer(group, "b")
     a.poll()
@@ -124,7 +124,7 @@ def test_who_does_not_let_go_in_time_is_fenced() -> None:
     assert b.owned == ALL
 
 
-def test_letting_go_stops_the_clock() -> None:
+def test_revoking_cancels_the_rebalance_timeout() -> None:
     group, a, b = pair()
     for _ in range(10):
         group.advance(4_000)
@@ -133,7 +133,7 @@ def test_letting_go_stops_the_clock() -> None:
     assert not b.errors
 
 
-def test_epochs_that_cannot_be_are_fenced() -> None:
+def test_invalid_epochs_are_fenced() -> None:
     group = ConsumerContext()
     group.enter("a")
     assert group.beat("a", 3).error_code is ErrorCode.FENCED_MEMBER_EPOCH
@@ -156,7 +156,7 @@ def test_a_fenced_member_starts_over_and_keeps_its_partitions() -> None:
     assert group.assigned(response) == before
 
 
-def test_a_static_member_comes_back_under_another_id_without_a_rebalance() -> None:
+def test_a_static_member_returns_under_another_id_without_a_rebalance() -> None:
     group = ConsumerContext()
     a, s = Consumer(group, "a"), Consumer(group, "s1", instance_id="s")
     settle(a, s)
@@ -173,7 +173,7 @@ def test_a_static_member_comes_back_under_another_id_without_a_rebalance() -> No
     assert group.beat("s1", -1, instance_id="s").error_code is ErrorCode.FENCED_INSTANCE_ID
 
 
-def test_a_static_member_that_does_not_come_back_is_out() -> None:
+def test_a_static_member_that_does_not_return_is_removed() -> None:
     group = ConsumerContext()
     Consumer(group, "s1", instance_id="s").poll()
     group.beat("s1", -2, instance_id="s")
@@ -183,7 +183,7 @@ def test_a_static_member_that_does_not_come_back_is_out() -> None:
     assert group.list() == {GROUP: "Empty"}
 
 
-def test_a_static_member_comes_back_with_other_wishes() -> None:
+def test_a_static_member_returns_with_another_subscription() -> None:
     group = ConsumerContext(topics={"topic": 4, "other": 1})
     Consumer(group, "s1", instance_id="s").poll()
     group.beat("s1", -2, instance_id="s")
@@ -212,7 +212,7 @@ def test_new_topics_and_partitions_start_a_rebalance() -> None:
     assert (a.epoch, a.owned) == (5, {})
 
 
-def test_a_topic_made_again_is_another_one() -> None:
+def test_a_recreated_topic_is_a_different_topic() -> None:
     group = ConsumerContext()
     a = Consumer(group, "a")
     a.poll()
@@ -221,7 +221,7 @@ def test_a_topic_made_again_is_another_one() -> None:
     assert (response.member_epoch, group.assigned(response)) == (3, {"topic": (0, 1)})
 
 
-def test_a_coordinator_that_takes_over_sees_that_nothing_changed() -> None:
+def test_a_new_coordinator_sees_that_nothing_changed() -> None:
     group, a, b = pair()
     other = group.restarted()
     assert other.durable() == group.durable()
@@ -235,7 +235,7 @@ def test_a_coordinator_that_takes_over_sees_that_nothing_changed() -> None:
     assert other.list() == {GROUP: "Empty"}
 
 
-def test_a_coordinator_that_takes_over_fences_who_does_not_let_go() -> None:
+def test_a_new_coordinator_fences_a_member_that_does_not_revoke() -> None:
     group = ConsumerContext()
     group.enter("a")
     group.enter("b")
@@ -247,7 +247,7 @@ def test_a_coordinator_that_takes_over_fences_who_does_not_let_go() -> None:
     assert other.beat("a", 2, owned=ALL).error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_targets_are_computed_once_a_while() -> None:
+def test_target_assignments_are_computed_at_most_once_per_interval() -> None:
     group = ConsumerContext(config=GroupConfig())
     a, b = Consumer(group, "a"), Consumer(group, "b")
     a.poll()
@@ -262,7 +262,7 @@ def test_targets_are_computed_once_a_while() -> None:
     assert a.partitions | b.partitions == {("topic", p) for p in range(4)}
 
 
-def test_a_group_may_have_settings_of_its_own() -> None:
+def test_a_group_may_override_settings() -> None:
     config = with_config(
         consumer_overrides={GROUP: ConsumerGroupConfig(session_timeout_ms=50_000, heartbeat_interval_ms=7_000)}
     )
@@ -275,14 +275,14 @@ def test_a_group_may_have_settings_of_its_own() -> None:
     assert group.list() == {GROUP: "Empty", "other": "Empty"}
 
 
-def test_a_full_group_takes_nobody_else() -> None:
+def test_a_full_group_rejects_new_members() -> None:
     group = ConsumerContext(config=with_config(consumer_group_max_size=1))
     group.enter("a")
     assert group.enter("b").error_code is ErrorCode.GROUP_MAX_SIZE_REACHED
     assert group.enter("a").error_code is ErrorCode.NONE
 
 
-def test_the_assignor_that_most_prefer_is_used() -> None:
+def test_the_most_preferred_assignor_is_used() -> None:
     group = ConsumerContext(topics={"topic": 3, "other": 3})
     group.enter("a", ["topic", "other"], server_assignor="range")
     group.enter("b", ["topic", "other"])
@@ -293,7 +293,7 @@ def test_the_assignor_that_most_prefer_is_used() -> None:
     assert group.enter("c", server_assignor="sticky").error_code is ErrorCode.UNSUPPORTED_ASSIGNOR
 
 
-def test_a_member_that_changes_its_subscription_loses_what_it_dropped() -> None:
+def test_a_member_loses_the_partitions_of_unsubscribed_topics() -> None:
     group = ConsumerContext(topics={"topic": 2, "other": 2})
     a = Consumer(group, "a")
     a.poll()
@@ -319,7 +319,7 @@ def test_a_member_that_changes_its_subscription_loses_what_it_dropped() -> None:
         {"epoch": -3},
     ],
 )
-def test_requests_that_make_no_sense_are_invalid(fields: dict[str, object]) -> None:
+def test_invalid_requests_are_rejected(fields: dict[str, object]) -> None:
     group = ConsumerContext()
     whole = {"member_id": "a", "epoch": 0, "rebalance_timeout_ms": 1, "owned": {}, "subscribed_topic_names": ("topic",)}
     whole |= fields
@@ -329,7 +329,7 @@ def test_requests_that_make_no_sense_are_invalid(fields: dict[str, object]) -> N
     assert not group.log
 
 
-def test_version_0_lets_the_coordinator_make_the_id() -> None:
+def test_the_coordinator_generates_the_member_id_in_version_0() -> None:
     group = ConsumerContext()
     response = group.enter("", version=0)
     assert response.member_id
@@ -337,7 +337,7 @@ def test_version_0_lets_the_coordinator_make_the_id() -> None:
     assert group.beat("", 2, version=0).error_code is ErrorCode.INVALID_REQUEST
 
 
-def test_groups_and_members_that_are_not_there() -> None:
+def test_unknown_groups_and_members() -> None:
     group = ConsumerContext()
     assert group.beat("a", 1).error_code is ErrorCode.GROUP_ID_NOT_FOUND
     assert group.beat("a", -1).error_code is ErrorCode.GROUP_ID_NOT_FOUND
@@ -358,7 +358,7 @@ def test_a_member_may_subscribe_to_nothing() -> None:
     assert (changed.member_epoch, group.assigned(changed)) == (2, ALL)
 
 
-def test_an_answer_waits_until_it_is_committed() -> None:
+def test_a_response_waits_for_the_commit() -> None:
     group = ConsumerContext()
     with group.holding_commits():
         joining = group.begin_beat("a", 0, rebalance_timeout_ms=1, owned={}, subscribed_topic_names=("topic",))
@@ -371,7 +371,7 @@ def test_an_answer_waits_until_it_is_committed() -> None:
     assert group.reply_to(beating).error_code is ErrorCode.NONE
 
 
-def test_what_was_lost_was_never_there() -> None:
+def test_a_lost_write_is_rolled_back() -> None:
     group, a, b = pair()
     before = group.durable()
     group.holding = True
@@ -402,7 +402,7 @@ def test_an_empty_group_can_be_deleted_with_its_offsets() -> None:
     assert group.delete_groups(GROUP) == {GROUP: ErrorCode.GROUP_ID_NOT_FOUND}
 
 
-def test_an_empty_group_goes_by_itself_when_its_offsets_have() -> None:
+def test_an_empty_group_is_removed_once_its_offsets_expire() -> None:
     group = ConsumerContext()
     a = Consumer(group, "a")
     a.poll()
@@ -416,7 +416,7 @@ def test_an_empty_group_goes_by_itself_when_its_offsets_have() -> None:
     assert group.restarted().durable() == group.durable()
 
 
-def test_a_heartbeat_that_says_nothing_is_looked_at_when_anything_has_changed() -> None:
+def test_a_minimal_heartbeat_is_fully_processed_after_any_change() -> None:
     group = ConsumerContext(topics={"topic": 2})
     group.enter("a")
     group.beat("a", 2, owned={"topic": (0, 1)})
@@ -432,7 +432,7 @@ def test_a_heartbeat_that_says_nothing_is_looked_at_when_anything_has_changed() 
     assert group.beat("a", 3).member_epoch == 4
 
 
-def test_heartbeats_that_say_nothing_keep_the_session() -> None:
+def test_minimal_heartbeats_renew_the_session() -> None:
     group = ConsumerContext(topics={"topic": 2})
     group.enter("a")
     for _ in range(5):

@@ -43,7 +43,7 @@ def test_commits_need_the_members_epoch_or_a_partition_held_since_then() -> None
     assert commit(group, 0, 3, version=8) is ErrorCode.UNSUPPORTED_VERSION
 
 
-def test_a_member_may_commit_for_what_it_is_giving_up() -> None:
+def test_a_member_may_commit_for_partitions_it_is_revoking() -> None:
     group = ConsumerContext()
     group.enter("a")
     group.enter("b")
@@ -51,7 +51,7 @@ def test_a_member_may_commit_for_what_it_is_giving_up() -> None:
     assert commit(group, 3, 2) is ErrorCode.NONE
 
 
-def test_anybody_may_commit_for_an_empty_group() -> None:
+def test_any_client_may_commit_for_an_empty_group() -> None:
     group = ConsumerContext()
     Consumer(group, "a").poll()
     group.beat("a", -1)
@@ -60,7 +60,7 @@ def test_anybody_may_commit_for_an_empty_group() -> None:
     assert group.list() == {GROUP: "Empty"}
 
 
-def test_reading_offsets_as_a_member_takes_its_epoch() -> None:
+def test_fetching_offsets_as_a_member_requires_its_epoch() -> None:
     group = ConsumerContext()
     Consumer(group, "a").poll()
     commit(group, 0, 2)
@@ -119,7 +119,7 @@ def test_transactions_commit_offsets_with_the_members_epoch() -> None:
     assert check("x", 3) is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_offsets_of_topics_that_nobody_wants_can_be_deleted_from_a_living_group() -> None:
+def test_offsets_of_unsubscribed_topics_can_be_deleted_from_an_active_group() -> None:
     group = ConsumerContext(topics={"topic": 1, "other": 1})
     a = Consumer(group, "a", topics=("topic", "other"))
     a.poll()

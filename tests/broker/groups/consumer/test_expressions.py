@@ -7,7 +7,7 @@ from tests.kit.groups.consumers import Consumer, ConsumerContext
 from tests.kit.groups.context import GROUP
 
 
-def test_expressions_mean_topics_that_match_from_end_to_end() -> None:
+def test_expressions_must_match_the_whole_topic_name() -> None:
     group = ConsumerContext(topics={"topic": 1, "topic-b": 1, "a-topic": 1})
     group.enter("a", None, subscribed_topic_regex="topic.*")
     response = group.beat("a", 1)
@@ -18,7 +18,7 @@ def test_expressions_mean_topics_that_match_from_end_to_end() -> None:
     assert group.restarted().beat("a", 2).member_epoch == 2
 
 
-def test_topics_that_are_named_come_first_and_those_that_match_soon_after() -> None:
+def test_named_topics_are_assigned_first_and_matching_topics_soon_after() -> None:
     """As in Kafka 4.3.1, except that a member without partitions gets a short heartbeat interval."""
     group = ConsumerContext(topics={"topic": 1, "other": 1})
     response = group.enter("a", None, subscribed_topic_regex="top..")
@@ -34,7 +34,7 @@ def test_topics_that_are_named_come_first_and_those_that_match_soon_after() -> N
     assert response.heartbeat_interval_ms == 5_000
 
 
-def test_an_expression_is_looked_up_though_its_member_is_not_heard_again() -> None:
+def test_an_expression_is_resolved_without_another_heartbeat() -> None:
     group = ConsumerContext(topics={"topic": 2, "other": 1})
     group.enter("a", ["other"])
     group.enter("b", None, subscribed_topic_regex="top..")
@@ -57,7 +57,7 @@ def test_expressions_find_new_topics_after_a_while() -> None:
     assert group.beat("a", 3).member_epoch == 3
 
 
-def test_an_expression_goes_with_the_last_member_that_uses_it() -> None:
+def test_an_expression_is_removed_with_the_last_member_that_uses_it() -> None:
     group = ConsumerContext(topics={"topic": 2, "other": 2})
     a, b = Consumer(group, "a"), Consumer(group, "b")
     a.take(group.enter("a", None, subscribed_topic_regex="t.*"))
@@ -80,7 +80,7 @@ def test_an_expression_goes_with_the_last_member_that_uses_it() -> None:
     assert not len(consumers.regexes)
 
 
-def test_expressions_and_names_add_up() -> None:
+def test_expressions_and_names_are_combined() -> None:
     group = ConsumerContext(topics={"topic": 1, "other": 1, "third": 1})
     group.enter("a", ["other"], subscribed_topic_regex="top..")
     response = group.beat("a", 2)
@@ -90,7 +90,7 @@ def test_expressions_and_names_add_up() -> None:
     )
 
 
-def test_expressions_that_cannot_be_read_are_refused() -> None:
+def test_invalid_expressions_are_rejected() -> None:
     group = ConsumerContext()
     for regex in ("(", "(?=look)", r"(a)\1"):
         response = group.enter("a", None, subscribed_topic_regex=regex)

@@ -35,7 +35,7 @@ def test_an_empty_classic_group_becomes_a_consumer_group_and_back_and_keeps_its_
     assert group.restarted().list() == {GROUP: "Stable"}
 
 
-def test_who_is_told_to_come_back_finds_no_consumer_group_any_more() -> None:
+def test_member_id_required_waits_until_the_consumer_group_is_removed() -> None:
     group = ConsumerContext()
     group.enter("a")
     group.beat("a", -1)
@@ -84,7 +84,7 @@ def test_a_lost_conversion_leaves_the_consumer_group() -> None:
     assert group.enter("a").error_code is ErrorCode.NONE
 
 
-def test_a_classic_group_in_use_takes_a_consumer_and_is_a_consumer_group_then() -> None:
+def test_an_active_classic_group_is_upgraded_when_a_consumer_joins() -> None:
     group = ConsumerContext()
     generation_id, (a,) = settled_classic(group, None)
     b = Consumer(group, "b")
@@ -111,7 +111,7 @@ def test_a_classic_group_in_use_takes_a_consumer_and_is_a_consumer_group_then() 
     assert group.commit_offsets({("topic", 0): 1}, member_id=a, generation_id=7) == {ErrorCode.ILLEGAL_GENERATION}
 
 
-def test_the_last_consumer_leaves_a_classic_group_behind() -> None:
+def test_the_group_is_downgraded_when_the_last_consumer_leaves() -> None:
     group = ConsumerContext()
     _, (a,) = settled_classic(group, None)
     b = Consumer(group, "b")
@@ -132,7 +132,7 @@ def test_the_last_consumer_leaves_a_classic_group_behind() -> None:
     assert group.list() == {GROUP: "Empty"}
 
 
-def test_a_silent_consumer_leaves_a_classic_group_behind() -> None:
+def test_the_group_is_downgraded_when_the_last_consumer_times_out() -> None:
     group = ConsumerContext()
     _, (a,) = settled_classic(group, None)
     Consumer(group, "b").poll()
@@ -142,7 +142,7 @@ def test_a_silent_consumer_leaves_a_classic_group_behind() -> None:
     assert group.list(types=["classic"]) == {GROUP: "PreparingRebalance"}
 
 
-def test_members_that_wait_are_told_when_their_group_is_made_over() -> None:
+def test_waiting_members_are_notified_when_their_group_is_converted() -> None:
     group = ConsumerContext()
     a = group.ask_for_id()
     joining = group.begin_join(a)
@@ -175,7 +175,7 @@ def test_a_classic_consumer_may_join_a_consumer_group() -> None:
     assert group.heartbeat(a, 2) is ErrorCode.ILLEGAL_GENERATION
 
 
-def test_who_does_not_join_again_or_sync_is_out() -> None:
+def test_a_member_that_does_not_rejoin_or_sync_is_removed() -> None:
     group = ConsumerContext()
     b = Consumer(group, "b")
     b.poll()
@@ -186,7 +186,7 @@ def test_who_does_not_join_again_or_sync_is_out() -> None:
     assert [m.member_id for m in group.describe_consumers().members] == ["b"]
 
 
-def test_static_members_change_over_one_by_one_and_keep_their_place() -> None:
+def test_static_members_migrate_one_by_one_and_keep_their_place() -> None:
     group = ConsumerContext()
     generation_id, (one, two) = settled_classic(group, "one", "two")
     first = Consumer(group, "first", instance_id="one")
@@ -221,7 +221,7 @@ def test_administrators_remove_members_of_consumer_groups() -> None:
 
 
 @pytest.mark.parametrize("policy", MigrationPolicy)
-def test_the_policy_says_which_way_groups_may_go(policy: MigrationPolicy) -> None:
+def test_the_migration_policy_limits_the_conversion_direction(policy: MigrationPolicy) -> None:
     group = ConsumerContext(config=with_config(migration_policy=policy))
     settled_classic(group, None)
     wanted = ErrorCode.NONE if policy.may_upgrade else ErrorCode.GROUP_ID_NOT_FOUND
@@ -239,7 +239,7 @@ def test_the_policy_says_which_way_groups_may_go(policy: MigrationPolicy) -> Non
 @pytest.mark.parametrize(
     "assignment", [b"?", encode_assignment({"topic": [0]}, version=0)[:-4] + struct.pack(">i2s", 2, b"ud")]
 )
-def test_groups_with_assignors_of_their_own_stay_classic(assignment: bytes) -> None:
+def test_groups_with_custom_assignors_stay_classic(assignment: bytes) -> None:
     group = ConsumerContext()
     a = group.ask_for_id()
     joining = group.begin_join(a)
@@ -278,7 +278,7 @@ def test_a_lost_upgrade_and_a_lost_downgrade_change_nothing() -> None:
     assert group.list() == {GROUP: "Empty"}, "everybody has a session"
 
 
-def test_a_member_that_was_heard_of_before_the_conversion_keeps_its_own_session() -> None:
+def test_a_member_keeps_its_session_deadline_through_a_conversion() -> None:
     """The conversion invalidates the cache. Only then does the state machine learn of the last heartbeat."""
     group = ConsumerContext()
     generation_id, (a,) = settled_classic(group, None)
@@ -289,7 +289,7 @@ def test_a_member_that_was_heard_of_before_the_conversion_keeps_its_own_session(
     assert [m.member_id for m in group.describe_consumers().members] == ["b"]
 
 
-def test_a_silent_static_member_has_an_end_where_another_leaves_before_the_group_is_known_to_be_classic() -> None:
+def test_a_silent_static_member_expires_if_another_leaves_during_an_uncommitted_downgrade() -> None:
     group = ConsumerContext()
     _, (a, s) = settled_classic(group, None, "s")
     Consumer(group, "b").poll()

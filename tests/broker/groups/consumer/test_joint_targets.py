@@ -16,7 +16,7 @@ def begin_entering(group: ConsumerContext, *member_ids: str) -> list[int]:
     return [group.begin_beat(member_id, 0, **whole) for member_id in member_ids]
 
 
-def test_members_that_come_together_get_what_they_keep() -> None:
+def test_members_that_join_together_share_one_target_assignment() -> None:
     group = ConsumerContext(topics={"topic": 6})
     with group.holding_commits():
         first, *others = begin_entering(group, *"abcd")
@@ -40,7 +40,7 @@ def test_members_that_come_together_get_what_they_keep() -> None:
     assert held == sorted({*range(6)} - {*kept["topic"]})
 
 
-def test_a_member_that_is_leaving_makes_nobody_wait() -> None:
+def test_a_leaving_member_defers_no_heartbeat() -> None:
     group = ConsumerContext()
     a = Consumer(group, "a")
     a.poll()
@@ -53,7 +53,7 @@ def test_a_member_that_is_leaving_makes_nobody_wait() -> None:
     assert (response.member_epoch, group.assigned(response)) == (5, {})
 
 
-def test_who_waits_may_let_go_in_the_same_request() -> None:
+def test_a_deferred_heartbeat_may_revoke_partitions() -> None:
     """The owned partitions in a deferred heartbeat take effect when it completes, like those of any other."""
     group = ConsumerContext()
     a, b = Consumer(group, "a"), Consumer(group, "b")
@@ -69,7 +69,7 @@ def test_who_waits_may_let_go_in_the_same_request() -> None:
     assert (response.member_epoch, group.assigned(response)) == (5, {"topic": (0,)})
 
 
-def test_who_is_gone_by_then_hears_so() -> None:
+def test_a_deferred_heartbeat_of_a_departed_member_gets_unknown_member_id() -> None:
     group = ConsumerContext()
     with group.holding_commits():
         _, waiting = begin_entering(group, "a", "b")
@@ -78,7 +78,7 @@ def test_who_is_gone_by_then_hears_so() -> None:
     assert [m.member_id for m in group.describe_consumers().members] == ["a"]
 
 
-def test_a_request_that_is_repeated_while_it_waits_is_answered_twice() -> None:
+def test_a_repeated_deferred_request_gets_two_responses() -> None:
     group = ConsumerContext()
     with group.holding_commits():
         tokens = begin_entering(group, "a", "b", "b")
@@ -88,7 +88,7 @@ def test_a_request_that_is_repeated_while_it_waits_is_answered_twice() -> None:
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-def test_a_write_that_fails_fails_those_who_wait_for_it(is_late: bool) -> None:
+def test_a_failed_write_fails_its_waiting_requests(is_late: bool) -> None:
     group = ConsumerContext()
     group.holding = True
     tokens = begin_entering(group, "a", "b")
@@ -106,7 +106,7 @@ def test_a_write_that_fails_fails_those_who_wait_for_it(is_late: bool) -> None:
     assert sorted(a.partitions | b.partitions) == [("topic", p) for p in range(4)]
 
 
-def test_targets_that_must_wait_for_their_interval_make_nobody_wait() -> None:
+def test_the_assignment_interval_defers_no_heartbeat() -> None:
     group = ConsumerContext(config=None)
     with group.holding_commits():
         tokens = begin_entering(group, "a", "b")
@@ -131,7 +131,7 @@ def quiet_context(**options: object) -> ConsumerContext:
     return ConsumerContext(config=replace(EAGER, targets_quiet_ms=QUIET_MS), **options)
 
 
-def test_members_that_start_together_have_their_shares_at_once() -> None:
+def test_members_that_start_together_get_their_assignments_immediately() -> None:
     group = quiet_context(topics={"topic": 6})
     tokens = []
     for member_id in "abc":
@@ -146,7 +146,7 @@ def test_members_that_start_together_have_their_shares_at_once() -> None:
     assert (described.group_epoch, described.assignment_epoch) == (4, 4)
 
 
-def test_nobody_waits_for_ever_for_others_that_come() -> None:
+def test_the_wait_for_more_joining_members_is_bounded() -> None:
     group = quiet_context()
     (first,) = begin_entering(group, "a")
     for number in range(QUIET_PERIODS_MAX * QUIET_MS):
@@ -165,7 +165,7 @@ def test_a_heartbeat_that_needs_no_targets_does_not_wait() -> None:
     assert group.beat("a", a.epoch, owned=a.owned).error_code is ErrorCode.NONE
 
 
-def test_members_whose_writes_are_lost_hear_so_before_the_moment_is_over() -> None:
+def test_lost_writes_are_reported_before_the_quiet_period_ends() -> None:
     group = quiet_context()
     group.holding = True
     tokens = begin_entering(group, "a", "b")
@@ -175,7 +175,7 @@ def test_members_whose_writes_are_lost_hear_so_before_the_moment_is_over() -> No
     assert group.list() == {}
 
 
-def test_members_that_wait_may_leave_and_be_the_last() -> None:
+def test_waiting_members_may_leave_and_empty_the_group() -> None:
     group = quiet_context()
     (entering,) = begin_entering(group, "a")
     assert group.beat("a", -1).error_code is ErrorCode.NONE
@@ -184,7 +184,7 @@ def test_members_that_wait_may_leave_and_be_the_last() -> None:
     assert group.list() == {GROUP: "Empty"}
 
 
-def test_a_static_member_that_left_for_a_while_is_not_brought_back_by_what_it_asked_before() -> None:
+def test_an_earlier_request_does_not_revive_a_temporarily_departed_static_member() -> None:
     """Its request is parked on a closed connection, and its next process can take over the instance id."""
     group = ConsumerContext()
     whole = {"rebalance_timeout_ms": 30_000, "owned": {}, "subscribed_topic_names": ("topic",), "instance_id": "s"}

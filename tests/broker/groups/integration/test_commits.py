@@ -84,14 +84,14 @@ def fetch(wire: Wire, group: str, *, topic: str = "topic", stable: bool = False)
     return offset if error is ErrorCode.NONE else error
 
 
-def test_what_was_acknowledged_is_read(port: int) -> None:
+def test_acknowledged_commits_can_be_fetched(port: int) -> None:
     with Wire(port) as wire, Wire(port) as other:
         for offset in range(40):
             assert commit(wire, "read", offset) is ErrorCode.NONE
             assert fetch((wire, other)[offset % 2], "read", stable=offset % 3 == 0) == offset
 
 
-def test_commits_that_are_sent_together_are_answered_in_their_order(port: int) -> None:
+def test_pipelined_commits_get_responses_in_order(port: int) -> None:
     with Wire(port) as wire:
         for offset in range(3):
             commit(wire, "together", offset)
@@ -116,7 +116,7 @@ def test_two_connections_commit_for_one_group(port: int) -> None:
         assert fetch(other, "two") == 59
 
 
-def test_a_client_that_comes_again_reads_what_it_committed_last(port: int) -> None:
+def test_a_reconnected_client_reads_its_last_commit(port: int) -> None:
     for last in (10, 20):
         with Wire(port) as wire:
             for offset in range(last):
@@ -125,7 +125,7 @@ def test_a_client_that_comes_again_reads_what_it_committed_last(port: int) -> No
             assert fetch(wire, "again") == last - 1
 
 
-def test_a_member_stays_while_it_commits_and_no_longer(port: int) -> None:
+def test_a_member_stays_only_while_it_commits(port: int) -> None:
     with Wire(port) as other, Wire(port) as wire:
         member = Classic(wire, "commits")
         who = {"member_id": member.member_id, "generation_id": member.generation_id}
@@ -141,7 +141,7 @@ def test_a_member_stays_while_it_commits_and_no_longer(port: int) -> None:
         assert fetch(other, "commits") == offset - 1
 
 
-def test_a_member_beats_and_commits_on_one_connection(port: int) -> None:
+def test_a_member_heartbeats_and_commits_on_one_connection(port: int) -> None:
     with Wire(port) as wire, Wire(port) as other:
         member = Classic(wire, "both")
         who = {"member_id": member.member_id, "generation_id": member.generation_id}
@@ -160,7 +160,7 @@ def test_a_member_beats_and_commits_on_one_connection(port: int) -> None:
         assert fetch(other, "both") == 30
 
 
-def test_a_consumer_of_another_epoch_is_refused_as_anybody_would_be(port: int) -> None:
+def test_a_commit_with_another_member_epoch_is_rejected(port: int) -> None:
     with Wire(port) as wire, Wire(port) as other, Wire(port) as fresh:
         consumer = Consumer(wire, "epochs")
         who = {"member_id": consumer.member_id, "generation_id": consumer.epoch}
@@ -174,7 +174,7 @@ def test_a_consumer_of_another_epoch_is_refused_as_anybody_would_be(port: int) -
         assert commit(wire, "epochs", 21, **stranger) is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_a_deleted_group_begins_anew(port: int) -> None:
+def test_a_deleted_group_starts_from_scratch(port: int) -> None:
     with Wire(port) as wire, Wire(port) as other:
         for offset in range(10):
             commit(wire, "deleted", offset)
@@ -186,7 +186,7 @@ def test_a_deleted_group_begins_anew(port: int) -> None:
             assert fetch(other, "deleted") == offset
 
 
-def test_a_deleted_topic_is_said_not_to_exist_and_takes_its_offsets_along(port: int) -> None:
+def test_a_deleted_topic_is_reported_unknown_and_loses_its_offsets(port: int) -> None:
     with Wire(port) as wire, Wire(port) as other:
         other.create("goes")
         for offset in range(10):
@@ -201,7 +201,7 @@ def test_a_deleted_topic_is_said_not_to_exist_and_takes_its_offsets_along(port: 
         assert fetch(other, "loses", topic="goes") == 24
 
 
-def test_a_commit_wins_over_the_transaction_that_is_open(port: int) -> None:
+def test_a_plain_commit_wins_over_an_open_transaction(port: int) -> None:
     with Wire(port) as wire, Wire(port) as other:
         producer = TransactionalProducer(other, "wins-tx").init()
         for offset in range(4):

@@ -55,7 +55,7 @@ def player(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Player]:
 
 
 @pytest.mark.parametrize("number", range(len(SCENARIOS)), ids=list(SCENARIOS))
-def test_as_kafka_answers(player: Player, number: int) -> None:
+def test_responses_match_kafka(player: Player, number: int) -> None:
     name = list(SCENARIOS)[number]
     answers = player.play(SCENARIOS[name], group_id=f"golden-{number}")
     for at, (ours, kafkas) in enumerate(zip(answers, GOLDEN[name], strict=True)):

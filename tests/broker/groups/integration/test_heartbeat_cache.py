@@ -27,7 +27,7 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         yield broker.port
 
 
-def test_a_member_stays_while_it_is_heard_of_and_no_longer(port: int) -> None:
+def test_a_member_stays_only_while_it_heartbeats(port: int) -> None:
     with Wire(port) as other:
         with Wire(port) as wire:
             member = Classic(wire, "stays")
@@ -44,7 +44,7 @@ def test_a_member_stays_while_it_is_heard_of_and_no_longer(port: int) -> None:
         assert time.monotonic() - last_heard > 0.9 * SESSION_MS / 1000
 
 
-def test_a_rebalance_is_heard_of_by_the_next_heartbeat(port: int) -> None:
+def test_the_next_heartbeat_reports_a_rebalance(port: int) -> None:
     with Wire(port) as wire, Wire(port) as other:
         member = Classic(wire, "changes")
         for _ in range(3):
@@ -64,7 +64,7 @@ def test_a_rebalance_is_heard_of_by_the_next_heartbeat(port: int) -> None:
         assert member.beat() is ErrorCode.REBALANCE_IN_PROGRESS
 
 
-def test_a_consumer_stays_while_it_is_heard_of_and_hears_of_others(port: int) -> None:
+def test_a_consumer_stays_while_it_heartbeats_and_learns_of_other_members(port: int) -> None:
     with Wire(port) as wire, Wire(port) as other:
         consumer = Consumer(wire, "consumers")
         until = time.monotonic() + 3 * SESSION_MS / 1000

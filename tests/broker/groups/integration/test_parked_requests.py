@@ -48,7 +48,7 @@ def join(wire: Wire, *args: str, rebalance_ms: int = 60_000) -> JoinGroupRespons
     return joined
 
 
-def test_what_stands_behind_a_parked_request_is_answered_after_it(broker: EmbeddedBroker, wire: Wire) -> None:
+def test_requests_after_a_parked_request_get_their_responses_after_it(broker: EmbeddedBroker, wire: Wire) -> None:
     first = join(wire, "order")
     with Wire(broker.port) as other:
         other.send(ApiKey.JOIN_GROUP, JOIN, join_request("order"))
@@ -63,9 +63,7 @@ def test_what_stands_behind_a_parked_request_is_answered_after_it(broker: Embedd
     assert decode_response_frame(ApiKey.JOIN_GROUP, JOIN, answers[0]).message.generation_id == 2
 
 
-def test_a_parked_request_is_answered_when_the_time_of_those_it_waits_for_is_up(
-    broker: EmbeddedBroker, wire: Wire
-) -> None:
+def test_a_parked_request_completes_when_the_awaited_members_time_out(broker: EmbeddedBroker, wire: Wire) -> None:
     first = join(wire, "time", rebalance_ms=300)
     with Wire(broker.port) as other:
         second = join(other, "time", rebalance_ms=300)
@@ -75,7 +73,7 @@ def test_a_parked_request_is_answered_when_the_time_of_those_it_waits_for_is_up(
     assert wire.ask(ApiKey.HEARTBEAT, 2, beat).error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_a_client_that_left_is_not_answered_and_holds_nobody_up(broker: EmbeddedBroker, wire: Wire) -> None:
+def test_a_disconnected_client_gets_no_response_and_blocks_no_other(broker: EmbeddedBroker, wire: Wire) -> None:
     first = join(wire, "gone")
     beat = HeartbeatRequest(group_id="gone", generation_id=first.generation_id, member_id=first.member_id)
     with Wire(broker.port) as other:

@@ -76,7 +76,7 @@ def fetched(wire: Wire, *, stable: bool) -> ErrorCode | int:
 
 
 @pytest.mark.parametrize(("commit", "expected"), [(True, 5), (False, -1)])
-def test_a_marker_decides_on_what_an_earlier_life_left_pending(data_dir: Path, commit: bool, expected: int) -> None:
+def test_a_marker_resolves_offsets_left_pending_before_a_restart(data_dir: Path, commit: bool, expected: int) -> None:
     with serving(data_dir, Table()) as broker, Wire(broker.port) as wire:
         wire.create("t")
         wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=(GROUP,)))

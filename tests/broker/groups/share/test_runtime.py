@@ -61,7 +61,7 @@ class States:
         return InitializeShareGroupStateResponse()
 
 
-def test_who_moves_a_group_is_answered_when_those_who_ask_see_it() -> None:
+def test_alter_offsets_responds_only_after_the_change_is_committed() -> None:
     answers: list[AlterShareGroupOffsetsResponse] = []
 
     async def main() -> None:

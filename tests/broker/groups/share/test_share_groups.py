@@ -49,7 +49,7 @@ EXPECTED: Final = {
 
 
 @pytest.mark.parametrize("row", [json.loads(line) for line in GOLDEN.read_text().splitlines()], ids=lambda r: r["name"])
-def test_records_are_kafkas(row: dict[str, Any]) -> None:
+def test_records_match_kafka(row: dict[str, Any]) -> None:
     ours = EXPECTED[row["name"]]
     assert (ours.key.hex(), None if ours.value is None else ours.value.hex()) == (row["key"], row["value"])
     decoded = records.decode(ours.key, ours.value)
@@ -74,7 +74,7 @@ def partitions(context: ShareContext, member_id: str) -> set[int]:
     return set() if member is None else {p for found in member.assigned.values() for p in found}
 
 
-def test_partitions_are_assigned_when_their_states_have_begun() -> None:
+def test_partitions_are_assigned_once_their_states_are_initialized() -> None:
     context = ShareContext()
     response = context.enter("a")
     assert (response.member_epoch, context.assigned(response)) == (2, {})
@@ -88,7 +88,7 @@ def test_partitions_are_assigned_when_their_states_have_begun() -> None:
     assert context.machine.share_heartbeats.take_initializations() == []
 
 
-def test_a_state_that_could_not_begin_is_asked_for_again() -> None:
+def test_a_failed_state_initialization_is_retried() -> None:
     context = ShareContext()
     context.enter("a")
     assert context.answer_asked(fails=True)
@@ -98,7 +98,7 @@ def test_a_state_that_could_not_begin_is_asked_for_again() -> None:
     assert context.beat("a", 2).member_epoch == 3
 
 
-def test_who_is_silent_is_asked_again_after_a_while_and_at_once_after_a_restart() -> None:
+def test_an_unanswered_initialization_is_retried_after_a_delay_or_a_restart() -> None:
     context = ShareContext()
     context.enter("a")
     assert len(context.machine.share_heartbeats.take_initializations()) == 1
@@ -131,7 +131,7 @@ def test_more_members_than_partitions_share_them() -> None:
     assert all(each)
 
 
-def test_epochs_fence() -> None:
+def test_invalid_epochs_are_fenced() -> None:
     context = begun()
     assert context.beat("a", 2).error_code is ErrorCode.NONE, "the answer with the new epoch may have been lost"
     assert context.beat("a", 1).error_code is ErrorCode.FENCED_MEMBER_EPOCH
@@ -140,7 +140,7 @@ def test_epochs_fence() -> None:
     assert context.beat("a", 3, group_id="other").error_code is ErrorCode.GROUP_ID_NOT_FOUND
 
 
-def test_members_that_time_out_together_go_together() -> None:
+def test_members_that_time_out_together_are_removed_together() -> None:
     context = begun({"topic": 4}, "a", "b", "c")
     context.advance(20_000)
     context.enter("c")
@@ -154,7 +154,7 @@ def test_members_that_time_out_together_go_together() -> None:
     assert partitions(context, "c") == {0, 1, 2, 3}
 
 
-def test_a_restart_gives_everybody_a_whole_session() -> None:
+def test_a_restart_gives_every_member_a_full_session() -> None:
     context = begun()
     context.advance(40_000)
     other = context.restarted()
@@ -166,13 +166,13 @@ def test_a_restart_gives_everybody_a_whole_session() -> None:
     assert other.beat("a", 3).error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_the_log_says_it_all() -> None:
+def test_replaying_the_log_restores_the_state() -> None:
     context = begun({"topic": 3, "more": 1}, "a", "b")
     context.beat("a", -1)
     assert context.restarted().durable() == context.durable()
 
 
-def test_a_full_group_takes_nobody() -> None:
+def test_a_full_group_rejects_new_members() -> None:
     context = ShareContext()
     for i in range(context.config.share_group_max_size):
         assert context.enter(f"m{i}").error_code is ErrorCode.NONE
@@ -180,7 +180,7 @@ def test_a_full_group_takes_nobody() -> None:
     assert context.enter("m0").error_code is ErrorCode.NONE
 
 
-def test_states_go_with_their_topic() -> None:
+def test_states_are_deleted_with_their_topic() -> None:
     context = begun({"topic": 2, "other": 1})
     context.set_topics({"other": 1})
     assert context.states() == ({}, {"other": {0}}, set())
@@ -210,7 +210,7 @@ def forget(context: ShareContext, *topics: str) -> Forgotten:
     return forgotten
 
 
-def test_a_group_is_moved_while_nobody_is_in_it() -> None:
+def test_offsets_can_be_altered_only_for_an_empty_group() -> None:
     context = begun()
     assert alter(context, topic=3).response.error_code is ErrorCode.NON_EMPTY_GROUP
     context.beat("a", -1)
@@ -222,14 +222,14 @@ def test_a_group_is_moved_while_nobody_is_in_it() -> None:
     assert context.states()[0] == {"topic": {0}}
 
 
-def test_moving_makes_a_group() -> None:
+def test_altering_offsets_creates_the_group() -> None:
     context = ShareContext()
     alter(context, topic=3)
     assert context.machine.share_states.describe(GROUP).group_state == "Empty"
     assert context.restarted().machine.share_states.describe(GROUP).group_state == "Empty"
 
 
-def test_states_are_forgotten_in_two_steps() -> None:
+def test_states_are_deleted_in_two_steps() -> None:
     context = begun({"topic": 2, "other": 1})
     assert forget(context, "topic").error is ErrorCode.NON_EMPTY_GROUP
     context.beat("a", -1)
@@ -246,7 +246,7 @@ def test_states_are_forgotten_in_two_steps() -> None:
     assert not forget(context, "topic").topics
 
 
-def test_who_comes_back_to_forgotten_states_begins_them_anew() -> None:
+def test_deleted_states_are_reinitialized_when_a_member_returns() -> None:
     context = begun({"topic": 1})
     context.beat("a", -1)
     forget(context, "topic")
@@ -273,7 +273,7 @@ def test_deleting_a_group_leaves_nothing() -> None:
     assert context.restarted().machine.table.shares.get(GROUP) is None
 
 
-def test_the_names_of_groups_are_one_space() -> None:
+def test_all_group_types_share_one_namespace() -> None:
     context = begun()
     assert [group.group_type for group in context.machine.directory.list((), ())] == ["share"]
     assert context.machine.directory.list(("stable",), ("share",))

@@ -38,7 +38,9 @@ def members(draw: st.DrawFn) -> dict[str, MemberSpec]:
 
 
 @given(members(), st.integers(0, 5), st.integers(1, 5))
-def test_each_partition_goes_to_somebody_and_evenly(specs: dict[str, MemberSpec], ts: int, us: int) -> None:
+def test_every_partition_is_assigned_and_the_assignment_is_balanced(
+    specs: dict[str, MemberSpec], ts: int, us: int
+) -> None:
     assignable = {IDS["t"]: range(ts), IDS["u"]: range(us)}
     found = assign_simple(specs, assignable)
     assert found.keys() == specs.keys()

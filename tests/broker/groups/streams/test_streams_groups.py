@@ -62,7 +62,7 @@ def owned(tasks: Tasks) -> tuple[StreamsGroupHeartbeatRequestTaskIds, ...]:
     return tuple(StreamsGroupHeartbeatRequestTaskIds(subtopology_id=s, partitions=p) for s, p in tasks.items())
 
 
-def test_missing_topics_are_asked_for_and_then_there_are_tasks() -> None:
+def test_missing_topics_are_requested_before_tasks_are_assigned() -> None:
     lab = lab_with({"in": 2})
     first = lab.beat("m", 0)
     assert (first.member_epoch, active(first)) == (1, {})
@@ -76,7 +76,7 @@ def test_missing_topics_are_asked_for_and_then_there_are_tasks() -> None:
     assert lab.machine.streams_heartbeats.describe("a").group_state == "Stable"
 
 
-def test_a_task_moves_when_its_member_has_let_go() -> None:
+def test_a_task_moves_after_its_member_revoked_it() -> None:
     lab = lab_with(ALL_TOPICS, standby_replicas=1)
     one = lab.beat("one", 0)
     assert active(one) == {"0": (0, 1), "1": (0, 1)}
@@ -94,7 +94,7 @@ def test_a_task_moves_when_its_member_has_let_go() -> None:
     assert standby == {"1": (0, 1)}
 
 
-def test_a_silent_member_loses_its_place_and_commits_no_more() -> None:
+def test_a_silent_member_is_removed_and_cannot_commit() -> None:
     lab = lab_with(ALL_TOPICS)
     lab.beat("one", 0)
     lab.beat("two", 0)
@@ -109,7 +109,7 @@ def test_a_silent_member_loses_its_place_and_commits_no_more() -> None:
         assert lab.machine.offsets._check_commit(request, (), Caller(0, 9, "", "", "")) is error
 
 
-def test_a_group_outlives_its_coordinator() -> None:
+def test_a_group_survives_a_coordinator_change() -> None:
     lab = lab_with(ALL_TOPICS)
     epoch = lab.beat("m", 0).member_epoch
     after = lab.restarted()
@@ -119,7 +119,7 @@ def test_a_group_outlives_its_coordinator() -> None:
     assert (answer.error_code, answer.member_epoch, active(answer)) == (ErrorCode.NONE, epoch, None)
 
 
-def test_one_member_ends_the_whole_application() -> None:
+def test_one_member_can_shut_down_the_whole_application() -> None:
     lab = lab_with(ALL_TOPICS)
     lab.beat("one", 0)
     lab.beat("two", 0)
@@ -127,7 +127,7 @@ def test_one_member_ends_the_whole_application() -> None:
     assert [status.status_code for status in lab.beat("two", 2).status or ()] == [Status.SHUTDOWN_APPLICATION]
 
 
-def test_topics_that_do_not_fit_are_named() -> None:
+def test_mismatched_topics_are_reported() -> None:
     lab = lab_with({})
     (status,) = lab.beat("m", 0).status or ()
     assert (status.status_code, status.status_detail) == (Status.MISSING_SOURCE_TOPICS, "Source topics in are missing.")
@@ -136,7 +136,7 @@ def test_topics_that_do_not_fit_are_named() -> None:
     assert status.status_code == Status.INCORRECTLY_PARTITIONED_TOPICS
 
 
-def test_a_member_that_does_not_let_go_is_put_out_after_its_rebalance_timeout() -> None:
+def test_a_member_that_does_not_revoke_is_removed_after_its_rebalance_timeout() -> None:
     lab = lab_with(ALL_TOPICS)
     lab.beat("one", 0)
     lab.beat("two", 0)

@@ -83,9 +83,7 @@ def reply(sock: socket.socket) -> bytes | None:
 @pytest.mark.parametrize(
     ("codec", "expands_to_bytes"), [("gzip", 60 * MIB), ("snappy", 16 * MIB), ("lz4", 60 * MIB), ("zstd", 60 * MIB)]
 )
-def test_payloads_that_expand_without_end_delay_nobody(
-    victim: BrokerProcess, codec: str, expands_to_bytes: int
-) -> None:
+def test_decompression_bombs_delay_no_other_client(victim: BrokerProcess, codec: str, expands_to_bytes: int) -> None:
     """A zstd payload of two kilobytes can take a worker as long as one of two megabytes."""
     bomb = build_batch([(None, bytes(expands_to_bytes), NOW_MS, ())], compression=codec)
     assert len(bomb) < 1_000_000
@@ -100,7 +98,7 @@ def test_payloads_that_expand_without_end_delay_nobody(
     assert innocent.grown_bytes < 256 * MIB
 
 
-def test_a_batch_of_bad_records_is_not_answered_with_megabytes(victim: BrokerProcess) -> None:
+def test_a_batch_of_invalid_records_gets_a_bounded_response(victim: BrokerProcess) -> None:
     records = [(None, None, NOW_MS, ())] * 300_000
     batch = build_batch(records, compression="zstd")
     assert len(batch) < 700_000
@@ -143,7 +141,7 @@ TOO_LONG = {
 
 
 @pytest.mark.parametrize("name", TOO_LONG)
-def test_requests_for_a_million_things_end_the_connection(victim: BrokerProcess, name: str) -> None:
+def test_requests_with_a_million_items_close_the_connection(victim: BrokerProcess, name: str) -> None:
     body = TOO_LONG[name][4:]
     with Innocent(victim) as innocent, connect(victim) as sock:
         sock.sendall(struct.pack(">i", len(body)) + body)
@@ -198,7 +196,7 @@ LONG: dict[str, Callable[[], bytes]] = {
 
 
 @pytest.mark.parametrize("name", LONG)
-def test_requests_for_very_many_things_are_answered_beside_others(victim: BrokerProcess, name: str) -> None:
+def test_requests_with_very_many_items_do_not_block_other_clients(victim: BrokerProcess, name: str) -> None:
     frame = LONG[name]()
     with Innocent(victim) as innocent, connect(victim) as sock:
         for _ in range(3):
@@ -209,7 +207,7 @@ def test_requests_for_very_many_things_are_answered_beside_others(victim: Broker
 
 
 @pytest.mark.parametrize("count", [1, 50], ids=["one client", "fifty clients"])
-def test_clients_that_do_not_wait_for_their_answers(victim: BrokerProcess, count: int) -> None:
+def test_clients_that_do_not_wait_for_responses(victim: BrokerProcess, count: int) -> None:
     """Endless pipelined requests must not starve other clients."""
     total = 8_000
     frames = framed(ApiKey.METADATA, 9, MetadataRequest(topics=None)) * (total // count)
@@ -229,7 +227,7 @@ def test_clients_that_do_not_wait_for_their_answers(victim: BrokerProcess, count
     assert innocent.grown_bytes < 64 * MIB
 
 
-def test_a_client_that_left_is_noticed_behind_all_that_it_sent_before(victim: BrokerProcess) -> None:
+def test_a_disconnect_is_detected_despite_queued_requests(victim: BrokerProcess) -> None:
     """A connection with a backlog after a parked fetch is not read, but its close must still be detected."""
     wanted = FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1 << 20)
     fetch = FetchRequest(
@@ -269,7 +267,7 @@ def test_thousands_of_clients_that_park_a_fetch_and_leave(victim: BrokerProcess)
     assert innocent.grown_bytes < 48 * MIB
 
 
-def test_connections_that_come_and_go(victim: BrokerProcess) -> None:
+def test_connection_churn(victim: BrokerProcess) -> None:
     before = open_descriptors(victim)
     with Innocent(victim) as innocent:
         for n in range(3000):
@@ -283,7 +281,7 @@ def test_connections_that_come_and_go(victim: BrokerProcess) -> None:
     assert innocent.grown_bytes < 32 * MIB
 
 
-def test_readers_that_never_read_are_closed_in_the_end(victim: BrokerProcess) -> None:
+def test_clients_that_never_read_are_eventually_disconnected(victim: BrokerProcess) -> None:
     value = random.Random(1).randbytes(500_000)
     with Wire(victim.port) as wire:
         wire.create("large")

@@ -77,13 +77,13 @@ def fetch_frame(*, max_wait_ms: int, min_bytes: int) -> bytes:
 
 
 @pytest.mark.parametrize("size", [-(2**31), -1, 0, 1, 7, 100 * 1024 * 1024 + 1, 2**31 - 1])
-def test_frames_of_impossible_sizes_end_the_connection(victim: BrokerProcess, size: int) -> None:
+def test_invalid_frame_sizes_close_the_connection(victim: BrokerProcess, size: int) -> None:
     with connect(victim) as sock:
         sock.sendall(struct.pack(">i", size) + bytes(64))
         assert is_closed(sock)
 
 
-def test_memory_is_taken_as_bytes_arrive_not_as_a_length_announces(victim: BrokerProcess) -> None:
+def test_memory_is_allocated_as_bytes_arrive_not_by_declared_length(victim: BrokerProcess) -> None:
     with contextlib.ExitStack() as stack:
         for _ in range(100):
             sock = stack.enter_context(connect(victim))
@@ -92,7 +92,7 @@ def test_memory_is_taken_as_bytes_arrive_not_as_a_length_announces(victim: Broke
         assert rss_bytes(victim) < 200 << 20
 
 
-def test_a_client_that_sends_byte_by_byte_is_answered(victim: BrokerProcess) -> None:
+def test_a_client_that_sends_byte_by_byte_gets_a_response(victim: BrokerProcess) -> None:
     frame = encode_request_frame(ApiKey.METADATA, 9, MetadataRequest(topics=()), correlation_id=1, client_id="slow")
     with Wire(victim.port) as wire:
         for byte in struct.pack(">i", len(frame)) + frame:
@@ -101,7 +101,7 @@ def test_a_client_that_sends_byte_by_byte_is_answered(victim: BrokerProcess) -> 
 
 
 @pytest.mark.parametrize(("max_wait_ms", "min_bytes"), [(0, 1), (600_000, 1 << 30)], ids=["answered", "parked"])
-def test_requests_without_end_whose_replies_nobody_reads(
+def test_endless_requests_whose_responses_are_never_read(
     victim: BrokerProcess, max_wait_ms: int, min_bytes: int
 ) -> None:
     with connect(victim) as sock:
@@ -110,7 +110,7 @@ def test_requests_without_end_whose_replies_nobody_reads(
             sock.sendall(fetch_frame(max_wait_ms=max_wait_ms, min_bytes=min_bytes) * 20_000)
 
 
-def test_a_client_that_leaves_while_its_fetch_waits_is_noticed_at_once(victim: BrokerProcess) -> None:
+def test_a_disconnect_during_a_waiting_fetch_is_detected_immediately(victim: BrokerProcess) -> None:
     descriptors = Path(f"/proc/{victim.pid}/fd")
     before = len(list(descriptors.iterdir()))
     for _ in range(50):
@@ -120,7 +120,7 @@ def test_a_client_that_leaves_while_its_fetch_waits_is_noticed_at_once(victim: B
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_random_bytes_are_refused_or_answered(victim: BrokerProcess, seed: int) -> None:
+def test_random_bytes_are_rejected_or_get_a_response(victim: BrokerProcess, seed: int) -> None:
     chance = random.Random(seed)
     for _ in range(100):
         body = chance.randbytes(chance.choice((1, 8, 50, 400, 5000)))
@@ -128,7 +128,7 @@ def test_random_bytes_are_refused_or_answered(victim: BrokerProcess, seed: int) 
             sock.sendall(body if chance.random() < 0.3 else struct.pack(">i", len(body)) + body)
 
 
-def test_every_api_with_bodies_that_claim_too_much(victim: BrokerProcess) -> None:
+def test_every_api_with_oversized_length_fields(victim: BrokerProcess) -> None:
     bodies = (b"", b"\x7f\xff\xff\xff" * 10, b"\xff" * 40, b"\0\0\0" + b"\xff\xff\xff\xff\x07" * 8, bytes(80))
     for key in [*range(95), 999, -1, 32767]:
         for version in (0, 1, 4, 9, 13, -1, 32767):
@@ -139,7 +139,7 @@ def test_every_api_with_bodies_that_claim_too_much(victim: BrokerProcess) -> Non
     assert "Traceback" not in victim.output_path.read_text()
 
 
-def test_a_busy_connection_beside_hundreds_of_idle_ones(victim: BrokerProcess) -> None:
+def test_a_busy_connection_among_hundreds_of_idle_ones(victim: BrokerProcess) -> None:
     with contextlib.ExitStack() as stack, Wire(victim.port) as busy:
         for _ in range(400):  # the usual limit of descriptors of one process is 1024, and this one has others
             stack.enter_context(connect(victim))
@@ -149,7 +149,7 @@ def test_a_busy_connection_beside_hundreds_of_idle_ones(victim: BrokerProcess) -
         assert time.monotonic() - started_s < 5
 
 
-def test_bytes_behind_an_unfinished_frame_do_not_answer_anything(victim: BrokerProcess) -> None:
+def test_bytes_after_an_incomplete_frame_get_no_response(victim: BrokerProcess) -> None:
     with Wire(victim.port) as wire:
         wire.send_bytes(struct.pack(">i", 50) + bytes(10))
         wire.socket.shutdown(socket.SHUT_WR)
@@ -157,7 +157,7 @@ def test_bytes_behind_an_unfinished_frame_do_not_answer_anything(victim: BrokerP
             wire.receive_frame()
 
 
-def test_whoever_ends_only_its_own_side_gets_its_answers(victim: BrokerProcess) -> None:
+def test_a_half_closed_client_gets_its_responses(victim: BrokerProcess) -> None:
     """As in Apache Kafka, except that a parked fetch completes early: such a client has usually exited."""
     offset = OffsetCommitRequestPartition(partition_index=0, committed_offset=1)
     topics = (OffsetCommitRequestTopic(name="topic", partitions=(offset,)),)

@@ -25,7 +25,7 @@ NAMED = ApiVersionsRequest(client_software_name="wire", client_software_version=
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_api_versions_names_itself_in_every_version(wire: Wire, version: int) -> None:
+def test_api_versions_lists_itself_in_every_version(wire: Wire, version: int) -> None:
     response = wire.ask(ApiKey.API_VERSIONS, version, NAMED)
     ranges = {v.api_key: (v.min_version, v.max_version) for v in response.api_keys}
     assert response.error_code is ErrorCode.NONE
@@ -34,7 +34,7 @@ def test_api_versions_names_itself_in_every_version(wire: Wire, version: int) ->
 
 
 @pytest.mark.parametrize("version", [6, 9, 32767])
-def test_an_unsupported_api_versions_is_answered_in_version_0(wire: Wire, version: int) -> None:
+def test_an_unsupported_api_versions_request_gets_a_version_0_response(wire: Wire, version: int) -> None:
     wire.send_frame(struct.pack(">hhih", ApiKey.API_VERSIONS, version, 77, -1) + b"\0anything")
     assert wire.receive_frame() == struct.pack(">ihihhh", 77, ErrorCode.UNSUPPORTED_VERSION, 1, 18, 0, 5)
     assert wire.ask(ApiKey.API_VERSIONS, 0, ApiVersionsRequest()).error_code is ErrorCode.NONE
@@ -56,7 +56,7 @@ def test_a_bad_software_name_is_an_invalid_request(wire: Wire, name: str) -> Non
         pytest.param(b"\0\3", id="no header"),
     ],
 )
-def test_what_cannot_be_answered_closes_the_connection(broker: EmbeddedBroker, wire: Wire, frame: bytes) -> None:
+def test_an_unserviceable_request_closes_the_connection(broker: EmbeddedBroker, wire: Wire, frame: bytes) -> None:
     wire.send_frame(frame)
     with pytest.raises(ClosedByBroker):
         wire.receive_frame()
@@ -65,20 +65,20 @@ def test_what_cannot_be_answered_closes_the_connection(broker: EmbeddedBroker, w
 
 
 @pytest.mark.parametrize("size", [-1, 2**31 - 1])
-def test_an_impossible_frame_size_closes_the_connection(wire: Wire, size: int) -> None:
+def test_an_invalid_frame_size_closes_the_connection(wire: Wire, size: int) -> None:
     wire.send_bytes(struct.pack(">i", size))
     with pytest.raises(ClosedByBroker):
         wire.receive_frame()
 
 
-def test_pipelined_requests_are_answered_in_order(wire: Wire) -> None:
+def test_pipelined_requests_get_responses_in_order(wire: Wire) -> None:
     for correlation_id in range(50):
         request = MetadataRequest(topics=None)
         wire.send_frame(encode_request_frame(ApiKey.METADATA, 9, request, correlation_id=correlation_id))
     assert [struct.unpack_from(">i", wire.receive_frame())[0] for _ in range(50)] == list(range(50))
 
 
-def test_clients_are_told_the_address_they_connected_to(broker: EmbeddedBroker, wire: Wire) -> None:
+def test_metadata_returns_the_address_that_the_client_connected_to(broker: EmbeddedBroker, wire: Wire) -> None:
     metadata = wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=()))
     assert [(b.node_id, b.host, b.port) for b in metadata.brokers] == [(1, "127.0.0.1", broker.port)]
     cluster = wire.ask(ApiKey.DESCRIBE_CLUSTER, 2, DescribeClusterRequest())
@@ -86,21 +86,21 @@ def test_clients_are_told_the_address_they_connected_to(broker: EmbeddedBroker, 
     assert cluster.cluster_id == metadata.cluster_id == broker.ready.cluster_id
 
 
-def test_clients_are_told_the_advertised_address(data_dir: Path) -> None:
+def test_metadata_returns_the_advertised_address(data_dir: Path) -> None:
     settings = {"advertised.listeners": "PLAINTEXT://broker.example:4242"}
     with EmbeddedBroker(data_dir, settings=settings) as broker, Wire(broker.port) as wire:
         metadata = wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=()))
         assert [(b.host, b.port) for b in metadata.brokers] == [("broker.example", 4242)]
 
 
-def test_an_advertised_address_may_leave_out_what_clients_know(data_dir: Path) -> None:
+def test_an_advertised_address_may_omit_parts_that_clients_know(data_dir: Path) -> None:
     settings = {"advertised.listeners": "PLAINTEXT://:0"}
     with EmbeddedBroker(data_dir, settings=settings) as broker, Wire(broker.port) as wire:
         metadata = wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=()))
         assert [(b.host, b.port) for b in metadata.brokers] == [("127.0.0.1", broker.port)]
 
 
-def test_a_topic_that_nobody_made_is_unknown(wire: Wire) -> None:
+def test_a_topic_that_was_never_created_is_unknown(wire: Wire) -> None:
     request = MetadataRequest(topics=(MetadataRequestTopic(name="nobody"),), allow_auto_topic_creation=False)
     (topic,) = wire.ask(ApiKey.METADATA, 12, request).topics
     assert (topic.error_code, topic.name) == (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "nobody")
@@ -116,7 +116,7 @@ def test_a_directory_keeps_its_identity(data_dir: Path) -> None:
     assert isinstance(failure.value.__cause__, InvalidDataDirectory)
 
 
-def test_clients_are_told_the_rack(data_dir: Path) -> None:
+def test_metadata_returns_the_rack(data_dir: Path) -> None:
     with EmbeddedBroker(data_dir, settings={"broker.rack": "r1"}) as broker, Wire(broker.port) as wire:
         assert [b.rack for b in wire.ask(ApiKey.METADATA, 12, MetadataRequest()).brokers] == ["r1"]
         assert [b.rack for b in wire.ask(ApiKey.DESCRIBE_CLUSTER, 1, DescribeClusterRequest()).brokers] == ["r1"]
@@ -131,7 +131,7 @@ def test_idle_connections_are_closed(data_dir: Path) -> None:
             wire.receive_frame()
 
 
-def test_an_address_with_too_many_connections_is_refused(data_dir: Path) -> None:
+def test_an_address_with_too_many_connections_is_rejected(data_dir: Path) -> None:
     with EmbeddedBroker(data_dir, settings={"max.connections.per.ip": "1"}) as broker:
         with Wire(broker.port) as first:
             first.ask(ApiKey.API_VERSIONS, 3, NAMED)
@@ -139,7 +139,7 @@ def test_an_address_with_too_many_connections_is_refused(data_dir: Path) -> None
                 second.receive_frame()
 
 
-def test_accepting_stops_at_the_limit_and_goes_on_below_it(data_dir: Path) -> None:
+def test_accepting_stops_at_the_limit_and_resumes_below_it(data_dir: Path) -> None:
     with EmbeddedBroker(data_dir, settings={"max.connections": "1"}) as broker:
         first, second = Wire(broker.port), Wire(broker.port)
         first.ask(ApiKey.API_VERSIONS, 3, NAMED)
@@ -158,7 +158,7 @@ def page(port: int, path: str) -> tuple[int, str]:
             return error.code, error.read().decode()
 
 
-def test_pages_tell_health_and_metrics(data_dir: Path) -> None:
+def test_http_endpoints_report_health_and_metrics(data_dir: Path) -> None:
     with EmbeddedBroker(data_dir, settings={"ottla.http.listeners": "HTTP://127.0.0.1:0"}) as broker:
         assert broker.ready.http is not None
         port = broker.ready.http.port
@@ -180,7 +180,7 @@ def test_pages_tell_health_and_metrics(data_dir: Path) -> None:
         assert 'ottla_requests_total{api="API_VERSIONS"} 1\n' in page(port, "/metrics")[1]
 
 
-def test_metrics_name_a_data_directory_that_was_left_out(tmp_path: Path) -> None:
+def test_metrics_report_an_offline_data_directory(tmp_path: Path) -> None:
     disk = tmp_path / "disk"
     disk.mkdir()
     paths = {tmp_path / "data": 0, disk / "data": 1}

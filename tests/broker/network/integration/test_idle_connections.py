@@ -165,7 +165,7 @@ def wait_until_closed(broker: BrokerProcess, wanted: int) -> None:
 
 
 @pytest.mark.slow
-def test_idle_connections_cost_little_harm_nobody_and_are_closed(tmp_path: Path, count: int) -> None:
+def test_idle_connections_are_cheap_harmless_and_eventually_closed(tmp_path: Path, count: int) -> None:
     settings = {"connections.max.idle.ms": str(IDLE_MS)}
     with BrokerProcess(tmp_path / "data", settings=settings) as broker, contextlib.ExitStack() as stack:
         with Innocent(broker, topic="busy") as innocent:

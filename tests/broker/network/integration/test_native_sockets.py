@@ -119,7 +119,7 @@ def in_thread(work: object, *args: object) -> tuple[list[bytes], threading.Event
     return results, done
 
 
-def test_a_large_answer_leaves_in_pieces_through_a_small_buffer(lab: NativeLab) -> None:
+def test_a_large_response_is_sent_in_pieces_through_a_small_buffer(lab: NativeLab) -> None:
     fill(lab, 40, 500_000)
     with socket.socket(fileno=os.dup(lab.server_fileno)) as server:
         server.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
@@ -131,7 +131,7 @@ def test_a_large_answer_leaves_in_pieces_through_a_small_buffer(lab: NativeLab) 
     assert [b.base_offset for b in decode_batches(partition.records or b"")] == list(range(40))
 
 
-def test_many_partitions_in_one_answer_keep_their_bytes_apart(tmp_path: Path) -> None:
+def test_partitions_in_one_response_keep_their_bytes_separate(tmp_path: Path) -> None:
     topics = {f"t{n}": 3 for n in range(40)}
     with NativeLab(tmp_path / "data", topics) as lab:
         for n, partition in enumerate(lab.partitions.values()):
@@ -176,7 +176,7 @@ def test_a_large_request_is_received_in_any_pieces(lab: NativeLab) -> None:
     assert lab.partitions["t", 0].offsets().high_watermark == 1
 
 
-def test_connections_that_rest_keep_no_receive_buffer(lab: NativeLab) -> None:
+def test_idle_connections_keep_no_receive_buffer(lab: NativeLab) -> None:
     count, size = 200, 100_000
     before_bytes = resident_bytes()
     with ExitStack() as stack:
@@ -193,7 +193,7 @@ def test_connections_that_rest_keep_no_receive_buffer(lab: NativeLab) -> None:
         assert resident_bytes() - before_bytes < count * size / 2
 
 
-def test_a_client_that_takes_no_answers_is_read_no_further(lab: NativeLab) -> None:
+def test_reading_pauses_for_a_client_that_reads_no_responses(lab: NativeLab) -> None:
     fill(lab, 4, 500_000)
     lab.client.setblocking(False)
     request = fetch(0)
@@ -212,7 +212,7 @@ def test_a_client_that_takes_no_answers_is_read_no_further(lab: NativeLab) -> No
     assert lab.plane.metrics()["fetch"]["requests"] < 10
 
 
-def test_requests_in_flight_without_an_answer_are_bounded(tmp_path: Path) -> None:
+def test_in_flight_requests_are_bounded(tmp_path: Path) -> None:
     with NativeLab(tmp_path / "data", {"t": 1}, **{"ottla.log.dir.tail.max.bytes": "100000"}) as lab:
         requests = b"".join(produce(batch(50_000), correlation_id=n) for n in range(100))
 
@@ -229,7 +229,7 @@ def test_requests_in_flight_without_an_answer_are_bounded(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("parked", [False, True])
-def test_a_client_that_leaves_is_noticed_at_once(lab: NativeLab, parked: bool) -> None:
+def test_a_disconnect_is_detected_immediately(lab: NativeLab, parked: bool) -> None:
     if parked:
         lab.client.sendall(fetch(0, max_wait_ms=60_000))
         assert lab.turn() == []
@@ -241,7 +241,7 @@ def test_a_client_that_leaves_is_noticed_at_once(lab: NativeLab, parked: bool) -
     assert lab.plane.next_deadline_ms() is None
 
 
-def test_a_client_that_leaves_while_others_are_waited_for_is_noticed_at_once(lab: NativeLab) -> None:
+def test_a_disconnect_is_detected_immediately_while_a_request_waits(lab: NativeLab) -> None:
     lab.client.sendall(frame(ApiKey.JOIN_GROUP, 5, JoinGroupRequest(group_id="g")))
     assert len(lab.turn()) == 1
     assert not lab.wait(0.02)
@@ -250,7 +250,7 @@ def test_a_client_that_leaves_while_others_are_waited_for_is_noticed_at_once(lab
     assert lab.poll() == (True, [])
 
 
-def test_a_client_that_ends_its_side_has_the_answer_that_is_owed(lab: NativeLab) -> None:
+def test_a_half_closed_client_gets_its_pending_response(lab: NativeLab) -> None:
     lab.client.sendall(METADATA)
     ((request_id, *_),) = lab.turn()
     lab.client.shutdown(socket.SHUT_WR)
@@ -280,13 +280,13 @@ def test_records_sent_with_acks_0_just_before_the_client_left_are_kept(lab: Nati
         (b"\0\0\0\x0a\0\x00\0\x02\0\0\0\x01\xff\xff", "Produce version 2 is not supported"),
     ],
 )
-def test_nonsense_ends_the_connection_with_a_reason(lab: NativeLab, sent: bytes, reason: str) -> None:
+def test_garbage_closes_the_connection_with_a_reason(lab: NativeLab, sent: bytes, reason: str) -> None:
     lab.client.sendall(sent)
     assert ends(lab)
     assert reason in (lab.close_reason or "")
 
 
-def test_the_answer_to_an_owed_request_goes_on_with_what_stands_behind_it(lab: NativeLab) -> None:
+def test_replying_to_a_forwarded_request_resumes_the_requests_after_it(lab: NativeLab) -> None:
     lab.client.sendall(METADATA + produce(batch(10), correlation_id=8) + METADATA)
     assert lab.wait()
     is_over, ((request_id, api, version, correlation_id, client_id, body),) = lab.poll()
@@ -305,7 +305,7 @@ def test_the_answer_to_an_owed_request_goes_on_with_what_stands_behind_it(lab: N
 
 
 @pytest.mark.alone
-def test_a_busy_client_leaves_others_their_turn(lab: NativeLab) -> None:
+def test_a_busy_client_does_not_starve_others(lab: NativeLab) -> None:
     lab.plane.update_config("t", 0, {"max.message.bytes": str(64 * MIB)})
     ours, theirs = socket.socketpair()
     with ours, theirs:
@@ -327,7 +327,7 @@ def test_a_busy_client_leaves_others_their_turn(lab: NativeLab) -> None:
         assert sorted(waits)[len(waits) // 2] < 0.05
 
 
-def test_a_request_behind_an_acknowledgement_is_told_of_once(lab: NativeLab) -> None:
+def test_a_request_after_a_produce_is_forwarded_once(lab: NativeLab) -> None:
     for number in range(100):
         lab.client.sendall(produce(batch(10), correlation_id=number) + METADATA)
         requests = []
@@ -340,7 +340,7 @@ def test_a_request_behind_an_acknowledgement_is_told_of_once(lab: NativeLab) -> 
         assert receive_frame(lab.client) == b"\0\0\0\x07"
 
 
-def test_a_watched_partition_that_a_writer_moved_is_told_of(lab: NativeLab) -> None:
+def test_an_append_to_a_watched_partition_is_reported(lab: NativeLab) -> None:
     partition = lab.partitions["t", 0]
     partition.watch(is_watched=True)
     for end_offset in range(1, 101):
@@ -363,7 +363,7 @@ def connected(lab: NativeLab, stack: ExitStack, count: int) -> list[tuple[int, s
     return found
 
 
-def test_who_asks_first_is_served_first(lab: NativeLab) -> None:
+def test_requests_are_served_in_arrival_order(lab: NativeLab) -> None:
     with ExitStack() as stack:
         clients = connected(lab, stack, 8)
         for _, client in clients:
@@ -375,7 +375,7 @@ def test_who_asks_first_is_served_first(lab: NativeLab) -> None:
         assert served == [session_id for session_id, _ in clients]
 
 
-def test_clients_that_always_have_more_keep_nobody_waiting(lab: NativeLab) -> None:
+def test_clients_that_send_continuously_starve_no_other(lab: NativeLab) -> None:
     with ExitStack() as stack:
         *busy, (session_id, client) = connected(lab, stack, 13)
         for _, sender in busy:

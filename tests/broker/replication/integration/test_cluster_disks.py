@@ -35,7 +35,7 @@ int fdatasync(int descriptor) {
 
 
 @pytest.mark.slow
-def test_a_leader_that_forgot_a_segment_fetches_it_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_leader_that_lost_a_segment_fetches_it_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     preload(FORGETFUL_DISK, tmp_path, monkeypatch)
     monkeypatch.setenv("FORGETS", f"node-1/t-0/{0:020}.log")
     values = [bytes([number]) * 100_000 for number in range(11)]

@@ -123,7 +123,7 @@ def test_nothing_acknowledged_is_lost_when_a_follower_a_leader_and_the_controlle
 
 
 @pytest.mark.slow
-def test_brokers_that_are_stopped_one_after_the_other_hand_over_first(cluster: LocalCluster) -> None:
+def test_a_rolling_shutdown_transfers_leadership_first(cluster: LocalCluster) -> None:
     async def main() -> None:
         servers = cluster.bootstrap_servers
         new = NewTopic(name=TOPIC, partitions=PARTITIONS, replication_factor=3)
@@ -165,7 +165,7 @@ def test_metadata_waits_for_the_next_leader_and_shows_librdkafka_the_dead_one(tm
         assert len(response.brokers) == 2 or waited_s >= LISTED_S
 
 
-def test_a_broker_that_is_cut_off_ends_its_connections(tmp_path: Path) -> None:
+def test_an_isolated_broker_closes_its_connections(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, brokers=2, controllers=1) as cluster:
         wait_formed(cluster)
         cluster.nodes[1].send_signal(signal.SIGSTOP)
@@ -173,7 +173,7 @@ def test_a_broker_that_is_cut_off_ends_its_connections(tmp_path: Path) -> None:
             wire.receive_frame()
 
 
-def test_a_new_controller_fences_no_broker_whose_address_for_clients_refuses_it(tmp_path: Path) -> None:
+def test_a_new_controller_fences_no_broker_whose_client_address_refuses_connections(tmp_path: Path) -> None:
     """As in a container that advertises `localhost` and a published port."""
     cluster = LocalCluster(tmp_path, brokers=2, controllers=1, settings=PATIENT)
     one, two = cluster.nodes.values()

@@ -92,7 +92,7 @@ def test_a_consumer_is_sent_to_the_replica_in_its_rack(cluster: LocalCluster) ->
     wait_values(cluster.nodes[2], "near", [b"a"])
 
 
-def test_every_listener_answers_the_admin_apis_in_every_version(cluster: LocalCluster) -> None:
+def test_every_listener_serves_the_admin_apis_in_every_version(cluster: LocalCluster) -> None:
     create(cluster.nodes[1], "asked", [1, 2])
     log = describe_quorum.DescribeQuorumRequestTopicData(
         topic_name="__cluster_metadata", partitions=(describe_quorum.DescribeQuorumRequestPartitionData(),)
@@ -139,7 +139,7 @@ def test_every_listener_answers_the_admin_apis_in_every_version(cluster: LocalCl
                     assert port in {broker.port for broker in found.brokers}
 
 
-def test_a_leader_whose_log_fails_hands_over_and_comes_back(cluster: LocalCluster) -> None:
+def test_a_leader_whose_log_fails_transfers_leadership_and_returns(cluster: LocalCluster) -> None:
     one, two, _ = cluster.nodes.values()
     values = [b"a" * 600_000, b"b" * 600_000]
     create(one, "failing", [1, 2], values[:1], segment_bytes="1048576")
@@ -152,7 +152,7 @@ def test_a_leader_whose_log_fails_hands_over_and_comes_back(cluster: LocalCluste
     wait_until(lambda: partition(one, "failing").leader_id == 1)
 
 
-def test_every_broker_shows_a_lone_replica_on_a_lost_disk_as_offline(tmp_path: Path) -> None:
+def test_every_broker_shows_a_sole_replica_on_a_lost_disk_as_offline(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, brokers=2, controllers=1, settings=PATIENT) as pair:
         wait_formed(pair)
         one, two = pair.nodes.values()

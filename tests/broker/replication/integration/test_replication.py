@@ -157,12 +157,12 @@ def brokers(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[dict[int
 
 
 @pytest.mark.parametrize("brokers", ["quiet"], indirect=True)
-def test_the_fetch_of_the_last_follower_answers_the_producer(brokers: dict[int, Broker]) -> None:
+def test_the_fetch_of_the_last_follower_completes_the_produce_request(brokers: dict[int, Broker]) -> None:
     for _ in range(20):
         assert brokers[1].produce(b"x").error_code is ErrorCode.NONE
 
 
-def test_what_is_acknowledged_outlives_its_leader(brokers: dict[int, Broker]) -> None:
+def test_acknowledged_records_survive_their_leader(brokers: dict[int, Broker]) -> None:
     values = [b"%d" % number for number in range(50)]
     for value in values:
         assert brokers[1].produce(value).error_code is ErrorCode.NONE
@@ -177,7 +177,7 @@ def test_what_is_acknowledged_outlives_its_leader(brokers: dict[int, Broker]) ->
     assert brokers[2].read() == [*values, b"after"]
 
 
-def test_a_deposed_leader_drops_what_nobody_else_has_and_joins_again(brokers: dict[int, Broker]) -> None:
+def test_a_deposed_leader_truncates_unreplicated_records_and_rejoins(brokers: dict[int, Broker]) -> None:
     assert brokers[1].produce(b"kept").error_code is ErrorCode.NONE
     # The others follow a new leader, and the old leader does not know.
     brokers[2].lead(1, [2, 3], partition_epoch=1)
@@ -217,7 +217,7 @@ def test_a_follower_learns_the_high_watermark_that_came_with_a_truncation(broker
     assert brokers[1].read() == [b"committed by the next leader"]
 
 
-def test_a_fetch_with_a_stale_broker_epoch_is_refused_and_commits_nothing(brokers: dict[int, Broker]) -> None:
+def test_a_fetch_with_a_stale_broker_epoch_is_rejected_and_commits_nothing(brokers: dict[int, Broker]) -> None:
     brokers[3].close()
     brokers[1].produce(b"x", acks=1)
     wait_until(lambda: brokers[1].plane.replicas(TOPIC, 0)[0][1] == 1)
@@ -237,7 +237,7 @@ def test_a_silent_follower_leaves_the_isr_once_its_last_response_can_have_arrive
 
 
 @pytest.mark.parametrize("brokers", ["impatient"], indirect=True)
-def test_who_falls_behind_leaves_the_isr_until_too_few_are_left(brokers: dict[int, Broker]) -> None:
+def test_lagging_followers_leave_the_isr_until_too_few_remain(brokers: dict[int, Broker]) -> None:
     assert brokers[1].produce(b"a").error_code is ErrorCode.NONE
     brokers[2].close()
     # A caught-up follower stays in sync, even if dead, until the next record is appended.

@@ -118,7 +118,7 @@ def token(**claims: Any) -> bytes:
     return f"n,,\x01auth=Bearer {text}\x01\x01".encode()
 
 
-def test_plain_lets_in_who_knows_the_password(broker: EmbeddedBroker) -> None:
+def test_plain_accepts_the_correct_password(broker: EmbeddedBroker) -> None:
     with connect(broker) as connection:
         versions = connection.call(
             ApiKey.API_VERSIONS, 3, ApiVersionsRequest(client_software_name="t", client_software_version="1")
@@ -130,7 +130,7 @@ def test_plain_lets_in_who_knows_the_password(broker: EmbeddedBroker) -> None:
 
 
 @pytest.mark.parametrize("wrong", [b"\0alice\0wrong", b"\0nobody\0secret", b"", b"\0alice"])
-def test_whoever_does_not_know_it_is_told_only_that(broker: EmbeddedBroker, wrong: bytes) -> None:
+def test_a_wrong_password_gets_only_a_generic_error(broker: EmbeddedBroker, wrong: bytes) -> None:
     with connect(broker) as connection:
         shake_hands(connection, "PLAIN")
         answer = send(connection, wrong)
@@ -141,7 +141,7 @@ def test_whoever_does_not_know_it_is_told_only_that(broker: EmbeddedBroker, wron
 
 
 @pytest.mark.parametrize("mechanism", MECHANISMS)
-def test_scram_lets_in_users_of_the_metadata(broker: EmbeddedBroker, mechanism: str) -> None:
+def test_scram_accepts_users_from_the_metadata(broker: EmbeddedBroker, mechanism: str) -> None:
     with connect(broker) as connection:
         assert by_scram(connection, mechanism, "carol", "wörd").error_code is ErrorCode.NONE
         assert is_served(connection)
@@ -151,7 +151,7 @@ def test_scram_lets_in_users_of_the_metadata(broker: EmbeddedBroker, mechanism: 
             assert answer.error_code is ErrorCode.SASL_AUTHENTICATION_FAILED
 
 
-def test_a_token_of_the_provider_lets_in_until_it_expires(broker: EmbeddedBroker) -> None:
+def test_a_provider_token_is_accepted_until_it_expires(broker: EmbeddedBroker) -> None:
     with connect(broker) as connection:
         shake_hands(connection, "OAUTHBEARER")
         answer = send(connection, token())
@@ -161,7 +161,7 @@ def test_a_token_of_the_provider_lets_in_until_it_expires(broker: EmbeddedBroker
 
 
 @pytest.mark.parametrize("claims", [{"iss": "https://other"}, {"aud": "other"}, {"exp": 1}, {"sub": ""}])
-def test_other_tokens_are_refused(
+def test_other_tokens_are_rejected(
     broker: EmbeddedBroker, claims: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     with connect(broker) as connection:
@@ -172,20 +172,20 @@ def test_other_tokens_are_refused(
         assert caplog.messages.count("authentication_failed") == 1
 
 
-def test_a_token_that_never_expires_gets_a_lifetime_that_clients_can_count(broker: EmbeddedBroker) -> None:
+def test_a_token_without_expiry_gets_a_lifetime_that_clients_can_represent(broker: EmbeddedBroker) -> None:
     with connect(broker) as connection:
         shake_hands(connection, "OAUTHBEARER")
         assert 0 < send(connection, token(exp=2**63 - 1)).session_lifetime_ms * 1_000_000 < 2**63
 
 
-def test_a_token_that_nobody_signed_is_refused(broker: EmbeddedBroker) -> None:
+def test_an_unsigned_token_is_rejected(broker: EmbeddedBroker) -> None:
     unsigned = b"eyJhbGciOiJub25lIn0.eyJzdWIiOiJkYXZlIiwiZXhwIjo5OTk5OTk5OTk5fQ."
     with connect(broker) as connection:
         shake_hands(connection, "OAUTHBEARER")
         assert send(connection, b"n,,\x01auth=Bearer " + unsigned + b"\x01\x01").auth_bytes != b""
 
 
-def test_before_it_nobody_is_served_anything_else(broker: EmbeddedBroker) -> None:
+def test_no_other_request_is_served_before_authentication(broker: EmbeddedBroker) -> None:
     for api in (ApiKey.METADATA, ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.SASL_AUTHENTICATE):
         with connect(broker) as connection:
             connection.send_body(api, 5 if api is not ApiKey.SASL_AUTHENTICATE else 0, bytes(40))
@@ -197,7 +197,7 @@ def test_before_it_nobody_is_served_anything_else(broker: EmbeddedBroker) -> Non
             is_served(connection)
 
 
-def test_a_mechanism_that_is_off_is_refused_with_those_that_are_on(broker: EmbeddedBroker) -> None:
+def test_a_disabled_mechanism_is_rejected_with_the_enabled_ones(broker: EmbeddedBroker) -> None:
     with connect(broker) as connection:
         answer = shake_hands(connection, "GSSAPI")
         assert answer.error_code is ErrorCode.UNSUPPORTED_SASL_MECHANISM
@@ -219,7 +219,7 @@ def test_old_clients_send_tokens_without_headers(broker: EmbeddedBroker) -> None
             connection.receive_frame()
 
 
-def test_a_session_ends_unless_its_client_proves_again_who_it_is(broker: EmbeddedBroker) -> None:
+def test_a_session_ends_unless_its_client_reauthenticates(broker: EmbeddedBroker) -> None:
     with connect(broker, "SHORT") as faithful, connect(broker, "SHORT") as forgetful, connect(broker, "SHORT") as other:
         for connection in (faithful, forgetful, other):
             shake_hands(connection, "PLAIN")
@@ -233,7 +233,7 @@ def test_a_session_ends_unless_its_client_proves_again_who_it_is(broker: Embedde
         assert is_served(faithful)
 
 
-def test_a_delegation_token_lets_in_as_its_owner(broker: EmbeddedBroker) -> None:
+def test_a_delegation_token_authenticates_as_its_owner(broker: EmbeddedBroker) -> None:
     with connect(broker) as connection:
         shake_hands(connection, "PLAIN")
         send(connection, b"\0alice\0secret")
@@ -260,7 +260,7 @@ def test_a_renewer_finds_its_tokens_by_its_own_name_as_in_kafka(broker: Embedded
         assert [t.token_id for t in renewer.call(ApiKey.DESCRIBE_DELEGATION_TOKEN, 3, wanted).tokens] == [made.token_id]
 
 
-def test_a_secure_broker_speaks_tls_to_its_administrator_alone(tmp_path: Path) -> None:
+def test_a_secure_broker_uses_tls_and_admits_only_its_administrator(tmp_path: Path) -> None:
     settings, file = secure({"log.dirs": str(tmp_path / "data"), "listeners": "PLAINTEXT://127.0.0.1:0"})
     assert file.stat().st_mode & 0o777 == 0o600
     again, _ = secure({"log.dirs": str(tmp_path / "data"), "listeners": "PLAINTEXT://127.0.0.1:0"})
@@ -279,7 +279,7 @@ def test_a_secure_broker_speaks_tls_to_its_administrator_alone(tmp_path: Path) -
             shake_hands(connection, "PLAIN")  # without TLS
 
 
-def test_nonsense_before_authentication_ends_one_connection_and_nothing_else(broker: EmbeddedBroker) -> None:
+def test_garbage_before_authentication_closes_only_that_connection(broker: EmbeddedBroker) -> None:
     chance = random.Random(30)
     address = ("127.0.0.1", broker.ready.listeners["LOGIN"].port)
     for _ in range(300):
@@ -296,7 +296,7 @@ def test_nonsense_before_authentication_ends_one_connection_and_nothing_else(bro
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_our_client_asks_a_token_provider_again_that_has_failed(broker: EmbeddedBroker, is_async: bool) -> None:
+def test_our_client_retries_a_failed_token_provider(broker: EmbeddedBroker, is_async: bool) -> None:
     calls = []
 
     def provide() -> str:

@@ -78,7 +78,7 @@ def fetch(connection: Connection, replica_id: int = -1) -> Any:
     return connection.call(ApiKey.FETCH, 12, FetchRequest(replica_id=replica_id, topics=(topic,)))
 
 
-def test_a_client_above_its_byte_rate_is_told_to_wait_and_is_muted(broker: EmbeddedBroker) -> None:
+def test_a_client_above_its_byte_rate_is_throttled_and_muted(broker: EmbeddedBroker) -> None:
     ottla(broker, "quota set --user admin --client-id slow producer_byte_rate=100 consumer_byte_rate=100")
     with connect(broker, client_id="slow") as writer, connect(broker, client_id="slow") as reader:
         assert produce(writer, 90_000).throttle_time_ms == pytest.approx(300_000, rel=0.02)
@@ -104,7 +104,7 @@ def test_request_time_and_controller_mutations_are_limited(broker: EmbeddedBroke
         assert refused.throttle_time_ms > 0
 
 
-def test_an_address_that_connects_too_often_is_turned_away(broker: EmbeddedBroker) -> None:
+def test_an_address_that_connects_too_often_is_rejected(broker: EmbeddedBroker) -> None:
     def connect_often() -> None:
         for _ in range(700):
             with Connection(("127.0.0.1", broker.port)) as connection:
@@ -115,7 +115,7 @@ def test_an_address_that_connects_too_often_is_turned_away(broker: EmbeddedBroke
         connect_often()
 
 
-def test_a_changed_acl_counts_at_once_and_can_names_it(broker: EmbeddedBroker) -> None:
+def test_a_changed_acl_applies_immediately_and_the_can_command_shows_it(broker: EmbeddedBroker) -> None:
     with connect(broker, "alice") as alice:
 
         def may_write() -> bool:

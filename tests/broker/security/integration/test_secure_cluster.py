@@ -87,7 +87,7 @@ def test_all_links_work_over_mutual_tls(mutual: LocalCluster, authority: Authori
     trio.run(use_every_link, mutual.bootstrap_servers, authority.client_settings("admin"), "all-links")
 
 
-def test_a_controller_refuses_missing_foreign_and_expired_certificates(
+def test_a_controller_rejects_missing_foreign_and_expired_certificates(
     mutual: LocalCluster, authority: Authority, tmp_path: Path
 ) -> None:
     for key_store, reason in (
@@ -189,9 +189,7 @@ def test_nodes_log_in_by_scram_and_again_before_their_sessions_end(
 
 
 @pytest.mark.soak
-def test_a_node_with_a_wrong_password_says_so_and_joins_with_the_right_one(
-    tmp_path: Path, authority: Authority
-) -> None:
+def test_a_node_reports_a_wrong_password_and_joins_with_the_right_one(tmp_path: Path, authority: Authority) -> None:
     def login(password: str) -> dict[str, str]:
         return node_login("PLAIN", f"{PLAIN_MODULE} required username=node password={password} user_node={PASSWORD};")
 

@@ -83,7 +83,7 @@ def client_hello(site: Site) -> bytes:
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_only_a_valid_certificate_gets_in_and_the_log_says_why(
+def test_only_a_valid_certificate_is_accepted_and_the_log_gives_the_reason(
     site: Site, version: ssl.TLSVersion, tmp_path: Path
 ) -> None:
     def is_served_with(key_store: str | None) -> bool:
@@ -100,7 +100,7 @@ def test_only_a_valid_certificate_gets_in_and_the_log_says_why(
     wait_until(lambda: all(why in site.log() for why in ("no certificates", "UnknownIssuer", "expired")), site.log)
 
 
-def test_clients_are_served_beside_handshakes_that_stop_half_way(site: Site) -> None:
+def test_stalled_handshakes_do_not_block_other_clients(site: Site) -> None:
     hello = client_hello(site)
     with contextlib.ExitStack() as stack:
         for length in range(0, len(hello) + 50, 5):
@@ -177,7 +177,7 @@ def test_a_secret_is_changed_and_audited_but_never_shown(site: Site) -> None:
 
 @pytest.mark.parametrize("listener", ["LOGIN", "CONTROLLER"])
 @pytest.mark.parametrize("count", [60, pytest.param(3_000, marks=pytest.mark.soak)])
-def test_mangled_logins_get_nothing_and_break_nothing(site: Site, listener: str, count: int) -> None:
+def test_mangled_logins_gain_no_access_and_break_nothing(site: Site, listener: str, count: int) -> None:
     chance, context = random.Random(count), site.authority.context()
     for _ in range(count):
         frames, is_pipelined = [*login_fuzzing.mutated(chance), login_fuzzing.FORBIDDEN * 3], chance.random() < 0.2
@@ -222,13 +222,13 @@ def test_a_node_checks_the_certificate_of_the_node_it_connects_to(
         assert server.decrypt(client.encrypt(b"hello")) == b"hello"
 
 
-def test_secure_is_refused_for_a_node_of_a_cluster(tmp_path: Path) -> None:
+def test_secure_is_rejected_for_a_node_of_a_cluster(tmp_path: Path) -> None:
     with pytest.raises(InvalidConfig, match="single broker"):
         secure({"log.dirs": str(tmp_path), "process.roles": "broker", "controller.quorum.voters": "1@127.0.0.1:1"})
 
 
 @pytest.mark.parametrize("protocol", ["SSL", "SASL_PLAINTEXT", "SASL_SSL"])
-def test_a_controller_beside_a_secured_listener_is_plain_only_on_request(protocol: str) -> None:
+def test_a_controller_next_to_a_secured_listener_uses_plaintext_only_on_request(protocol: str) -> None:
     settings = {"listeners": f"{protocol}://:9092,CONTROLLER://:9093", "controller.listener.names": "CONTROLLER"}
     with pytest.raises(InvalidConfig, match="no protocol for listener CONTROLLER"):
         controller_security(BrokerConfig.load(settings))

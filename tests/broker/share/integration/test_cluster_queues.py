@@ -55,7 +55,7 @@ async def reject(servers: str, wanted: bytes) -> None:
                     return
 
 
-def test_a_queue_goes_on_where_its_partition_moves(pair: LocalCluster) -> None:
+def test_a_queue_continues_after_its_partition_moves(pair: LocalCluster) -> None:
     create(pair, "jobs", [1])
     create(pair, "dlq.jobs", [1], **{"errors.deadletterqueue.group.enable": "true"})
     group = share_offsets.DescribeShareGroupOffsetsRequestGroup(group_id="workers", topics=None)
@@ -77,7 +77,7 @@ def test_a_queue_goes_on_where_its_partition_moves(pair: LocalCluster) -> None:
         wait_until(lambda: len(one.values("dlq.jobs")) == 2)
 
 
-def test_a_broker_without_a_replica_sends_clients_to_the_leader(pair: LocalCluster) -> None:
+def test_a_broker_without_a_replica_redirects_clients_to_the_leader(pair: LocalCluster) -> None:
     create(pair, "elsewhere", [2])
     with Wire(pair.nodes[1].port) as wire:
         wait_until(lambda: wire.produce("elsewhere", b"").error_code is ErrorCode.NOT_LEADER_OR_FOLLOWER)
@@ -85,7 +85,7 @@ def test_a_broker_without_a_replica_sends_clients_to_the_leader(pair: LocalClust
         assert wire.fetch("elsewhere", partition=1).error_code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
-def test_records_are_deleted_for_good_while_a_follower_is_down(pair: LocalCluster) -> None:
+def test_records_are_permanently_deleted_while_a_follower_is_down(pair: LocalCluster) -> None:
     create(pair, "trimmed", [1, 2])
     partition = delete_records.DeleteRecordsPartition(partition_index=0, offset=1)
     topic = delete_records.DeleteRecordsTopic(name="trimmed", partitions=(partition,))

@@ -80,7 +80,7 @@ def test_a_rejected_record_gets_a_dead_letter_as_kafka_writes_it(broker: BrokerP
         assert letters(broker, 3)[2][:2] == (None, b"3")
 
 
-def test_a_record_without_a_dead_letter_is_held_until_it_has_one(broker: BrokerProcess) -> None:
+def test_a_record_is_held_until_its_dead_letter_is_written(broker: BrokerProcess) -> None:
     with Wire(broker.port) as wire:
         wire.delete("dlq.t")
         with Sharer(broker, GROUP, "t") as member:
@@ -100,7 +100,7 @@ def test_a_record_without_a_dead_letter_is_held_until_it_has_one(broker: BrokerP
         assert found[0][2]["__dlq.errors.message"] == "Offset rejected by client."
 
 
-def test_a_topic_that_cannot_work_is_refused(broker: BrokerProcess) -> None:
+def test_an_unusable_topic_is_rejected(broker: BrokerProcess) -> None:
     with Wire(broker.port) as wire:
         wire.create_with("dlq.closed", errors_deadletterqueue_group_enable="false")
         wire.create("other")

@@ -52,7 +52,7 @@ def produce(broker: BrokerProcess, *counts: int) -> None:
 
 
 @pytest.mark.slow
-def test_what_was_acknowledged_outlives_the_broker(broker: BrokerProcess) -> None:
+def test_acknowledgements_survive_a_broker_restart(broker: BrokerProcess) -> None:
     produce(broker, 10)
     with member(broker) as one:
         assert one.fetch() == [(0, 9, 1)]
@@ -75,7 +75,7 @@ def test_what_was_acknowledged_outlives_the_broker(broker: BrokerProcess) -> Non
 
 
 @pytest.mark.slow
-def test_records_in_the_place_of_lost_ones_are_delivered(broker: BrokerProcess, tmp_path: Path) -> None:
+def test_records_that_replace_lost_ones_are_delivered(broker: BrokerProcess, tmp_path: Path) -> None:
     """A power failure lost the tail of the log, but not the group's state for it."""
     produce(broker, *[1] * 10)
     with member(broker) as one:
@@ -104,7 +104,7 @@ def test_records_in_the_place_of_lost_ones_are_delivered(broker: BrokerProcess, 
         assert third.fetch() == [(13, 13, 1)]
 
 
-def test_records_that_are_deleted_hold_up_nobody_any_more(broker: BrokerProcess) -> None:
+def test_deleted_records_no_longer_block_members(broker: BrokerProcess) -> None:
     with Wire(broker.port) as wire:
         configure(wire, GROUP, share_partition_max_record_locks="100", share_record_lock_duration_ms="30000")
         produce(broker, *[50] * 3)
@@ -131,7 +131,7 @@ def test_a_fetch_waits_for_records(broker: BrokerProcess) -> None:
         assert second.end_fetch().acquired_records[0].first_offset == 2
 
 
-def test_who_leaves_without_a_word_has_nothing_any_more(broker: BrokerProcess) -> None:
+def test_a_member_that_disconnects_releases_its_records(broker: BrokerProcess) -> None:
     produce(broker, 4)
     with member(broker) as other:
         with member(broker) as one:
@@ -142,7 +142,7 @@ def test_who_leaves_without_a_word_has_nothing_any_more(broker: BrokerProcess) -
         ]
 
 
-def test_a_client_that_is_gone_takes_no_records_along(broker: BrokerProcess) -> None:
+def test_a_disconnected_client_acquires_no_records(broker: BrokerProcess) -> None:
     """Its fetch was waiting."""
     with member(broker) as other:
         with member(broker) as one:
@@ -151,7 +151,7 @@ def test_a_client_that_is_gone_takes_no_records_along(broker: BrokerProcess) -> 
         assert other.fetch() == [(0, 2, 1)]
 
 
-def test_a_broker_stops_cleanly_while_members_have_records_and_wait_for_others(broker: BrokerProcess) -> None:
+def test_a_broker_stops_cleanly_while_members_hold_records_and_wait_for_more(broker: BrokerProcess) -> None:
     produce(broker, 2)
     with member(broker) as one, member(broker) as other:
         assert one.fetch() == [(0, 1, 1)]
@@ -162,7 +162,7 @@ def test_a_broker_stops_cleanly_while_members_have_records_and_wait_for_others(b
         assert one.fetch() == [(0, 1, 1)]
 
 
-def test_locks_end(broker: BrokerProcess) -> None:
+def test_locks_expire(broker: BrokerProcess) -> None:
     with Wire(broker.port) as wire:
         configure(wire, GROUP, share_record_lock_duration_ms=str(LOCK_MS))
     produce(broker, 2)
@@ -174,7 +174,7 @@ def test_locks_end(broker: BrokerProcess) -> None:
         assert other.acknowledge(1, 1, ACCEPT) is ErrorCode.NONE
 
 
-def test_a_group_that_was_moved_begins_there(broker: BrokerProcess) -> None:
+def test_a_group_starts_at_its_altered_offset(broker: BrokerProcess) -> None:
     produce(broker, 3, 3)
     with member(broker) as one:
         assert one.fetch() == [(0, 5, 1)]
@@ -189,7 +189,7 @@ def test_a_group_that_was_moved_begins_there(broker: BrokerProcess) -> None:
             assert other.fetch() == [(4, 5, 1)]
 
 
-def test_a_group_that_begins_at_the_end_misses_nothing_while_nobody_is_there(broker: BrokerProcess) -> None:
+def test_a_group_that_starts_at_the_end_misses_nothing_while_it_is_empty(broker: BrokerProcess) -> None:
     with Wire(broker.port) as wire:
         configure(wire, GROUP, share_auto_offset_reset="latest")
     produce(broker, 2)
@@ -209,7 +209,7 @@ def test_a_topic_that_is_deleted(broker: BrokerProcess) -> None:
         assert one.end_fetch().error_code in (ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.KAFKA_STORAGE_ERROR)
 
 
-def test_records_that_are_deleted_are_done_with(broker: BrokerProcess) -> None:
+def test_deleted_records_count_as_finished(broker: BrokerProcess) -> None:
     produce(broker, 4, 4)
     with member(broker) as one, member(broker) as other, Wire(broker.port) as wire:
         assert one.fetch(max_records=1) == [(0, 3, 1)]

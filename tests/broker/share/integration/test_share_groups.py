@@ -94,7 +94,7 @@ def offsets(wire: Wire) -> dict[int, tuple[int, int]]:
     return {p.partition_index: (p.start_offset, p.lag) for topic in group.topics for p in topic.partitions}
 
 
-def test_a_group_outlives_the_broker(broker: BrokerProcess) -> None:
+def test_a_group_survives_a_broker_restart(broker: BrokerProcess) -> None:
     with Wire(broker.port) as wire:
         epoch, partitions = beat_until_assigned(wire, "a", 0)
         assert partitions == {0, 1, 2}
@@ -113,7 +113,7 @@ def wait_for_partitions(wire: Wire, partitions: set[int]) -> None:
     wait_until(lambda: set(offsets(wire)) == partitions, lambda: offsets(wire), timeout_s=10)
 
 
-def test_a_group_is_moved_made_to_forget_and_deleted(broker: BrokerProcess) -> None:
+def test_group_offsets_are_altered_and_deleted_and_the_group_is_deleted(broker: BrokerProcess) -> None:
     with Wire(broker.port) as wire:
         wire.produce("t", b"1", b"2", b"3", partition=1)
         moved = AlterShareGroupOffsetsRequestPartition(partition_index=1, start_offset=1)

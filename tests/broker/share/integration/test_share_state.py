@@ -90,7 +90,7 @@ def delete(wire: Wire, topic_id: uuid.UUID, partition: int) -> ErrorCode:
     return ErrorCode(result.error_code)
 
 
-def test_states_outlive_the_broker(tmp_path: Path) -> None:
+def test_states_survive_a_broker_restart(tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path / "data").start()
     try:
         with Wire(broker.port) as wire:
@@ -120,7 +120,7 @@ def test_states_outlive_the_broker(tmp_path: Path) -> None:
         broker.kill()
 
 
-def test_the_log_of_states_is_dumped_in_words(ottla: Ottla, tmp_path: Path) -> None:
+def test_the_state_log_is_dumped_in_readable_form(ottla: Ottla, tmp_path: Path) -> None:
     with BrokerProcess(tmp_path / "data") as broker, Wire(broker.port) as wire:
         wire.create_with("t", partitions=3)
         topic_id = topic_id_of(wire, "t")

@@ -34,14 +34,14 @@ def producer_id(wire: Wire) -> int:
     return int(response.producer_id)
 
 
-def test_what_is_produced_is_fetched(wire: Wire) -> None:
+def test_produced_records_are_fetched(wire: Wire) -> None:
     wire.create("there-and-back")
     answers = [wire.produce("there-and-back", b"%d" % n, b"again") for n in range(3)]
     assert [(a.error_code, a.base_offset) for a in answers] == [(ErrorCode.NONE, 2 * n) for n in range(3)]
     assert wire.values("there-and-back") == [b"0", b"again", b"1", b"again", b"2", b"again"]
 
 
-def test_a_waiting_fetch_is_answered_by_another_connections_produce(broker: EmbeddedBroker, wire: Wire) -> None:
+def test_a_produce_on_another_connection_completes_a_waiting_fetch(broker: EmbeddedBroker, wire: Wire) -> None:
     wire.create("waited-for")
     with Wire(broker.port) as other:
         found: list[bytes | None] = []
@@ -55,7 +55,7 @@ def test_a_waiting_fetch_is_answered_by_another_connections_produce(broker: Embe
         assert found[0]
 
 
-def test_requests_behind_a_waiting_fetch_are_answered_after_it(broker: EmbeddedBroker, wire: Wire) -> None:
+def test_requests_after_a_waiting_fetch_get_their_responses_after_it(broker: EmbeddedBroker, wire: Wire) -> None:
     wire.create("in-order")
     with Wire(broker.port) as other:
         done = threading.Event()
@@ -71,12 +71,12 @@ def test_requests_behind_a_waiting_fetch_are_answered_after_it(broker: EmbeddedB
     assert answers == [ErrorCode.NONE, ErrorCode.NONE]
 
 
-def test_unknown_topics_are_refused_by_produce_and_fetch(wire: Wire) -> None:
+def test_unknown_topics_are_rejected_by_produce_and_fetch(wire: Wire) -> None:
     assert wire.produce("absent", b"x").error_code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     assert wire.fetch("absent").error_code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
-def test_topics_are_not_made_where_that_is_off(data_dir: Path) -> None:
+def test_topics_are_not_created_if_auto_creation_is_off(data_dir: Path) -> None:
     request = MetadataRequest(topics=(MetadataRequestTopic(name="wanted"),))
     with EmbeddedBroker(data_dir, settings={"auto.create.topics.enable": "false"}) as broker, Wire(broker.port) as wire:
         (topic,) = wire.ask(ApiKey.METADATA, 9, request).topics
@@ -116,7 +116,7 @@ def test_log_directories_are_described_with_their_partitions(broker: EmbeddedBro
 
 @pytest.mark.parametrize("ending", ["terminate", "kill"])
 @pytest.mark.slow
-def test_a_broker_comes_back_with_everything(data_dir: Path, ending: str) -> None:
+def test_a_restart_keeps_all_data(data_dir: Path, ending: str) -> None:
     broker = BrokerProcess(data_dir).start()
     with Wire(broker.port) as wire:
         wire.create("kept")
@@ -134,7 +134,7 @@ def test_a_broker_comes_back_with_everything(data_dir: Path, ending: str) -> Non
 
 
 @pytest.mark.parametrize("ending", ["terminate", "kill"])
-def test_nothing_acknowledged_is_lost_when_the_broker_ends_under_load(data_dir: Path, ending: str) -> None:
+def test_nothing_acknowledged_is_lost_when_the_broker_dies_under_load(data_dir: Path, ending: str) -> None:
     broker = BrokerProcess(data_dir).start()
     acknowledged: list[bytes] = []
     started = threading.Event()
@@ -185,7 +185,7 @@ def test_a_directory_that_the_metadata_does_not_know_is_set_aside(data_dir: Path
     assert "AAAAAAAAAAAAAAAAAAAAKg" in (aside / "partition.metadata").read_text()
 
 
-def test_a_partition_of_a_deleted_namesake_is_set_aside(data_dir: Path) -> None:
+def test_a_partition_of_a_deleted_topic_with_the_same_name_is_set_aside(data_dir: Path) -> None:
     with EmbeddedBroker(data_dir) as broker, Wire(broker.port) as wire:
         wire.create("reborn")
         wire.produce("reborn", b"old")
@@ -196,7 +196,7 @@ def test_a_partition_of_a_deleted_namesake_is_set_aside(data_dir: Path) -> None:
     assert list(data_dir.glob("reborn-0.*-stray"))
 
 
-def test_producers_are_forgotten_after_their_time(data_dir: Path) -> None:
+def test_producer_state_expires(data_dir: Path) -> None:
     settings = {"producer.id.expiration.ms": "1", "producer.id.expiration.check.interval.ms": "1"}
     with EmbeddedBroker(data_dir, settings=settings) as broker, Wire(broker.port) as wire:
         wire.create("topic")

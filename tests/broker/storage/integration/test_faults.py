@@ -48,7 +48,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", path], check=True)
 
 
-def test_a_full_disk_refuses_records_and_heals_without_a_restart(small_disk: Path) -> None:
+def test_a_full_disk_rejects_records_and_recovers_without_a_restart(small_disk: Path) -> None:
     broker = BrokerProcess(small_disk / "data")
     broker.output_path = small_disk.parent / "broker.log"
     hog = small_disk / "hog"
@@ -86,7 +86,7 @@ def test_a_full_disk_refuses_records_and_heals_without_a_restart(small_disk: Pat
     assert "has free space again" in output
 
 
-def test_a_full_disk_heals_while_groups_go_on_committing(small_disk: Path) -> None:
+def test_a_full_disk_recovers_while_groups_keep_committing(small_disk: Path) -> None:
     broker = BrokerProcess(small_disk / "data", settings={"offsets.topic.num.partitions": "1"})
     broker.output_path = small_disk.parent / "broker.log"
     hog = small_disk / "hog"
@@ -106,7 +106,7 @@ def test_a_full_disk_heals_while_groups_go_on_committing(small_disk: Path) -> No
         committing.stop()
 
 
-def test_a_broker_starts_on_a_disk_without_any_room_and_serves_what_it_has(small_disk: Path) -> None:
+def test_a_broker_starts_on_a_full_disk_and_serves_its_data(small_disk: Path) -> None:
     """Other processes filled the disk while the broker was down, or crashed the broker by doing so."""
     broker = BrokerProcess(small_disk / "data")
     broker.output_path = small_disk.parent / "broker.log"
@@ -139,7 +139,7 @@ def test_a_broker_starts_on_a_disk_without_any_room_and_serves_what_it_has(small
         wait_until((small_disk / "data" / ".ballast").exists)
 
 
-def test_connections_do_not_take_the_descriptors_that_logs_need(tmp_path: Path) -> None:
+def test_connections_do_not_exhaust_the_descriptors_that_logs_need(tmp_path: Path) -> None:
     settings = {"log.segment.bytes": str(SEGMENT_BYTES)}
     with BrokerProcess(tmp_path / "data", settings=settings) as broker, Wire(broker.port) as wire:
         wire.create("before")
@@ -221,7 +221,7 @@ def with_strangers(data_dir: Path) -> None:
         pytest.param(with_strangers, id="strangers"),
     ],
 )
-def test_what_can_be_made_again_is(whole: Path, tmp_path: Path, spoil: Callable[[Path], None]) -> None:
+def test_rebuildable_files_are_rebuilt(whole: Path, tmp_path: Path, spoil: Callable[[Path], None]) -> None:
     data_dir = tmp_path / "data"
     shutil.copytree(whole, data_dir)
     spoil(data_dir)
@@ -231,7 +231,7 @@ def test_what_can_be_made_again_is(whole: Path, tmp_path: Path, spoil: Callable[
         assert wire.produce("topic", b"next").base_offset == len(VALUES)
 
 
-def test_records_that_are_gone_are_told_of(whole: Path, tmp_path: Path) -> None:
+def test_missing_records_are_reported(whole: Path, tmp_path: Path) -> None:
     """Missing records cannot be served, so the broker must report the loss."""
     data_dir = tmp_path / "data"
     shutil.copytree(whole, data_dir)
@@ -252,7 +252,7 @@ def test_records_that_are_gone_are_told_of(whole: Path, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("end", "told"), [("terminate", "ERROR partition_recreated_empty"), ("kill", "WARNING partition_not_found")]
 )
-def test_a_partition_that_is_gone_at_the_first_start_after_it_was_made_is_told_of(
+def test_a_partition_missing_at_the_first_start_after_its_creation_is_reported(
     tmp_path: Path, end: str, told: str
 ) -> None:
     """After a kill, it may never have been created."""
@@ -267,7 +267,7 @@ def test_a_partition_that_is_gone_at_the_first_start_after_it_was_made_is_told_o
     assert broker.output_path.read_text().count(f"{told} topic=topic partition=0") == 1
 
 
-def test_a_damaged_partition_is_fenced_off_and_said_to_be(whole: Path, tmp_path: Path) -> None:
+def test_a_corrupt_partition_is_taken_offline_and_reported(whole: Path, tmp_path: Path) -> None:
     data_dir = tmp_path / "data"
     shutil.copytree(whole, data_dir)
     segment = max((data_dir / "topic-0").glob("*.log"))
@@ -319,7 +319,7 @@ def commit_offset(wire: Wire, offset: int) -> ErrorCode:
     ids=["offset far below", "offset far above", "value"],
 )
 @pytest.mark.slow
-def test_a_coordinator_whose_log_is_damaged_is_named_with_the_place(tmp_path: Path, at: int, said: str) -> None:
+def test_a_corrupt_coordinator_log_is_reported_with_the_position(tmp_path: Path, at: int, said: str) -> None:
     data_dir = tmp_path / "data"
     broker = BrokerProcess(data_dir, settings={"offsets.topic.num.partitions": "1"})
     with broker, Wire(broker.port) as wire:
@@ -350,7 +350,7 @@ def test_a_coordinator_whose_log_is_damaged_is_named_with_the_place(tmp_path: Pa
 @pytest.mark.parametrize(
     "pattern", ["meta.properties", "__cluster_metadata-0/quorum-state", "__cluster_metadata-0/*.log"]
 )
-def test_what_cannot_is_named_in_one_line(whole: Path, tmp_path: Path, pattern: str) -> None:
+def test_unrecoverable_corruption_is_reported_in_one_line(whole: Path, tmp_path: Path, pattern: str) -> None:
     data_dir = tmp_path / "data"
     shutil.copytree(whole, data_dir)
     path = next(data_dir.glob(pattern))

@@ -84,7 +84,7 @@ def test_serves_the_same_records(lab: Lab, topic: str) -> None:
 
 
 @pytest.mark.parametrize("topic", CONFIGS)
-def test_ends_where_kafka_ended(lab: Lab, topic: str) -> None:
+def test_end_offsets_match_kafka(lab: Lab, topic: str) -> None:
     assert lab.end_offset(lab.name(topic)) == {"plain": 300, "compact": 60}[topic]
 
 

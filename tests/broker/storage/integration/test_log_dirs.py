@@ -81,7 +81,7 @@ def check_that_all_is_there(wire: Wire, placed: dict[str, list[str]]) -> None:
 
 @pytest.mark.parametrize("is_clean", [True, False], ids=["stopped", "killed"])
 @pytest.mark.slow
-def test_what_is_on_a_dead_disk_waits_for_it_and_all_else_is_served(disks: Disks, is_clean: bool) -> None:
+def test_partitions_on_a_dead_disk_stay_offline_and_the_rest_is_served(disks: Disks, is_clean: bool) -> None:
     broker = disks.broker
     with broker, Wire(broker.port) as wire:
         placed = disks.fill(wire)
@@ -114,7 +114,7 @@ def test_what_is_on_a_dead_disk_waits_for_it_and_all_else_is_served(disks: Disks
 
 @pytest.mark.parametrize("is_clean", [True, False], ids=["stopped", "killed"])
 @pytest.mark.slow
-def test_what_is_on_a_disk_that_is_not_mounted_is_not_made_anew(disks: Disks, is_clean: bool) -> None:
+def test_partitions_on_an_unmounted_disk_are_not_recreated(disks: Disks, is_clean: bool) -> None:
     """Below its mount point is a fresh directory, at the second start, too."""
     broker = disks.broker
     with broker, Wire(broker.port) as wire:
@@ -138,7 +138,7 @@ def test_what_is_on_a_disk_that_is_not_mounted_is_not_made_anew(disks: Disks, is
             check_that_all_is_there(wire, placed)
 
 
-def test_nobody_coordinates_what_is_on_a_dead_disk(disks: Disks) -> None:
+def test_a_coordinator_on_a_dead_disk_is_unavailable(disks: Disks) -> None:
     groups = [f"group-{n}" for n in range(20)]
     broker = BrokerProcess(
         Path(",".join(map(str, disks.dirs.values()))), settings={"offsets.topic.num.partitions": "6"}
@@ -172,7 +172,7 @@ def test_nobody_coordinates_what_is_on_a_dead_disk(disks: Disks) -> None:
             assert set(find(wire).values()) == {ErrorCode.NONE}
 
 
-def test_directories_that_changed_places_are_refused(disks: Disks, tmp_path: Path) -> None:
+def test_swapped_directories_are_rejected(disks: Disks, tmp_path: Path) -> None:
     """Without its metadata, the broker would know no topic and treat all partitions as strays."""
     broker = disks.broker
     with broker, Wire(broker.port) as wire:
@@ -196,7 +196,7 @@ def test_directories_that_changed_places_are_refused(disks: Disks, tmp_path: Pat
         assert "stray" not in disks.log()
 
 
-def test_metadata_in_a_directory_of_its_own_is_one_brokers(disks: Disks, tmp_path: Path) -> None:
+def test_a_dedicated_metadata_directory_belongs_to_one_broker(disks: Disks, tmp_path: Path) -> None:
     settings = {"metadata.log.dir": str(tmp_path / "m")}
     broker, other = (BrokerProcess(tmp_path / name, settings=settings) for name in ("c", "d"))
     with broker, Wire(broker.port) as wire:
@@ -214,7 +214,7 @@ def test_metadata_in_a_directory_of_its_own_is_one_brokers(disks: Disks, tmp_pat
             broker.start()
 
 
-def test_a_topic_that_was_made_again_while_its_disk_was_away_is_the_new_one(disks: Disks) -> None:
+def test_a_topic_recreated_while_its_disk_was_offline_is_the_new_one(disks: Disks) -> None:
     """The old topic becomes a stray when its disk returns, as in Kafka. No partition is in two directories."""
     broker = disks.broker
     with broker, Wire(broker.port) as wire:
@@ -239,7 +239,7 @@ def test_a_topic_that_was_made_again_while_its_disk_was_away_is_the_new_one(disk
         assert disks.log().count(f"stray_partition_renamed topic={again} partition=0") == 1
 
 
-def test_a_partition_in_two_directories_is_told_of_at_the_start(disks: Disks) -> None:
+def test_a_partition_in_two_directories_is_reported_at_startup(disks: Disks) -> None:
     broker = disks.broker
     with broker, Wire(broker.port) as wire:
         topic = disks.fill(wire)["b"][0]
@@ -254,7 +254,7 @@ def test_a_partition_in_two_directories_is_told_of_at_the_start(disks: Disks) ->
             assert wire.values(topic) == [topic.encode()]
 
 
-def test_without_the_metadata_there_is_no_start(disks: Disks) -> None:
+def test_startup_fails_without_the_metadata(disks: Disks) -> None:
     broker = disks.broker
     with broker, Wire(broker.port) as wire:
         placed = disks.fill(wire)

@@ -56,7 +56,7 @@ def limit(broker: BrokerProcess, rate: str | None) -> None:
         admin.configs.alter(ResourceType.BROKER, "1", {"replica.alter.log.dirs.io.max.bytes.per.second": rate})
 
 
-def test_producers_and_coordinators_go_on_through_moves(broker: BrokerProcess, tmp_path: Path) -> None:
+def test_producers_and_coordinators_continue_during_moves(broker: BrokerProcess, tmp_path: Path) -> None:
     assert move(broker, "t", "elsewhere", version=1) is ErrorCode.LOG_DIR_NOT_FOUND
     assert move(broker, "unknown", "a") is ErrorCode.REPLICA_NOT_AVAILABLE
     at = TopicPartition("t", 0)
@@ -78,7 +78,7 @@ def test_producers_and_coordinators_go_on_through_moves(broker: BrokerProcess, t
         assert consumer.committed([at])[at].offset == 4
 
 
-def test_a_throttled_move_can_be_cancelled_and_outlives_crashes(broker: BrokerProcess, tmp_path: Path) -> None:
+def test_a_throttled_move_can_be_cancelled_and_survives_crashes(broker: BrokerProcess, tmp_path: Path) -> None:
     limit(broker, "10")
     move(broker, "t", "b")
     move(broker, "t", "a")

@@ -47,7 +47,7 @@ def test_a_compacted_topic_keeps_the_newest_value_of_each_key(data_dir: Path) ->
         assert newest == {b"key %d" % key: b"44 " + bytes(1000) for key in range(100)}
 
 
-def test_old_segments_go_and_reads_below_the_new_start_are_refused(data_dir: Path) -> None:
+def test_old_segments_are_deleted_and_reads_below_the_new_start_are_rejected(data_dir: Path) -> None:
     with EmbeddedBroker(data_dir, settings=SETTINGS) as broker, Wire(broker.port) as wire:
         wire.create_with("short-lived", retention_ms="60000", segment_bytes=str(SEGMENT_BYTES))
         directory = next(data_dir.rglob("short-lived-0"))

@@ -100,7 +100,7 @@ def ask_for_metadata(wire: Wire, number: int) -> None:
     assert wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=None)).topics
 
 
-def test_a_disk_that_stalls_holds_up_its_own_partitions_only(tmp_path: Path, slow_disk: StallingDisk) -> None:
+def test_a_stalled_disk_blocks_only_its_own_partitions(tmp_path: Path, slow_disk: StallingDisk) -> None:
     fast = tmp_path / "data"
     with two_disks(fast, slow_disk.path / "data") as broker, Wire(broker.port) as wire:
         topics = create_on_both(wire, fast, slow_disk.path / "data")
@@ -174,7 +174,7 @@ def forget(directory: Path) -> None:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def test_a_disk_that_cannot_be_read_holds_up_its_readers_only(
+def test_an_unreadable_disk_blocks_only_its_readers(
     tmp_path: Path, slow_disk: StallingDisk, unreadable_disk: UnreadableDisk
 ) -> None:
     fast, slow = tmp_path / "data", slow_disk.path / "data"
@@ -217,7 +217,7 @@ def read_all(broker: BrokerProcess, topic: str, count: int) -> list[bytes]:
         return found
 
 
-def test_topics_are_made_and_deleted_beside_a_disk_that_stalls(tmp_path: Path, slow_disk: StallingDisk) -> None:
+def test_topics_are_created_and_deleted_while_a_disk_stalls(tmp_path: Path, slow_disk: StallingDisk) -> None:
     fast = tmp_path / "data"
     with two_disks(fast, slow_disk.path / "data") as broker, Wire(broker.port) as wire:
         topics = create_on_both(wire, fast, slow_disk.path / "data")
@@ -265,7 +265,7 @@ def test_topics_are_made_and_deleted_beside_a_disk_that_stalls(tmp_path: Path, s
             assert wire.produce_batch(f"new-{number}", batch).error_code is ErrorCode.NONE
 
 
-def test_a_stop_beside_a_disk_that_stalls_ends(tmp_path: Path, slow_disk: StallingDisk) -> None:
+def test_shutdown_completes_while_a_disk_stalls(tmp_path: Path, slow_disk: StallingDisk) -> None:
     """Other directories close cleanly. The stalled one is not marked clean, and keeps its acknowledged data."""
     fast, slow = tmp_path / "data", slow_disk.path / "data"
     with two_disks(fast, slow) as broker:
@@ -308,7 +308,7 @@ def test_a_stop_beside_a_disk_that_stalls_ends(tmp_path: Path, slow_disk: Stalli
                 assert len(values) >= len(thread.waits_s) > 0
 
 
-def test_a_stop_beside_the_stalled_disk_of_the_metadata_ends(tmp_path: Path, slow_disk: StallingDisk) -> None:
+def test_shutdown_completes_while_the_metadata_disk_stalls(tmp_path: Path, slow_disk: StallingDisk) -> None:
     """The metadata log is in the first directory. What is in the other one is found clean by the next start."""
     fast, slow = tmp_path / "data", slow_disk.path / "data"
     broker = two_disks(slow, fast)
@@ -343,7 +343,7 @@ def test_a_stop_beside_the_stalled_disk_of_the_metadata_ends(tmp_path: Path, slo
             produce("more")(wire, 0)
 
 
-def test_a_start_beside_a_disk_that_stalls_can_be_stopped(tmp_path: Path, slow_disk: StallingDisk) -> None:
+def test_startup_can_be_interrupted_while_a_disk_stalls(tmp_path: Path, slow_disk: StallingDisk) -> None:
     fast, slow = tmp_path / "data", slow_disk.path / "data"
     broker = two_disks(fast, slow).start()
     with Wire(broker.port) as wire:

@@ -63,7 +63,7 @@ def test_old_metadata_is_served_and_written_into_snapshots_again(left_by_kafka: 
     assert b"CONTROLLER" in ours.read_bytes()
 
 
-def test_a_level_that_is_too_new_ends_the_start(tmp_path: Path) -> None:
+def test_a_feature_level_that_is_too_new_fails_startup(tmp_path: Path) -> None:
     """Trying again would change nothing."""
     metadata = tmp_path / "data" / "__cluster_metadata-0"
     metadata.mkdir(parents=True)
@@ -77,7 +77,7 @@ def test_a_level_that_is_too_new_ends_the_start(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGTERM])
-def test_signals_that_come_twice_stop_in_order(tmp_path: Path, number: signal.Signals) -> None:
+def test_repeated_signals_still_shut_down_cleanly(tmp_path: Path, number: signal.Signals) -> None:
     with BrokerProcess(tmp_path / "data") as broker:
         os.kill(broker.pid, number)
         os.kill(broker.pid, number)
@@ -85,7 +85,7 @@ def test_signals_that_come_twice_stop_in_order(tmp_path: Path, number: signal.Si
     assert (tmp_path / "data" / ".kafka_cleanshutdown").exists()
 
 
-def test_a_log_that_nobody_reads_holds_up_nobody(tmp_path: Path) -> None:
+def test_unread_log_output_does_not_block_the_broker(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "ottla.broker", "--port", "0", "--data-dir", str(tmp_path / "data")]
     reader, writer = os.pipe()
     os.set_blocking(writer, False)

@@ -81,7 +81,7 @@ def test_newer_clients_have_their_partitions_added(wire: Wire, table: Table) -> 
     assert table.asked == [("tx", [("t", 0), ("t", 1)], False)]
 
 
-def test_older_clients_are_looked_up(wire: Wire, table: Table) -> None:
+def test_writes_of_older_clients_are_verified_with_the_coordinator(wire: Wire, table: Table) -> None:
     table.members["tx"] = {("t", 1)}
     assert produce(wire, batch(0), batch(0), version=11) == [(ErrorCode.TRANSACTION_ABORTABLE, -1), (ErrorCode.NONE, 0)]
     assert produce(wire, batch(0), version=9) == [(ErrorCode.INVALID_TXN_STATE, -1)]
@@ -99,14 +99,14 @@ def test_older_clients_are_looked_up(wire: Wire, table: Table) -> None:
         (ErrorCode.INVALID_PRODUCER_ID_MAPPING, 12, ErrorCode.INVALID_PRODUCER_ID_MAPPING),
     ],
 )
-def test_the_coordinators_errors_are_put_as_producers_know_them(
+def test_coordinator_errors_are_translated_for_producers(
     wire: Wire, table: Table, answered: ErrorCode, version: int, told: ErrorCode
 ) -> None:
     table.errors = [answered]
     assert produce(wire, batch(0), version=version)[0][0] is told
 
 
-def test_requests_that_were_sent_at_once_keep_their_order(wire: Wire, table: Table) -> None:
+def test_pipelined_requests_keep_their_order(wire: Wire, table: Table) -> None:
     for sequence in range(5):
         wire.send(ApiKey.PRODUCE, 12, request(batch(sequence)))
     answers = [results(wire.receive(ApiKey.PRODUCE, 12)) for _ in range(5)]
@@ -114,7 +114,7 @@ def test_requests_that_were_sent_at_once_keep_their_order(wire: Wire, table: Tab
     assert len(table.asked) == 1
 
 
-def test_readers_of_committed_records_see_what_is_decided(wire: Wire) -> None:
+def test_read_committed_consumers_see_only_completed_transactions(wire: Wire) -> None:
     produce(wire, batch(0, value=b"first"))
     assert committed(wire) == (0, [], [])
     assert (latest(wire, 0), latest(wire, 1)) == (1, 0)
@@ -126,7 +126,7 @@ def test_readers_of_committed_records_see_what_is_decided(wire: Wire) -> None:
     assert (latest(wire, 0), latest(wire, 1)) == (4, 4)
 
 
-def test_a_transaction_that_is_open_when_the_broker_stops_is_open_when_it_is_back(data_dir: Path, table: Table) -> None:
+def test_an_open_transaction_stays_open_across_a_restart(data_dir: Path, table: Table) -> None:
     with serving(data_dir, table) as broker, Wire(broker.port) as wire:
         wire.create("t")
         produce(wire, batch(0, value=b"open"))
@@ -145,7 +145,7 @@ def test_a_transaction_that_is_open_when_the_broker_stops_is_open_when_it_is_bac
         assert committed(wire) == (5, [b"open", b"again", b"v"], [(PRODUCER, 2)])
 
 
-def test_metrics_tell_of_open_and_late_transactions(data_dir: Path, table: Table) -> None:
+def test_metrics_report_open_and_late_transactions(data_dir: Path, table: Table) -> None:
     broker = EmbeddedBroker(data_dir, settings={"ottla.http.listeners": "HTTP://127.0.0.1:0"})
     broker.server.add_partitions = table
 

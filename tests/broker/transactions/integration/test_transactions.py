@@ -61,7 +61,7 @@ def test_committed_records_are_seen_and_aborted_ones_are_not(wire: Wire) -> None
 
 
 @pytest.mark.slow
-def test_an_acknowledged_commit_outlives_the_broker(data_dir: Path) -> None:
+def test_an_acknowledged_commit_survives_the_broker(data_dir: Path) -> None:
     """Killed as soon as the decision is acknowledged: what is missing of its markers is written after the restart."""
     broker = BrokerProcess(data_dir).start()
     with Wire(broker.port) as wire:
@@ -91,7 +91,7 @@ def test_an_acknowledged_commit_outlives_the_broker(data_dir: Path) -> None:
     broker.terminate()
 
 
-def test_a_silent_producer_keeps_readers_waiting_no_longer_than_its_timeout(wire: Wire) -> None:
+def test_a_silent_producer_blocks_readers_at_most_for_its_timeout(wire: Wire) -> None:
     wire.create("t")
     silent = TransactionalProducer(wire, "silent", timeout_ms=300).init()
     assert silent.produce("t", b"lost") is ErrorCode.NONE
@@ -105,7 +105,7 @@ def test_a_silent_producer_keeps_readers_waiting_no_longer_than_its_timeout(wire
     assert silent.end(commit=True) is ErrorCode.INVALID_TXN_STATE
 
 
-def test_a_topic_that_is_deleted_meanwhile_holds_nothing_up(wire: Wire) -> None:
+def test_a_topic_deleted_during_a_transaction_blocks_nothing(wire: Wire) -> None:
     for topic in ("kept", "deleted"):
         wire.create(topic)
     producer = TransactionalProducer(wire, "tx").init()
@@ -151,7 +151,7 @@ def test_a_commit_is_complete_when_no_partition_has_it_open(wire: Wire) -> None:
     assert committed_values(wire, "t", until=4) == [b"b"]
 
 
-def test_no_downgrade_goes_upwards(wire: Wire) -> None:
+def test_a_downgrade_cannot_raise_the_feature_level(wire: Wire) -> None:
     def update(level: int, kind: int) -> ErrorCode:
         wanted = FeatureUpdateKey(feature="transaction.version", max_version_level=level, upgrade_type=kind)
         request = UpdateFeaturesRequest(timeout_ms=10_000, feature_updates=(wanted,))
@@ -163,7 +163,7 @@ def test_no_downgrade_goes_upwards(wire: Wire) -> None:
     assert update(1, kind=1) is ErrorCode.NONE
 
 
-def test_the_level_of_the_feature_is_followed(wire: Wire) -> None:
+def test_the_feature_level_is_respected(wire: Wire) -> None:
     wire.create("t")
     old = FeatureUpdateKey(feature="transaction.version", max_version_level=0, upgrade_type=2)
     lowered = wire.ask(ApiKey.UPDATE_FEATURES, 1, UpdateFeaturesRequest(timeout_ms=10_000, feature_updates=(old,)))
