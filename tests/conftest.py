@@ -35,7 +35,8 @@ def pytest_configure() -> None:
     """Reset the state that tests and their subprocesses would inherit from the parent process."""
     for name in ("OTTLA_BOOTSTRAP_SERVER", "OTTLA_CLIENT_CONFIG", *TERMINAL_VARIABLES):
         os.environ.pop(name, None)
-    # A script's `&` ignores SIGINT and SIGQUIT, and nohup SIGHUP. A child inherits that, but not a handler.
+    # A script's `&` ignores SIGINT and SIGQUIT, and nohup ignores SIGHUP. A child process inherits ignored signals, but
+    # not handlers.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     for number in (signal.SIGHUP, signal.SIGQUIT, signal.SIGTERM):
         if signal.getsignal(number) is signal.SIG_IGN:

@@ -36,7 +36,7 @@ class _Delivery(Protocol):
 
 
 def _imports(module: str) -> dict[str, str]:
-    """An import statement for each name that a module has."""
+    """Return an import statement for each name in a module."""
     found = {name: f"from {module} import {name}" for name in vars(sys.modules[module])}
     for node in ast.walk(ast.parse(inspect.getsource(sys.modules[module]))):
         if isinstance(node, ast.Import | ast.ImportFrom):

@@ -1,4 +1,4 @@
-"""A key that the documentation calls effective is read somewhere, and one that it calls ineffective nowhere."""
+"""Keys documented as effective are read by the code, and keys documented as ineffective are not."""
 
 from __future__ import annotations
 

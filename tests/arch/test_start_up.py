@@ -1,4 +1,4 @@
-"""What importing the broker may not drag in."""
+"""Modules that must not be imported at startup."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ENTRY_POINTS = [name for name in ("broker/__main__.py", "cli/entry.py", "cli/mai
 
 @pytest.mark.parametrize("entry_point", ["_protocol/codec.py", *ENTRY_POINTS])
 def test_kio_is_not_imported(entry_point: str) -> None:
-    """kio is where our messages are generated from; importing it costs more than all else that a broker imports."""
+    """Our messages are generated from kio. Importing it takes longer than all other broker imports together."""
     module = "ottla." + entry_point.removesuffix(".py").replace("/", ".")
     code = f"import sys, {module}; print(*[m for m in sys.modules if m.split('.')[0] == 'kio'])"
     found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
@@ -22,7 +22,7 @@ def test_kio_is_not_imported(entry_point: str) -> None:
 
 
 def test_a_broker_starts_without_the_libraries_that_explain_a_command_line() -> None:
-    """They would take a third of the startup time. Group modules are not imported until needed either."""
+    """The CLI libraries would take a third of the startup time. Group modules are imported lazily too."""
     heavy = ("typer", "rich", "pydantic", "h11", "httpx", "hypercorn", "starlette", "ottla.broker.groups.core.machine")
     code = (
         "import sys, ottla.cli.entry, ottla.broker.foreground; from ottla.broker.command_line import parse; "
@@ -33,7 +33,7 @@ def test_a_broker_starts_without_the_libraries_that_explain_a_command_line() -> 
 
 
 def test_a_simple_command_imports_only_what_it_needs() -> None:
-    """Imports are most of what a command costs: Trio, Pydantic and Rich alone take longer than all that is here."""
+    """Imports dominate a command's run time: Trio, Pydantic and Rich take longer than all allowed packages."""
     program = (
         "import sys; sys.argv[1:] = ['topics', 'list', '-b', '127.0.0.1:1']\n"
         "import ottla.cli.clients; ottla.cli.clients.REACH_TIMEOUT_MS = 1\n"
@@ -45,7 +45,7 @@ def test_a_simple_command_imports_only_what_it_needs() -> None:
     assert ran.returncode == 1
     modules = set(ran.stdout.split())
     packages = {name.split(".")[0] for name in modules} - set(sys.stdlib_module_names)
-    # The last ones are there in every interpreter of a development environment.
+    # Every interpreter in a development environment imports the last four.
     assert packages <= {"anyio", "msgspec", "ottla", "typer"} | {
         *("annotated_doc", "shellingham", "sniffio", "typing_extensions"),
         *("_distutils_hack", "sitecustomize", "usercustomize", "__main__"),

@@ -1,4 +1,4 @@
-"""Rules on source text that no formatter knows."""
+"""Source text rules that no formatter enforces."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def name(path: Path) -> str:
 
 
 def length(path: Path, text: str) -> int:
-    """The lines of a file. Docstrings do not count, so that the cap never discourages documentation."""
+    """Count the lines of a file. Docstrings do not count, so that the cap never discourages documentation."""
     lines = len(text.splitlines())
     if lines > LINES_MAX and path.suffix in (".py", ".pyi"):
         for node in ast.walk(ast.parse(text)):

@@ -1,4 +1,4 @@
-"""What is profiled."""
+"""The selection of loads to profile."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which rounds of a load count."""
+"""The selection of benchmark rounds by CPU steal time."""
 
 from __future__ import annotations
 

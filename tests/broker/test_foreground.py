@@ -23,7 +23,7 @@ READY = Ready(node_id=1, cluster_id="c", listeners={"P": Endpoint(name="P", host
 
 
 class FakeServer:
-    """Serves until SIGTERM, which comes when it has started."""
+    """Serves until SIGTERM, which is sent right after startup."""
 
     def __init__(self, settings: Mapping[str, str]) -> None:
         self.stopping = trio.Event()

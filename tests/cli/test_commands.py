@@ -12,7 +12,7 @@ from ottla.cli.main import app
 
 
 def leaves(command: Any, name: str = "") -> Iterator[tuple[str, Any]]:
-    """The commands that do something, with their names."""
+    """Yield the leaf commands with their names."""
     nouns = getattr(command, "list_commands", None)
     if nouns is None:
         yield name, command

@@ -49,7 +49,7 @@ def test_range_gives_consecutive_partitions_as_kafka_documents_it() -> None:
 def owning(
     assignor: Assignor, shares: dict[str, list[TopicPartition]], topics: list[str]
 ) -> dict[str, MemberSubscription]:
-    """Members that join again with what they had."""
+    """Return the subscriptions of members that rejoin with their previous partitions."""
     return {
         member: MemberSubscription(
             tuple(topics), tuple(share) if assignor.is_cooperative else (), 1, assignor.user_data(share, 1)

@@ -25,7 +25,7 @@ blobs = st.none() | st.binary(max_size=8)
 
 
 class Consuming(RuleBasedStateMachine):
-    """The model is the next offset of each partition, and the one that a rewind goes back to."""
+    """The model tracks each partition's next offset, and the offset that a rewind returns to."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""Settings by Kafka's names, as snippets for other clients have them."""
+"""Settings under Kafka's names, as used in examples for other clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tree of errors."""
+"""The exception hierarchy."""
 
 from __future__ import annotations
 

@@ -63,7 +63,7 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    """Keep the outcomes, those of tests that did not run this time included."""
+    """Save the outcomes, including earlier ones of tests that did not run this time."""
     if not _found or hasattr(session.config, "workerinput") or os.environ.get("OTTLA_COMPAT_BOOTSTRAP"):
         return
     known = json.loads(RESULTS.read_text()) if RESULTS.exists() else {}
@@ -76,7 +76,7 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 @pytest.fixture(scope="session")
 def bootstrap(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A broker for the tests of a process, or the one that OTTLA_COMPAT_BOOTSTRAP names (a Kafka, to test them)."""
+    """Yield a broker for this process, or OTTLA_COMPAT_BOOTSTRAP (an Apache Kafka, to validate the tests)."""
     if named := os.environ.get("OTTLA_COMPAT_BOOTSTRAP"):
         yield named
         return

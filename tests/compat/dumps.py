@@ -21,7 +21,7 @@ def dump(tools: JavaTools, files: list[Path], *options: str, status: int | None 
 
 
 def warnings(printed: str, files: list[Path]) -> list[str]:
-    """What the tool found wrong. Values may hold any word, and the offset before the first of any file is -1 to it."""
+    """Return the tool's warnings. Ignore record payloads, and the false gap that it reports at each file's start."""
     starts = "|".join(str(int(file.stem)) for file in files if file.suffix == ".log") or "nothing"
     quirk = rf"Non-consecutive offsets in .*\n +-1 is followed by (?:{starts})\n"
     return COMPLAINT.findall(re.sub(quirk, "", re.sub(r"payload: .*", "", printed)))

@@ -74,8 +74,8 @@ class JavaTools:
 
         Args:
             text: Its standard input.
-            status: The exit status to insist on, None for any.
-            warnings: Return standard error, too, as always where a failure is not excluded.
+            status: The required exit status, or None for any.
+            warnings: Also return standard error. It is always returned if `status` allows a failure.
         """
         assert self.process.stdin is not None
         assert self.process.stdout is not None

@@ -1,4 +1,4 @@
-"""What a history of transactions must have left behind."""
+"""Checks the records that a history of transactions left in a topic."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ def test_a_chunk_waits_for_the_binlog_and_drops_rows_that_changed_in_it() -> Non
 
 
 def test_a_row_seen_in_the_binlog_before_its_chunk_is_excluded() -> None:
-    """Servers write their log before others see the change."""
+    """A server writes its binlog before the change is visible to other sessions."""
     snapshot = Snapshot([A])
     snapshot.on_change(A, [(7,)])
     snapshot.on_chunk(TABLE, rows(7, 8), at(100), is_last=True)

@@ -1,4 +1,4 @@
-"""The offsets file of a standalone worker is Java's: this one was written by `ObjectOutputStream`."""
+"""A standalone worker's offsets file has Java's format. The sample was written by `ObjectOutputStream`."""
 
 from __future__ import annotations
 

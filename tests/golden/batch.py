@@ -125,7 +125,7 @@ def values(*data: bytes, key: bytes | None = None) -> tuple[Record, ...]:
 
 
 def summary_of_batches(data: bytes) -> list[dict[str, Any]]:
-    """Describe the whole batches in fetched bytes. A batch cut off at the end is left out, as clients leave it."""
+    """Describe the complete batches in fetched bytes. Like clients, ignore a truncated last batch."""
     found = []
     position = 0
     while position + 61 <= len(data):

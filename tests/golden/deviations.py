@@ -9,7 +9,7 @@ from typing import Final
 
 @dataclass(frozen=True)
 class Deviation:
-    """Places (a regular expression for paths as `tests.golden.lab.differences` names them) and why they differ."""
+    """A regular expression for paths from `tests.golden.lab.differences`, and the reason why they differ."""
 
     probe: str
     places: str

@@ -33,7 +33,7 @@ from tests.kit.wire import ClosedByBroker, Connection
 Answer = Any
 
 CLIENT_APIS: Final = tuple(api for api in ApiKey if api not in CONTROLLER_APIS)
-"""What a listener for clients serves."""
+"""The APIs that a client listener serves."""
 
 
 GROUP, TRANSACTION = 0, 1

@@ -146,7 +146,7 @@ class GoodRequest:
 
 
 good_requests: list[GoodRequest] = []
-"""All that `odd` registered."""
+"""All requests registered by `odd`."""
 
 
 def odd(

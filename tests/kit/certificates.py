@@ -19,7 +19,7 @@ def pem(certificate: trustme.LeafCert) -> str:
 
 
 def plain_authority(directory: Path) -> tuple[Path, Path]:
-    """The CA and the key store for localhost of most tutorials: `openssl req -x509` gives the CA no key usage."""
+    """Create a CA and a localhost key store as most tutorials do: `openssl req -x509` sets no key usage."""
     new_key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
     script = f"""
         openssl req -x509 {new_key} -subj /CN=plain -keyout ca-key.pem -out ca.pem
@@ -61,7 +61,7 @@ class Authority:
         }
 
     def context(self, key_store: str | None = None) -> ssl.SSLContext:
-        """For a raw client that trusts this authority."""
+        """Return a TLS context for a raw client that trusts this authority."""
         context = ssl.create_default_context(cafile=self.trust_store)
         if key_store is not None:
             context.load_cert_chain(key_store)

@@ -18,7 +18,7 @@ PROMISES = 3
 
 
 def kill_while_it_starts(broker: BrokerProcess, *, after_s: float) -> None:
-    """Start a broker and kill it after a while, wherever it then is in its recovery."""
+    """Start a broker and kill it after `after_s` seconds, even if it is still recovering."""
 
     def kill() -> None:
         with contextlib.suppress(ProcessLookupError):

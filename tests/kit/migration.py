@@ -61,7 +61,7 @@ def unread(servers: str, group: str | None = None, topic: str = "orders") -> lis
 
 
 def migrate(old: str, new: str, *options: str) -> Any:
-    """The result, or the error."""
+    """Run `ottla migrate`. Return its JSON output, or its standard error if it fails."""
     command = [*OTTLA, "migrate", "--from", old, "--to", new, "--json", *options]
     done = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False)
     return done.stderr if done.returncode else json.loads(done.stdout)

@@ -149,7 +149,7 @@ def metrics(node: BrokerProcess) -> dict[str, float]:
 
 
 def active_controller(cluster: LocalCluster) -> int:
-    """Who claimed last, by the nodes' own logs."""
+    """Return the node that logged the highest active controller epoch."""
     claims = {
         int(epoch): node_id
         for node_id, node in cluster.nodes.items()

@@ -18,7 +18,7 @@ PARTITION = api.TopicPartition("t", 0)
 
 
 def rows_of(files: Mapping[str, bytes]) -> list[Any]:
-    """Read by other libraries than those that wrote the files."""
+    """Read the rows with libraries other than those that wrote the files."""
     rows: list[Any] = []
     for path, data in sorted(files.items()):
         if path.endswith(".parquet"):

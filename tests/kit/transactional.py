@@ -1,4 +1,4 @@
-"""A transactional producer over one connection. As with the newest clients, producing to partitions adds them."""
+"""A transactional producer over one connection. Producing adds partitions implicitly, as in KIP-890."""
 
 from __future__ import annotations
 

@@ -151,7 +151,7 @@ class Appender(Client):
                 offset = data.log_start_offset
                 continue
             if data.error_code is ErrorCode.OFFSET_OUT_OF_RANGE:
-                offset += 1  # retention: from wherever the log starts
+                offset += 1  # retention has moved the log start: search for it
                 continue
             assert data.error_code is ErrorCode.NONE, (self.name, data.error_code)
             batches = decode_batches(data.records or b"")
@@ -175,7 +175,7 @@ class Appender(Client):
 
 
 class Forgetting(Appender):
-    """Its topic keeps the newest records only."""
+    """An appender whose topic has a short retention."""
 
     def check(self, wire: Wire) -> None:
         numbers = [number for _, number in self.found(wire)]
@@ -186,7 +186,7 @@ class Forgetting(Appender):
 
 
 class Compacted(Appender):
-    """Its topic keeps the newest record of each of a few keys."""
+    """An appender that writes a few keys to a compacted topic."""
 
     KEYS = 50
 

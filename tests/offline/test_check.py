@@ -169,7 +169,7 @@ def transactional(base_offset: int, producer_id: int) -> bytes:
 
 
 def marker(base_offset: int, producer_id: int, *, commit: bool = False) -> bytes:
-    """As a coordinator writes it: a control batch, whose attributes the builder of records does not set."""
+    """Build a control batch as a coordinator writes it. The record builder does not set its attributes."""
     key, value = struct.pack(">hh", 0, commit), struct.pack(">hi", 0, 3)
     built = _native.build_batch(
         [(key, value, 1_000, ())], base_offset=base_offset, leader_epoch=0, producer_id=producer_id, transactional=True
@@ -186,7 +186,10 @@ def row(producer_id: int, first_offset: int, last_offset: int) -> bytes:
 
 @pytest.fixture
 def aborted(tmp_path: Path) -> Path:
-    """Producer 7 aborts at 1 and at 5, producer 8 at 6 (what it began in an earlier segment, or nothing); 9 commits."""
+    """Write a log in which producer 7 aborts at offsets 1 and 5, and producer 9 commits.
+
+    Producer 8 aborts at offset 6, without records in this segment.
+    """
     directory = tmp_path / "clicks-0"
     directory.mkdir()
     batches = [transactional(0, 7), marker(1, 7), transactional(2, 9), transactional(3, 7), marker(4, 9, commit=True)]

@@ -33,7 +33,7 @@ def test_a_message_has_the_same_bytes_as_in_kafka(example: dict[str, Any], writt
 
 
 def _message(shape: StructShape, content: dict[str, Any]) -> Any:
-    """Our message with the content of Kafka's, which names its fields in another manner."""
+    """Build our message from the content of Kafka's, whose field names follow another convention."""
     names = {f.name: OTHER_NAMES.get(f.name) or _camel(f.name) for f in shape.fields}
     assert set(names.values()) == set(content)
     return shape.target(**{f.name: _value(f, content[names[f.name]]) for f in shape.fields})

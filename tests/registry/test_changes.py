@@ -67,7 +67,7 @@ def test_deletion_takes_two_steps_and_versions_are_not_reused() -> None:
     refused(40405, lambda: changes.delete_subject(topic.state, "a", permanent=True))
     assert topic.apply(changes.delete_subject(topic.state, "a")) == [1, 2]
     refused(40404, lambda: changes.delete_subject(topic.state, "a"))
-    assert topic.state.with_id(1)[0].schema == INT  # what was written with it is still read
+    assert topic.state.with_id(1)[0].schema == INT  # data written with this schema stays readable
     assert topic.register("a", TEXT) == (3, 3)
     assert topic.apply(changes.delete_version(topic.state, "a", 1, permanent=True)) == 1
     refused(40403, lambda: topic.state.with_id(1))

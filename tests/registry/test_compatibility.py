@@ -1,4 +1,4 @@
-"""Which schema reads data of which other, in the three languages."""
+"""Schema compatibility in Avro, JSON Schema and Protobuf."""
 
 from __future__ import annotations
 

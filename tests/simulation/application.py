@@ -59,7 +59,7 @@ LOST_MEMBERSHIP = {
 FATAL = {
     ErrorCode.INVALID_PRODUCER_EPOCH,
     ErrorCode.PRODUCER_FENCED,
-    ErrorCode.INVALID_TXN_STATE,  # it has timed out, and was aborted
+    ErrorCode.INVALID_TXN_STATE,  # the transaction timed out and was aborted
     ErrorCode.TRANSACTION_ABORTABLE,
 }
 
@@ -186,7 +186,7 @@ class _Life:
         )
         error, response = yield from self._ask(lambda broker, _: broker.heartbeat(request), lambda r: r.error_code)
         if error is ErrorCode.GROUP_ID_NOT_FOUND:
-            raise GivenUp  # the others all speak the classic protocol, so the group does
+            raise GivenUp  # the group is classic, because all other members are
         if error is not ErrorCode.NONE:
             assert error in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH), error
             self.member_epoch, self.owned, self._assigned = 0, {}, None

@@ -167,7 +167,7 @@ class SimBroker:
             connection.close(plane)
         plane.close(*self._clock())
 
-    # The event loop's part
+    # Event loop
 
     def _settle(self) -> None:
         """Wait until all appends are committed and their responses are sent."""
@@ -251,7 +251,7 @@ class SimBroker:
         return answer
 
     def fetch_offsets(self, request: OffsetFetchRequestGroup) -> Answer:
-        """With require_stable."""
+        """Handle OffsetFetch with require_stable."""
         return self._ask(
             self.groups, lambda machine, token, _: machine.offsets.fetch_stable(request, self._caller(token))
         )
@@ -426,7 +426,7 @@ class SimBroker:
             for found, epoch, _, _, _, start_offset in partition.producers()
         )
 
-    # What others see
+    # Observable state
 
     def read_committed(self, at: int) -> list[int]:
         """The values in a partition of the output as a read_committed consumer sees them."""

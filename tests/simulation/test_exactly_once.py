@@ -26,7 +26,7 @@ INPUTS = 12
 """Records per partition."""
 EVENTS = 400
 EVENTS_TO_REST_MAX = 500_000
-"""Seed 262145 takes 97 000: transactions of two seconds seldom end before the next jump of the clock."""
+"""Seed 262145 needs 97 000 events: transactions with a 2 s timeout seldom end before the next clock jump."""
 
 
 class Life:
@@ -116,7 +116,7 @@ class World:
                 self.broker.kill()
             case 1:
                 self.start_again(rng.randrange(APPLICATIONS))
-            case 2:  # its supervisor believes that it is dead
+            case 2:  # a zombie: the application is restarted while its old process still runs
                 at = rng.randrange(APPLICATIONS)
                 self.zombies.append(self.lives[at])
                 self.lives[at] = Life(self.lives[at].application)
@@ -125,7 +125,7 @@ class World:
             case 4:
                 self.broker.elect()
             case 5:
-                for _ in range(30):  # one of them is held up
+                for _ in range(30):  # application 0 stalls while the others run
                     at = rng.randrange(1, APPLICATIONS)
                     if not self.lives[at].step(self.broker, rng, 0):
                         self.start_again(at)

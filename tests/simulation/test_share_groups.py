@@ -69,7 +69,7 @@ class World:
         self.leader = SharePartition(SETTINGS, state.start_offset, kept)
         self.in_flight: StateWrite | None = None
 
-    # What members do
+    # Member actions
 
     def fetch(self, member: str) -> None:
         offset = self.leader.next_fetch_offset()
@@ -110,7 +110,7 @@ class World:
                 self.said.setdefault(number, {})[at] = kind
                 self.asked.add(at)
 
-    # What the leader does
+    # Leader actions
 
     def write(self) -> None:
         """Send the state to be persisted."""
@@ -186,7 +186,7 @@ class World:
 
 
 def run_offsets(leader: SharePartition) -> list[int]:
-    """The records whose latest delivery the share coordinator may know nothing of."""
+    """Return the offsets whose latest delivery may be unknown to the share coordinator."""
     return [at for run in leader.runs() if run.member_id for at in range(run.first_offset, run.last_offset + 1)]
 
 

@@ -40,7 +40,7 @@ SETTINGS = {
 
 
 class RandomTopology:
-    """The methods add steps, and return the id of the last one. Some return a step that is there already."""
+    """A random topology builder. Methods add steps and return the last step's id, which may be an existing one."""
 
     def __init__(self, chance: random.Random) -> None:
         self.pick = lambda *choices: chance.choice(choices)

@@ -95,7 +95,7 @@ def from_json(data: bytes) -> Any:
 
 
 def key_bytes(key: Any) -> bytes:
-    """Java has another exception for null than for a wrong type."""
+    """Encode a key. As in Java, null raises a different exception than a wrong type."""
     if key is None:
         raise AttributeError("null, as in Java")
     return str.encode(key)
@@ -244,7 +244,7 @@ def header_list(headers: Iterable[tuple[str, bytes | None]]) -> list[list[str | 
 
 
 class Building:
-    """The steps that have been taken."""
+    """A topology under construction, with the result of each step so far."""
 
     def __init__(self, config: StreamsConfig) -> None:
         self.builder = StreamsBuilder(config)

@@ -101,7 +101,7 @@ def test_a_late_record_does_not_bring_a_deleted_row_back() -> None:
 
 
 def test_a_dead_letter_has_the_record_that_failed() -> None:
-    """Not the later one that let it out of a buffer, and not an empty one because a sink was first."""
+    """It has neither the later record that flushed the buffer, nor an empty record if a sink ran first."""
     steps = [{"op": "table", "topic": "A"}, {"op": "suppress", "timeLimit": 10}, *OUT]
     case = {
         "topology": [*steps, {"op": "mapValues", "value": "boom"}],

@@ -1,4 +1,4 @@
-"""Stores on disk: they do what those in memory do, and keep what was committed."""
+"""On-disk stores behave like in-memory stores, and keep their committed state."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.streams.compare import cases, differences
 from tests.streams.neutral import run
 
 DRIVER_ONLY = {"r1-156", "g102-2563", "g102-5962"}
-"""Kafka expires sessions by segment, and loses some deletes of versions. Only the in-memory engines copy that."""
+"""Kafka expires sessions by segment, and loses some deletes in versioned stores. Only our in-memory stores do too."""
 
 
 def test_topologies_have_the_results_of_kafka_streams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

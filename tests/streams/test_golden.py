@@ -1,7 +1,7 @@
-"""Topologies that the real Kafka Streams 4.3.1 has run: ours must give the same records, in the same order, and use
-the same names. Random topologies found those in random.jsonl.gz.
+"""Topologies recorded from Kafka Streams 4.3.1. Ours must give the same records, order and names.
 
-OTTLA_STREAMS_GOLDEN names a directory whose *.jsonl (or *.jsonl.gz) are taken instead of the cases beside this file.
+The cases in random.jsonl.gz were found by random generation. OTTLA_STREAMS_GOLDEN names a directory whose *.jsonl (or
+*.jsonl.gz) files replace the cases next to this file.
 """
 
 from __future__ import annotations

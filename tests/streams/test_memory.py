@@ -103,7 +103,7 @@ def test_all_tasks_and_stores_stay_in_one_budget(tmp_path: Path) -> None:
     topology = builder.build()
 
     def memory_bytes(budget_bytes: int) -> int:
-        """What Python holds after 1800 keys in three tasks, plus what SQLite may hold."""
+        """Return Python's memory use after 1800 keys in three tasks, plus the memory that SQLite may use."""
         given = {"application.id": "a", "bootstrap.servers": "-", "state.dir": tmp_path / str(budget_bytes)}
         settings = RuntimeSettings.parse(given | {"state.memory.max.bytes": budget_bytes})
         environment = Environment(topology, StreamsConfig(), settings, on_restored=print, on_remote_shutdown=print)

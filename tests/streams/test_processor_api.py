@@ -61,7 +61,7 @@ class Clock(Processor[str, str, str, str]):
             self.schedule.cancel()
 
     def process(self, record: Record[str, str]) -> None:
-        """Only time counts."""
+        """Ignore records: this processor only reacts to time."""
 
 
 def test_wall_clock_callbacks_skip_what_they_missed_until_they_are_cancelled() -> None:
@@ -99,7 +99,7 @@ class Keep(Processor[str, str, str, str]):
 
 
 class Look(Processor[str, str, str, str]):
-    """Looks values up in it."""
+    """Looks values up in the store that `Keep` maintains."""
 
     def process(self, record: Record[str, str]) -> None:
         found = self.context.get_state_store("names").get(record.value)

@@ -1,4 +1,4 @@
-"""State comes back right: from changelogs, standbys, source topics and snapshots."""
+"""State is restored correctly from changelogs, standbys, source topics and snapshots."""
 
 from __future__ import annotations
 

@@ -22,9 +22,9 @@ NEVER_MS = 600_000
 
 
 def takeover_s(directory: Path, end: str, protocol: str = "classic") -> float:
-    """Seconds from the signal to the first of two instances until all words have new, committed counts.
+    """Signal the first of two instances, and return the seconds until all words have new, committed counts.
 
-    That instance has a transaction open whose time-out is far away: after a kill only fencing ends it.
+    That instance has an open transaction with a long timeout: after a kill, only fencing ends it.
     """
     with ExitStack() as stack:
         directory.mkdir(exist_ok=True)

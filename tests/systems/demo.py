@@ -79,7 +79,7 @@ class Shop:
         self.paths: list[str] = []
 
     def serve_customers(self) -> None:
-        """Each fills a cart and checks out. Some checkouts fail, and older orders are shipped or cancelled."""
+        """Simulate customers who fill a cart and check out. Some checkouts fail; older orders ship or are cancelled."""
         for number in range(len(self.paths), len(self.paths) + CUSTOMERS_A_ROUND):
             euros = random.randrange(5, 200)
             self.carts.insert_one({"_id": number, "euros": euros, "at": time.time_ns() // 1_000_000})

@@ -168,7 +168,7 @@ def _payload(data: bytes | None) -> Any:
 
 
 def folded(records: Iterable[tuple[Any, Any]], key: str = "id") -> dict[Any, Any]:
-    """The table that Debezium's envelopes add up to."""
+    """Return the table that results from applying Debezium change events."""
     rows = {found[key]: value and value["after"] for found, value in records}
     return {name: row for name, row in rows.items() if row is not None}
 
@@ -214,6 +214,6 @@ class Source:
         return found
 
     def values(self, count: int) -> list[Any]:
-        """The same as JSON, which checks each value against its schema."""
+        """Like `records`, but return the values as JSON, which validates them against their schemas."""
         written = (self._converter.to_bytes(r.topic, r.value_schema, r.value) for r in self.records(count))
         return [data and json.loads(data) for data in written]

@@ -196,7 +196,7 @@ def test_no_row_goes_back_in_time_while_a_snapshot_restarts(server: MariaDb) -> 
     ],
 )
 def test_keys_that_python_cannot_represent_or_that_the_log_shortens(server: MariaDb, kind: str, value: str) -> None:
-    """The second chunk follows such a key, and the log's change of a row wins over that chunk."""
+    """The second chunk starts after such a key, and a binlog change to a row overrides that chunk."""
     run(server, f"DROP TABLE t; SET sql_mode=''; CREATE TABLE t (k {kind}, id INT, n INT, PRIMARY KEY (k, id))")
     run(server, "SET sql_mode=''; INSERT t VALUES " + ",".join(f"({value}, {n}, 0)" for n in range(5)))
     with Source(settings(server), incremental_snapshot_chunk_size=2) as source:
@@ -209,7 +209,7 @@ def test_keys_that_python_cannot_represent_or_that_the_log_shortens(server: Mari
 def test_tagged_gtids(tmp_path: Path) -> None:
     with MySql(tmp_path) as server:
         run(server, "CREATE DATABASE shop; CREATE TABLE shop.t (n INT)", None)
-        for _ in range(2):  # the second connector finds a tag at its first start
+        for _ in range(2):  # the second connector sees a tagged GTID at its first startup
             source = away(server, "SET gtid_next = 'AUTOMATIC:batch'; INSERT t VALUES (0)")
             for n in range(2):
                 with source:

@@ -1,4 +1,4 @@
-"""The Oracle source by contract: against the stand-in in oracle/oracledb.py, since no real Oracle was at hand."""
+"""The Oracle source, tested against the fake driver in oracle/oracledb.py and not against a real Oracle."""
 
 from __future__ import annotations
 

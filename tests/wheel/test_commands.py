@@ -10,7 +10,7 @@ from tests.wheel.environment import Environment
 
 def test_every_command_has_help(installed: Environment) -> None:
     assert "serve" in installed.run("ottla --help")
-    assert "serve" in installed.run("ottla", status=None)  # it depends on Typer's version
+    assert "serve" in installed.run("ottla", status=None)  # the exit status depends on Typer's version
     shown = installed.run(f"python -P {Path(__file__).with_name('every_help.py')}").splitlines()
     assert {"check", "dump", "topics create", "connect doctor oracle"} <= set(shown)
 
@@ -34,7 +34,7 @@ def test_a_secured_broker_is_found_by_its_client_file_and_checked_offline(instal
     assert "orders" in output.splitlines()[-1]
     installed.run("ottla check data")
     assert "hello" in installed.run("ottla dump data/orders-0/*.log --records")
-    installed.run("ottla dump data/orders-0/*.snapshot")  # it has a CRC-32C
+    installed.run("ottla dump data/orders-0/*.snapshot")  # reading a snapshot needs CRC-32C
 
 
 def test_a_ca_without_key_usage_is_trusted(installed: Environment) -> None:

@@ -30,7 +30,7 @@ def python(code: str) -> str:
 
 
 def connector(name: str, modules: str, settings: str = "") -> Extra:
-    """Its validation fails on settings that are missing, but only after it has loaded the connector."""
+    """Describe a connector's extra. Validation fails on missing settings, but only after loading the connector."""
     write = f"printf 'name=c\\nconnector.class={name}\\n{settings}' > c.properties"
     modules = " ".join(f"connect.connectors.{module}" for module in modules.split())
     return Extra(modules, f"{write}; ottla connect validate c.properties || test $? = 1")

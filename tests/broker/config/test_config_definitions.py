@@ -1,4 +1,4 @@
-"""Our tables of keys against those of Apache Kafka 4.3.1 (its ConfigDef objects, written down as JSON)."""
+"""Our config keys compared with those of Apache Kafka 4.3.1 (its ConfigDef objects, exported as JSON)."""
 
 from __future__ import annotations
 

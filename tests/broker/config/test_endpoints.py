@@ -1,4 +1,4 @@
-"""Listeners as Kafka writes them."""
+"""Parsing and formatting of listeners in Kafka's syntax."""
 
 from __future__ import annotations
 

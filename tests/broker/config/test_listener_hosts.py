@@ -1,4 +1,4 @@
-"""`--host` limits every port of a node."""
+"""`--host` applies to every listener of a node."""
 
 from __future__ import annotations
 

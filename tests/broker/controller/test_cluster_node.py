@@ -1,4 +1,4 @@
-"""A node of a cluster while it stops."""
+"""A cluster node during shutdown."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ottla.broker.controller.cluster_node import ClusterNode
 
 
 def test_a_node_whose_quorum_has_stopped_does_not_look_for_a_leader() -> None:
-    """A stopping node closes its connection to the leader. The search that this starts may run after the quorum."""
+    """Closing the leader connection at shutdown triggers a leader search, which may run after the quorum stopped."""
     node = Mock(_is_seeking=False)
     node._runtime.quorum.voters.return_value = ()
     node._runtime.quorum_status.side_effect = QuorumNotLeaderError("the quorum is not running")

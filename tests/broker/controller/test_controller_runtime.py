@@ -84,7 +84,7 @@ def with_runtime(runtime: ControllerRuntime, work: Callable[[ControllerRuntime],
             await work(runtime)
             nursery.cancel_scope.cancel()
 
-    # time stands still unless a test moves it: a thread that is slow to write must not let sessions expire
+    # The clock advances only when a test moves it, so that a slow disk write cannot expire sessions.
     trio.run(main, clock=trio.testing.MockClock())
 
 

@@ -23,7 +23,7 @@ UNKNOWN = uuid.UUID(int=999)
 
 
 def started() -> tuple[Cluster, uuid.UUID]:
-    """Three brokers, the first with two directories, and a partition that it shares."""
+    """Start three brokers and create topic `t`. Broker 1 has two log directories and a replica of t-0."""
     cluster = Cluster()
     cluster.register(1, log_dirs=(FIRST, SECOND))
     cluster.heartbeat(1)

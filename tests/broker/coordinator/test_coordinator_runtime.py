@@ -148,7 +148,7 @@ def test_loading_skips_gaps_control_records_and_transactions() -> None:
         shell.log.records = [record] * 12
         shell.log.high_watermark = 12
         shell.log.batches = [
-            # Compaction has taken offsets 0 to 3, and all but one record of the next batch.
+            # Compaction has removed offsets 0 to 3, and all but one record of the next batch.
             FakeBatch(4, [(6, 0, record.key, offset_commit(6).value, ()), (7, 0, b"\0\x03", b"\0\0", ())]),
             FakeBatch(8, [(8, 0, record.key, record.value, ())], transactional=True, producer_id=1),
             FakeBatch(9, [(9, 0, aborted.key, aborted.value, ())], transactional=True, producer_id=2),

@@ -38,7 +38,7 @@ MALFORMED = (metadata_records.MalformedRecord, MalformedRecord, MalformedSubscri
 
 @st.composite
 def damaged(draw: st.DrawFn) -> bytes:
-    """A key or value as Kafka wrote it, with some bytes cut out, put in or changed."""
+    """Draw a key or value that Kafka wrote, with some bytes deleted, inserted or changed."""
     content = bytearray(draw(st.sampled_from(draw(st.sampled_from(RECORDS)))))
     for _ in range(draw(st.integers(0, 4))):
         at = draw(st.integers(0, len(content)))

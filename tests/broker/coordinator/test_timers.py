@@ -1,4 +1,4 @@
-"""Deadlines fire once, at their true time, in order, and renewing one does not grow the heap."""
+"""Deadlines fire once, on time and in order, and renewing one does not grow the heap."""
 
 from __future__ import annotations
 

@@ -107,7 +107,7 @@ async def call_handler(
 
 
 class FakeBroker:
-    """Calls the handlers through the wire's encoding of each version."""
+    """Calls the handlers, encoding and decoding each message in the requested version."""
 
     def __init__(self, image: MetadataImage, config: GroupConfig | None = None) -> None:
         self.coordinator = FakeCoordinator(config)

@@ -1,4 +1,4 @@
-"""The server-side assignors: everything is assigned once, to subscribers, evenly, and little of it moves."""
+"""The server-side assignors: each partition goes to one subscriber, evenly and with few moves."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ def test_uniform_balances_any_previous_assignment_and_converges(
 def test_uniform_moves_no_more_than_it_must(
     group: tuple[Cluster, dict[str, MemberSpec]], leave: int, join: int
 ) -> None:
-    """With equal subscriptions: members keep all but what is above their new quota."""
+    """With equal subscriptions, members lose only the partitions above their new quota."""
     cluster, members = group
     members = after(members, assign_uniform(members, cluster))
     common = next(iter(members.values())).subscribed

@@ -227,7 +227,7 @@ def test_leadership_from_before_the_restart_is_not_loaded() -> None:
     async def test() -> None:
         world.publish(WITH_TOPIC, is_registered=False)
         assert world.coordinator.runtime.partitions() == []
-        # Once it is unfenced, the partitions that it still leads have new epochs.
+        # Once the broker is unfenced, the partitions that it still leads have new epochs.
         world.publish(replace(WITH_TOPIC, topics=read_only(dict(WITH_TOPIC.topics))))
         await world.coordinator.runtime.wait_loaded()
         assert [world.coordinator.runtime.is_ready(i) for i in range(3)] == [True] * 3

@@ -39,7 +39,7 @@ class Client:
     joining: int | None = None
     syncing: int | None = None
     assigns: list[str] | None = None
-    """As leader of a generation not yet synced: the members."""
+    """The members to assign to, while this client leads a generation that is not yet synced."""
     is_synced: bool = False
     version: int = 9
     topics: tuple[str, ...] = (TOPIC,)
@@ -64,7 +64,7 @@ class GroupCoordinatorModel(GroupModel):
             group_initial_rebalance_delay_ms=delay_ms, newcomers_wait_ms=wait_ms, group_max_size=size_max
         )
         self.group = GroupContext(config=config)
-        # Two clients have an instance id; of one of these there are two incarnations.
+        # Three static clients: two of them are incarnations of the same instance id.
         self.clients = [Client(None), Client(None), Client("one"), Client("two"), Client("one")]
         self.owners: dict[tuple[int, int], str] = {}
         self.acknowledged: dict[int, int] = {}
@@ -73,7 +73,7 @@ class GroupCoordinatorModel(GroupModel):
 
     clients_at = st.integers(0, CLIENTS)
 
-    # What clients do
+    # Client actions
 
     @rule(at=clients_at, version=st.sampled_from([3, 5, 8, 9]), changes=st.booleans())
     def join(self, at: int, version: int, changes: bool) -> None:
@@ -106,7 +106,7 @@ class GroupCoordinatorModel(GroupModel):
         self.collect()
 
     def poll(self, client: Client) -> None:
-        """What a consumer does when nothing special happens."""
+        """Take the next step of a healthy consumer."""
         if not client.is_idle:
             return
         if client.generation_id < 0:
@@ -196,7 +196,7 @@ class GroupCoordinatorModel(GroupModel):
 
     @rule(at=clients_at)
     def refuse_an_append(self, at: int) -> None:
-        """The disk is full for what this client does next."""
+        """Simulate a full disk for this client's next request."""
         self.group.append_error = ErrorCode.KAFKA_STORAGE_ERROR
         self.poll(self.clients[at])
         self.group.append_error = None

@@ -1,4 +1,4 @@
-"""Committing, fetching, deleting and expiring offsets, and groups that go with them."""
+"""Committing, fetching, deleting and expiring offsets, and the removal of groups without offsets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Our records against those that Apache Kafka 4.3.1 wrote, and against its own decoder's reading of them."""
+"""Our records compared with those that Apache Kafka 4.3.1 wrote and decoded."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ decode_group_metadata = partial(records.CODEC.decode_value, GroupMetadataKey)
 
 
 def of_kind(*kinds: RecordKind) -> list[tuple[bytes, bytes | None, Any, Any]]:
-    """(key, value, Kafka's reading of the key, of the value) of records of these kinds."""
+    """Return (key, value, key decoded by Kafka, value decoded by Kafka) for records of these kinds."""
     found = []
     for record in GOLDEN:
         key = bytes.fromhex(record["key"])
@@ -127,7 +127,7 @@ def test_consumer_and_share_group_records_match_kafka_byte_for_byte(
 
 
 def comparable(entity: Any) -> list[Any]:
-    """The values of an entity in the order of its fields, nested ones likewise; those that are left out at the end."""
+    """Return an entity's values in field order, recursively. Omit tagged fields that have their default."""
     found, tagged = [], {f.name for f in record_shape(type(entity), 0, True).fields if f.tag is not None}
     for f in structs.fields(entity):
         value = getattr(entity, f.name)

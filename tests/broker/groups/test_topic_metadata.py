@@ -1,4 +1,4 @@
-"""The hash of a group's topics is Kafka's, and follows what a group depends on."""
+"""The hash of a group's topics matches Kafka's, and changes with the topic metadata that the group uses."""
 
 from __future__ import annotations
 

@@ -157,7 +157,7 @@ class TestPending:
         assert group.restarted().fetch_offsets(A) == {A: -1}
 
     def test_deleting_a_topic_deletes_its_pending_offsets(self) -> None:
-        """A group that has them committed later would begin in the middle of a new topic of the same name."""
+        """If those offsets were committed later, the group would start in the middle of a recreated topic."""
         group = TransactionalContext()
         group.txn_commit(PRODUCER, {A: 5, ("other", 0): 6})
         group.txn_commit(OTHER, {A: 7}, group_id="second")

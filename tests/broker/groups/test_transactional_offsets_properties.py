@@ -22,7 +22,7 @@ NOTHING = -1
 
 Offsets = dict[tuple[str, int], int]
 Pending = dict[int, dict[tuple[str, int], tuple[int, int]]]
-"""By producer: partition to (offset wanted, position in the log)."""
+"""By producer: partition to (pending offset, position in the log)."""
 
 
 class World:

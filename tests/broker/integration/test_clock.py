@@ -1,4 +1,4 @@
-"""The wall clock jumps by a year, forth and back: sessions, waits and rebalances do not notice."""
+"""The wall clock jumps a year forward and back. Sessions, waits and rebalances are unaffected."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 
 @pytest.fixture
 def wrong_by_s(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A file with the seconds by which the clock of brokers started from now on is wrong."""
+    """Return a file that holds the clock offset, in seconds, for brokers started from now on."""
     preload(WRONG_CLOCK, tmp_path, monkeypatch)
     file = tmp_path / "wrong_by_s"
     file.write_text("0")
@@ -54,7 +54,7 @@ def wrong_by_s(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def timestamps(wire: Wire, topic: str) -> list[int]:
     found: list[int] = []
-    while batches := decode_batches(wire.fetch(topic, len(found)).records or b""):  # of one segment at a time
+    while batches := decode_batches(wire.fetch(topic, len(found)).records or b""):  # a fetch reads one segment
         found += [record[1] for batch in batches for record in batch.records]
     return found
 

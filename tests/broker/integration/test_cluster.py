@@ -40,7 +40,7 @@ def cluster_id_of(node: BrokerProcess) -> str:
 
 
 def brokers_of(node: BrokerProcess) -> dict[int, int]:
-    """The ports of the brokers that a broker knows, by their ids."""
+    """Return the ports of all brokers in a node's metadata, by broker id."""
     described = asked(node.bootstrap_servers, lambda admin: admin.describe_cluster())
     return {broker.node_id: broker.port for broker in described.brokers}
 

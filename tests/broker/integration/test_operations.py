@@ -24,7 +24,7 @@ VALUES = [b"a", b"b", b"c"]
 
 
 def voters(node: BrokerProcess) -> set[int]:
-    """The voters, once the log has their directory ids and all of them have the whole log."""
+    """Return the voters, once the log has their directory ids and all of them have caught up."""
     with Admin(node.bootstrap_servers) as admin:
 
         def settled() -> set[int] | None:
@@ -60,7 +60,7 @@ def test_a_node_that_lost_its_disk_is_rejected_and_then_replaced(tmp_path: Path)
         ottla("cluster", "add-controller", 3, "-b", one.bootstrap_servers)
         assert voters(one) == {1, 2, 3}
         wait_in_sync(one, "t", [1, 2, 3])
-        one.kill()  # from here on nothing is decided without the new voter
+        one.kill()  # from here on, a majority needs the new voter
         wait_until(lambda: partition(two, "t").leader_id == 3)
         wait_values(three, "t", VALUES)
 

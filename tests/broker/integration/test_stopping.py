@@ -29,7 +29,7 @@ def framed(api: ApiKey, version: int, message: object) -> bytes:
 
 
 def requests_that_take_long() -> list[bytes]:
-    """A fetch that waits, members that wait for each other, records that expand far, half a frame."""
+    """Build slow requests: a waiting fetch, a parked join, highly compressed records and half a frame."""
     wanted = FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1 << 20)
     fetch = FetchRequest(max_wait_ms=2**31 - 1, min_bytes=1, topics=(FetchTopic(topic="empty", partitions=(wanted,)),))
     join = JoinGroupRequest(

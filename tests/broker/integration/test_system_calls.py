@@ -100,7 +100,7 @@ ssize_t sendfile64(int socket, int file, off64_t *at, size_t length) {
 
 @pytest.fixture
 def weak_calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """How often each of `NAMES` was short and how often interrupted, in brokers started from now on."""
+    """Return a file that counts short and interrupted calls to `NAMES` in brokers started from now on."""
     counts = tmp_path / "counts"
     counts.write_bytes(bytes(8 * len(NAMES)))
     preload(WEAK_CALLS, tmp_path, monkeypatch)

@@ -19,7 +19,7 @@ TRIP_S = 0.001
 
 
 class Peers:
-    """Brokers by what they do: `up`, `dead`, `silent`, or `without 1`, which has seen broker 1 fenced."""
+    """Fake brokers, each in one state: `up`, `dead`, `silent`, or `without 1` (it has seen broker 1 fenced)."""
 
     listener_name = "PLAINTEXT"
 

@@ -195,12 +195,12 @@ def test_a_delta_names_everything_that_differs(records: list[MetadataRecord], da
 def test_the_difference_of_two_images_transforms_one_into_the_other(
     records: list[MetadataRecord], data: st.DataObject
 ) -> None:
-    """With a common history, as for a node that was offline, and without."""
+    """Covers images with a common history, as for a node that was offline, and images without one."""
     cut = data.draw(st.integers(0, len(records)))
     for before, after in ((image_of(records[:cut]), image_of(records)), (image_of(records), image_of([]))):
         difference = list(records_between(before, after))
         if after.next_producer_id < before.next_producer_id:
-            continue  # which never happens
+            continue  # a real cluster never lowers the next producer id
         assert MetadataDelta(before).replay_all(difference).image(offset=0, epoch=0) == after
 
 

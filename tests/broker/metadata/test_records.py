@@ -20,7 +20,7 @@ from ottla.broker.metadata.core.records import (
 from tests.kit.metadata_log import KAFKAS_LOG, KAFKAS_RECORDS, values_in
 
 LEVELS = (33, 30, 29, 22, 16, 7)
-"""Of metadata.version: between them records change."""
+"""Levels of metadata.version between which the record formats differ."""
 
 
 def test_kafkas_own_metadata_log_is_read_and_written_back_to_the_same_bytes() -> None:

@@ -33,7 +33,7 @@ def dispatcher_of(api: ApiKey, handler: Handler, metrics: Metrics) -> Dispatcher
 
 
 def answer(outcome: Any, *, api: ApiKey = ApiKey.HEARTBEAT, version: int = 4) -> Response:
-    """Have a handler of `api` end with `outcome`, raised if it is an exception."""
+    """Call a handler of `api` that returns `outcome`, or raises it if it is an exception."""
 
     async def handler(_context: Any, _request: Any) -> Any:
         if isinstance(outcome, Exception):
@@ -75,7 +75,7 @@ def test_a_failure_includes_its_message_if_the_response_has_a_field_for_it() -> 
 
 
 class Quick:
-    """A dispatcher with one plain handler, that is known to be one."""
+    """A dispatcher with one synchronous handler that is already loaded."""
 
     def __init__(self, outcome: Any) -> None:
         self.outcome: Any = HeartbeatResponse()

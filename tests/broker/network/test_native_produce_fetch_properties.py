@@ -270,7 +270,7 @@ IS_ALWAYS_COLD = os.environ.get("PLAIN_SYSTEM_CALLS") == "1"
 
 
 def check_records(batches: list[bytes], records: bytes, limit: int, is_first: bool) -> None:
-    """Whole batches as written; the first of all comes however large it is (KIP-74).
+    """Check that whole batches are returned as written. The first batch may exceed the limit (KIP-74).
 
     A long read may end at an entry of the offset index rather than at the last batch that fits.
     """

@@ -61,7 +61,7 @@ def test_an_unterminated_line_is_flushed_at_the_end(pipe: tuple[int, int]) -> No
 
 
 def test_serve_ends_only_when_its_last_line_is_written() -> None:
-    """The command ends without the interpreter's exit handlers. Here the writing thread is late."""
+    """The command exits without running the interpreter's exit handlers. The test delays the writer thread."""
     program = """
 import sys, time
 from ottla.broker.observability import output

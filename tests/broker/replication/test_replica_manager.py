@@ -81,7 +81,7 @@ class NotedPlane:
         self.calls.append(("follow", topic, partition, leader_id, leader_epoch))
 
     def set_partition_count(self, topic: str, topic_id: bytes, count: int) -> None:
-        """tests/broker/share/integration/test_cluster_queues.py shows what clients see of it."""
+        """Do nothing. tests/broker/share/integration/test_cluster_queues.py covers the effect of this call."""
 
     def set_peers(self, peers: dict[int, tuple[str, int, int]]) -> None:
         self.calls.append(("peers", peers))
@@ -371,7 +371,7 @@ def test_a_disk_that_stalls_during_a_delete_blocks_only_the_recreated_topic() ->
 
 @pytest.mark.parametrize("stalls_at", ["opening", "deleting"])
 def test_a_recreated_topic_waits_for_every_partition_of_its_predecessor(stalls_at: str) -> None:
-    """The two have different partitions here, and the data plane holds one topic per name."""
+    """The old and the new topic have different partitions here, and the data plane holds one topic per name."""
 
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         await commit(*topic("before", uuid.UUID(int=9)))

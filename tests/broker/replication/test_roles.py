@@ -1,4 +1,4 @@
-"""What a broker does in each partition follows from the metadata."""
+"""The metadata determines a broker's role in each partition."""
 
 from __future__ import annotations
 

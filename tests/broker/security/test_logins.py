@@ -1,4 +1,4 @@
-"""SASL mechanisms, the names they bring, and JAAS."""
+"""SASL mechanisms, principal names, and JAAS."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ from ottla.errors import ErrorCode
 
 
 def by_ann(api: ApiKey, version: int) -> AuthorizationContext:
-    """Ann may describe the group and the topic `open`. The broker knows no topic."""
+    """Return the context of Ann, who may describe the group and the topic `open`. The broker has no topics."""
     acls = [
         Acl(
             resource=kind,

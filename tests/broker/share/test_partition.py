@@ -41,7 +41,7 @@ class Coordinator:
 
 
 def acquire(machine: SharePartition, offsets: Iterable[int], *, now_ms: int = 0) -> list[int]:
-    """Acquire all that can be of a log with a batch for each offset."""
+    """Acquire as many records as possible from a log with one batch per offset."""
     at = machine.next_fetch_offset()
     if at is None:
         return []
@@ -140,7 +140,7 @@ def test_the_first_invalid_acknowledgement_determines_the_error() -> None:
 
 
 def test_a_record_with_a_renewed_lock_may_be_acknowledged_again() -> None:
-    """As in Kafka 4.3.1, where each acknowledgement sees what those before it did."""
+    """As in Kafka 4.3.1, where each acknowledgement sees the effect of the earlier ones."""
     machine = SharePartition(SETTINGS, 0)
     acquire(machine, range(5))
     renewed = Acknowledgement(0, 2, (AcknowledgeType.RENEW,))
@@ -180,7 +180,7 @@ def test_offsets_below_the_start_may_be_acknowledged_repeatedly() -> None:
     ("ranges", "is_refused"),
     [
         (((0, 1), (2, 3)), False),
-        (((0, 1), (1, 2)), False),  # the partition detects this
+        (((0, 1), (1, 2)), False),  # the partition detects this overlap later
         (((0, 0), (0, 0)), False),
         (((0, 1), (0, 1)), True),
         (((0, 3), (2, 4)), True),
@@ -191,7 +191,7 @@ def test_offsets_below_the_start_may_be_acknowledged_repeatedly() -> None:
 def test_acknowledgements_in_a_request_must_be_ascending(
     ranges: tuple[tuple[int, int], ...], *, is_refused: bool
 ) -> None:
-    """As in Kafka 4.3.1: none begins below the end of the one before it."""
+    """As in Kafka 4.3.1: no range may start below the last offset of the previous one."""
     said = [Acknowledgement(first, last, (AcknowledgeType.ACCEPT,)) for first, last in ranges]
     if not is_refused:
         check_acknowledgements(said, may_renew=False)

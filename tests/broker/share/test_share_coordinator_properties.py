@@ -23,7 +23,7 @@ OTHER = KEY._replace(partition=1)
 
 @dataclass(frozen=True)
 class Model:
-    """What is known of one share partition."""
+    """The expected state of one share partition."""
 
     state_epoch: int
     start_offset: int

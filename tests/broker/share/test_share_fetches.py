@@ -69,7 +69,7 @@ class Member:
 
 
 class Acquired:
-    """What fetches have acquired. They read in threads, so that it takes them a moment."""
+    """The offsets that fetches have acquired. Fetches read in threads, so the offsets arrive with a delay."""
 
     def __init__(self) -> None:
         self.offsets: list[int] = []
@@ -286,7 +286,7 @@ def test_a_fetch_that_waits_for_many_records_does_not_starve_others(first: int) 
 
 
 def test_closing_a_session_does_not_close_its_successor() -> None:
-    """Its last request waited for a write while the client came back on another connection."""
+    """The session's last request waits for a write while the client reconnects."""
 
     async def test(world: World) -> None:
         member = Member(world)

@@ -1,4 +1,4 @@
-"""A share partition against a naive model: what each record of a small log has been through, record by record."""
+"""A share partition compared with a naive model that tracks each record of a small log."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Held:
 
 @dataclass
 class Coordinator:
-    """What the share coordinator keeps."""
+    """The state that the share coordinator stores."""
 
     start_offset: int
     batches: tuple[StateBatch, ...] = ()

@@ -238,7 +238,7 @@ def test_an_unknown_partition() -> None:
 
 
 def test_members_that_leave_during_shutdown_write_nothing() -> None:
-    """Their connections are closed when nothing can be written any more."""
+    """The members' connections are closed after writes have stopped."""
 
     async def main() -> None:
         world = World()

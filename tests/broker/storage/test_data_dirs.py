@@ -51,7 +51,7 @@ def test_the_metadata_directory_must_be_usable(tmp_path: Path, paths: list[str])
 
 
 def test_an_empty_directory_does_not_replace_the_metadata_directory(paths: list[str]) -> None:
-    """All partitions of the others would be strays."""
+    """Otherwise all partitions in the other directories would be strays."""
     open_data_dirs(paths[1:], node_id=1)
     with pytest.raises(InvalidDataDirectory, match="should hold the metadata but is empty"):
         open_data_dirs(paths, node_id=1, metadata_dir=paths[0])
@@ -59,7 +59,7 @@ def test_an_empty_directory_does_not_replace_the_metadata_directory(paths: list[
 
 
 def test_no_empty_directory_is_formatted_while_all_formatted_ones_are_offline(tmp_path: Path, paths: list[str]) -> None:
-    """It would permanently belong to a separate cluster."""
+    """The new directory would permanently belong to a separate cluster."""
     open_data_dirs(paths[:1], node_id=1)
     break_disk(tmp_path / "a")
     with pytest.raises(OSError, match="levels of symbolic links"):
@@ -68,7 +68,7 @@ def test_no_empty_directory_is_formatted_while_all_formatted_ones_are_offline(tm
 
 
 def test_the_metadata_stays_in_its_directory(tmp_path: Path, paths: list[str]) -> None:
-    """Started without it, all partitions would be strays."""
+    """Without the metadata, all partitions would be strays."""
     outside = str(tmp_path / "m")
     open_data_dirs(paths, node_id=1, metadata_dir=paths[0])
     (Path(paths[0]) / METADATA_PARTITION).mkdir()

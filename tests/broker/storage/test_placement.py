@@ -97,7 +97,7 @@ def test_a_partially_created_partition_is_removed(directories: Directories) -> N
 
 
 def test_an_existing_partition_directory_is_never_recreated_elsewhere(directories: Directories) -> None:
-    """It would be in two directories at the next start."""
+    """Otherwise the partition would be in two directories at the next startup."""
     directories.make()
     left_over = directories.paths[1] / "t2-0"
     left_over.mkdir()

@@ -29,7 +29,7 @@ class Client:
     def __init__(self) -> None:
         self.producer: Producer | None = None
         self.added: set[tuple[str, int]] = set()
-        """Acknowledged in the transaction that it believes to be open."""
+        """Partitions acknowledged as added to the client's current transaction."""
         self.asked: tuple[str, int, object] | None = None
 
 
@@ -42,7 +42,7 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         self.committed: dict[tuple[str, Producer], set[tuple[str, int]]] = {}
         """The partitions of each transaction whose commit was acknowledged to a KIP-890 client."""
         self.seen: dict[tuple[str, int, int], PendingCompletion] = {}
-        """Endings by the epoch of their markers."""
+        """Transaction completions by the epoch of their markers."""
         self.marked: set[PendingCompletion] = set()
 
     # Clients

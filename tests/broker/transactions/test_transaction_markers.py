@@ -1,4 +1,4 @@
-"""Ending transactions in partitions: what is waited for, and what becomes of a marker that cannot be committed."""
+"""Writing transaction markers: waiting for their commit, and handling markers that cannot be committed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands, run against a broker: what they print, what they return, and that they end when they should."""
+"""The commands, run against a broker: output, exit status and timely termination."""
 
 from __future__ import annotations
 
@@ -341,7 +341,7 @@ def test_members_of_a_consumer_group_are_described_while_they_reconcile(ottla: O
         wire.ask(ApiKey.FIND_COORDINATOR, 6, FindCoordinatorRequest(coordinator_keys=("moving",)))
         assert wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, first).error_code is ErrorCode.NONE
         entered = wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, second)
-        # The topics that an expression matches come with a later heartbeat.
+        # A later heartbeat assigns the topics that match an expression.
         again = ConsumerGroupHeartbeatRequest(group_id="moving", member_id="second", member_epoch=entered.member_epoch)
         assert wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, again).error_code is ErrorCode.NONE
     described = ottla("groups", "describe", "moving", "--json").json

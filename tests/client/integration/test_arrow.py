@@ -152,7 +152,7 @@ def test_files_show_neither_open_transactions_nor_deleted_records(tmp_path: Path
 
 def test_a_scan_names_a_wrong_bound_and_a_missing_directory(data_dir: Path) -> None:
     with pytest.raises(TypeError, match="from_="):
-        ottla.scan(data_dir / "sales", from_=datetime.now(UTC).date())  # it was ignored, and all records came
+        ottla.scan(data_dir / "sales", from_=datetime.now(UTC).date())  # a date must not be silently ignored
     with pytest.raises(FileNotFoundError, match="sails"):
         next(ottla.scan(data_dir / "sails").batches())
 

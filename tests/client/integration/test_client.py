@@ -142,7 +142,7 @@ async def test_a_batch_that_is_too_large_is_split(servers: str, topic: str) -> N
 
 async def test_send_waits_for_buffer_space(servers: str, topic: str) -> None:
     async with Producer(servers, linger_ms=60_000, buffer_memory_bytes=50_000) as producer:
-        with anyio.fail_after(20):  # a full buffer ends the lingering
+        with anyio.fail_after(20):  # a full buffer is sent without waiting for linger_ms
             deliveries = [await producer.send(topic, bytes(100)) for _ in range(2_000)]
             assert sum(not delivery.is_done for delivery in deliveries) <= 50_000 // 100
 

@@ -59,7 +59,7 @@ def server(answer: Callable[[bytes], bytes]) -> Iterator[str]:
 
 
 def use(kind: str, servers: str, topic: str = "t", **how: Any) -> None:
-    """The first thing that an application does with a client."""
+    """Make the first call that an application makes with this kind of client."""
     if kind == "producer":
         with Producer(servers, **how) as producer:
             producer.send_and_wait(topic, b"x")
@@ -110,7 +110,7 @@ def test_tls_on_a_plain_port(broker: EmbeddedBroker) -> None:
 @each_client
 def test_a_broker_that_is_too_old(kind: str) -> None:
     def answer(request: bytes) -> bytes:
-        """ApiVersions as Kafka 0.10 has it, with Produce, Fetch and Metadata up to version 2."""
+        """Respond to ApiVersions as Kafka 0.10 does, with Produce, Fetch and Metadata up to version 2."""
         error = 0 if request[6:8] == b"\0\0" else 35
         body = request[8:12] + struct.pack(">hi9h", error, 3, 0, 0, 2, 1, 0, 2, 3, 0, 2)
         return struct.pack(">i", len(body)) + body

@@ -33,7 +33,7 @@ def topic(broker: EmbeddedBroker) -> str:
 
 
 def lent(producer: sync.Producer[Any, Any], topic: str) -> Any:
-    """Write a first record, and return the connection once it is lent."""
+    """Write a first record, and return the connection once the client thread has lent it to `send`."""
     producer.send_and_wait(topic, b"first", partition=0)
     with client_thread().lock:
         (loan,) = producer._core._sender._loans.values()

@@ -21,7 +21,7 @@ def test_attempts_follow_each_other_and_do_not_nest(tmp_path: Path, monkeypatch:
             await refresh(*arguments, **options)
             return
         depths.append(depths[-1] + 1)
-        admin._core.network._lost_nodes.add(1)  # as a producer does, which tries its leader meanwhile
+        admin._core.network._lost_nodes.add(1)  # as a producer does when it retries its leader concurrently
         try:
             await refresh(*arguments, **options)
         finally:

@@ -24,7 +24,7 @@ def servers() -> Iterator[str]:
 
 @pytest.fixture
 async def queue(servers: str) -> str:
-    """A topic with the numbers 0 to 9, whose group of the same name begins with the first one."""
+    """Create a topic with the numbers 0 to 9, and a share group of the same name that starts at the first."""
     name = f"q-{uuid.uuid4()}"
     async with Admin(servers) as admin:
         await admin.topics.create([NewTopic(name=name, partitions=1)])
@@ -119,7 +119,7 @@ async def test_a_lock_is_renewed_and_expires(servers: str, queue: str) -> None:
         for _ in range(4):
             await anyio.sleep(0.4)
             await consumer.renew(record)
-        await consumer.commit()  # 1.6 s later it is still this member's
+        await consumer.commit()  # after 1.6 s this member still holds the record
         (record,) = await consumer.poll(30_000, max_records=1)
         await anyio.sleep(2.5)
         with pytest.raises(KafkaError) as caught:

@@ -167,7 +167,7 @@ def test_through_lost_requests_and_restarts(seed: int) -> None:
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(3))
 def test_through_failovers_of_three_processes(tmp_path: Path, seed: int) -> None:
-    """Each node is killed once and frozen once, so every leader and every coordinator moves both ways."""
+    """Each node is killed once and frozen once, so every leader and coordinator fails over after both faults."""
     with LocalCluster(tmp_path, settings={**SETTINGS, **SHORT_SESSIONS, "min.insync.replicas": "2"}) as cluster:
         pipeline, inspector = (
             Pipeline(cluster.bootstrap_servers, seed, replicas=3),

@@ -18,7 +18,7 @@ SHOWN_STEPS = 15
 
 
 class World(Protocol):
-    """One side."""
+    """The resources of a sequence on one of the two brokers."""
 
     def __init__(self, lab: Lab) -> None:
         """Create the sequence's resources under the lab's run name."""

@@ -37,7 +37,7 @@ Owned = list[list[Any]]
 
 
 class World:
-    """One side."""
+    """The topics, group and members on one of the two brokers."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab

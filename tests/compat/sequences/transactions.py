@@ -1,4 +1,4 @@
-"""Two transactional ids on two partitions and in a group: begun, written, ended, fenced, by themselves and others."""
+"""Two transactional ids that begin, write, end and fence transactions on two partitions and a group."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ SEQUENCE_MAX = 2**31 - 2
 
 
 class World:
-    """One side."""
+    """The topic, group and producers on one of the two brokers."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
@@ -47,7 +47,7 @@ class World:
         self.group = lab.name("group")
         self.transactional_ids = [Client(lab, f"tx-{number}").transactional_id for number in range(2)]
         self._producer_ids: list[int] = []
-        """By the order of their appearance, which is the same on both sides."""
+        """In order of appearance, which is the same on both brokers."""
 
     def settle(self) -> bool:
         try:
@@ -179,7 +179,7 @@ class World:
             topics=(ListOffsetsTopic(name=self.topic, partitions=(wanted,)),),
         )
         (found,) = self.lab.call(ApiKey.LIST_OFFSETS, request).topics[0].partitions
-        is_now = found.timestamp > T0_MS + 10**9  # of a marker
+        is_now = found.timestamp > T0_MS + 10**9  # markers carry the current time
         return [found.error_code.name, found.offset, found.leader_epoch, "now" if is_now else found.timestamp]
 
     def describe(self, who: int) -> Answer:
@@ -233,7 +233,7 @@ class Draws:
         self._owners: dict[int, tuple[int, int]] = {}
         """Producer (by number) and epoch of each transactional id."""
         self._sequences: dict[tuple[int, int, int], int] = {}
-        """The next one, by producer, epoch and partition."""
+        """The next sequence number, by producer, epoch and partition."""
         self._known = 0
 
     def step(self) -> Step:
@@ -291,7 +291,7 @@ class Draws:
     def _commit(self, who: int) -> dict[str, Any]:
         return {
             "who": who,
-            "version": self._version(ApiKey.TXN_OFFSET_COMMIT, 0, 1, 2, 3, 4, 5),  # what Kafka 4.3 has
+            "version": self._version(ApiKey.TXN_OFFSET_COMMIT, 0, 1, 2, 3, 4, 5),  # the versions of Kafka 4.3
             "partition": self._random.randrange(2),
             "offset": self._random.randrange(100),
             **self._somebody(who),

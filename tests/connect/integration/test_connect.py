@@ -1,4 +1,4 @@
-"""A worker of Connect, as its REST API and its files show it."""
+"""A Connect worker, tested through its REST API and its files."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_responses_match_kafka_connect(servers: str, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_file_flows_through_a_topic_into_another(servers: str, tmp_path: Path) -> None:
-    """Alone, from a YAML file, through a restart: each line once."""
+    """A standalone worker with a YAML config copies each line once, across a restart."""
     source, target, config = tmp_path / "in.txt", tmp_path / "out.txt", tmp_path / "lines.yaml"
     source.write_text("one\ntwo\n")
     config.write_text(

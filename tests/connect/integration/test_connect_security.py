@@ -1,4 +1,4 @@
-"""What a caller who reaches a worker's port cannot do. All input is harmless."""
+"""Restrictions on callers of a worker's REST API. All input is harmless."""
 
 from __future__ import annotations
 

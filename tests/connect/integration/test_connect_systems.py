@@ -104,7 +104,7 @@ def test_http_sink_retries_and_reports_rejected_records(servers: str, tmp_path: 
             self.end_headers()
 
         def log_message(self, *_: Any) -> None:
-            """Quiet."""
+            """Suppress request logging."""
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Hook) as server, Producer(servers) as producer:
         threading.Thread(target=server.serve_forever, daemon=True).start()

@@ -519,6 +519,6 @@ DELETE_TOPICS: Final = (
 )
 
 FORMAT: Final = change("cluster default", (BROKER, "", [("min.insync.replicas", SET, "1")]))
-"""Kafka's format tool sets this by itself, as its ELR feature needs it; set again, it changes nothing there."""
+"""Kafka's format tool already sets this for the ELR feature, so setting it again changes nothing on Kafka."""
 
 STEPS: Final = (FORMAT, *CREATE, *CHANGE, *DESCRIBE, *GROW, *ELECT, *FEATURES, *DELETE_TOPICS)

@@ -30,7 +30,7 @@ def create(bootstrap: str, topic: str, **config: str) -> None:
 
 
 def fill_plain(bootstrap: str) -> None:
-    """Three rounds of all codecs; the third round's times are late enough for a new segment each."""
+    """Write three rounds of all codecs. Each batch of the third has a timestamp late enough to roll a segment."""
     create(bootstrap, "plain", segment_ms="60000")
     for round_number in range(3):
         for position, codec in enumerate(CODECS):

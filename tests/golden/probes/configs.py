@@ -131,7 +131,7 @@ def alter(lab: Lab, kind: int, name: str, *changes: Change, version: int = 1, va
 
 
 def changed(lab: Lab, topic: str) -> Answer:
-    """What is set on the topic itself."""
+    """Return the topic's own config overrides."""
     lab.settle()
     answer = describe(lab, TOPIC, topic, every_key=True)["results"][0]["configs"]
     return {config["name"]: config.get("value") for config in answer if config.get("config_source") == 1}

@@ -54,14 +54,14 @@ class Group:
         return self.beat(member_id, 0, **whole | fields)
 
     def describe(self, *, version: int = 1) -> Answer:
-        """With members and their topics in a fixed order."""
+        """Describe the group, with members and their topics in a fixed order."""
         request = ConsumerGroupDescribeRequest(group_ids=(self.group,))
         (found,) = self.lab.plain(self.lab.call(ApiKey.CONSUMER_GROUP_DESCRIBE, request, version=version))["groups"]
         found.get("members", []).sort(key=lambda member: member["member_id"])
         return found
 
     def wait_for_interval(self) -> None:
-        """Targets are computed once a second."""
+        """Wait for the next target assignment, which is computed once per second."""
         time.sleep(1.1)
 
     def share(self) -> list[Answer]:
@@ -287,7 +287,7 @@ def administration(lab: Lab) -> Answer:
 
 @probe()
 def both_protocols(lab: Lab) -> Answer:
-    """An empty group changes its kind. (One that is in use does too, if its members allow it.)"""
+    """An empty group changes its type. (So does an active group, if its members allow it.)"""
     group = Group(lab, "both")
     name = group.group
     member = stable(lab, "modern-both")

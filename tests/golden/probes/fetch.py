@@ -159,7 +159,7 @@ def zstd_in_each_version(lab: Lab, version: int) -> Answer:
 
 
 def without_size(answer: Answer) -> Answer:
-    """Compressors produce different sizes for the same records."""
+    """Drop the sizes: compressors produce different sizes for the same records."""
     for batch in answer["responses"][0]["partitions"][0].get("records") or []:
         del batch["size"]
     return answer

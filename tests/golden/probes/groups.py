@@ -22,7 +22,7 @@ from tests.golden.wire import newest
 
 
 def subscription(*topics: str, user_data: bytes = b"") -> bytes:
-    """What consumers send as metadata, in version 0. Kafka reads it in groups of the type "consumer"."""
+    """Encode version 0 of a consumer's subscription. Kafka parses it in groups of the type "consumer"."""
     names = b"".join(struct.pack(">h", len(topic)) + topic.encode() for topic in topics)
     return struct.pack(">hi", 0, len(topics)) + names + struct.pack(">i", len(user_data)) + user_data
 
@@ -229,7 +229,7 @@ def join_with_what_the_others_lack(lab: Lab) -> Answer:
 
 @probe()
 def leader_joins_again(lab: Lab) -> Answer:
-    """That starts a rebalance even with nothing changed; a follower's does not."""
+    """A leader's rejoin starts a rebalance even if nothing changed; a follower's does not."""
     member = stable(lab, "leader-again")
     return [member.join(), described(lab, member.group)]
 
@@ -279,7 +279,7 @@ def leave(lab: Lab, version: int) -> Answer:
 
 @probe()
 def leave_by_instance(lab: Lab) -> Answer:
-    """As an administrator removes static members: without their member ids."""
+    """Remove static members without their member ids, as an administrator does."""
     member = Member(lab, lab.name("leave-instance"))
     member.join(group_instance_id="s1")
     member.sync((member.member_id, b"all"), group_instance_id="s1")

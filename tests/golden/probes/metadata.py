@@ -155,7 +155,7 @@ def describe_cluster(lab: Lab, version: int) -> Answer:
 
 @probe(each=versions(ApiKey.API_VERSIONS))
 def api_versions(lab: Lab, version: int) -> Answer:
-    """The APIs whose range is not Kafka's. What a broker lacks altogether shows in the table of APIs."""
+    """List the APIs whose version range differs from Kafka's. Missing APIs appear in the table of APIs."""
     request = ApiVersionsRequest(client_software_name="a", client_software_version="1")
     answer = lab.call(ApiKey.API_VERSIONS, request, version=version)
     ranges = {ApiKey(entry.api_key): (entry.min_version, entry.max_version) for entry in answer.api_keys}

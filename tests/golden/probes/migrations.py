@@ -26,7 +26,7 @@ from tests.golden.probes.groups import Member, described, join_request, subscrip
 
 
 def assignment(topic: str, *partitions: int) -> bytes:
-    """What a classic leader sends, in version 0."""
+    """Encode version 0 of a classic leader's assignment."""
     named = struct.pack(">h", len(topic)) + topic.encode()
     indexes = struct.pack(">i", len(partitions)) + b"".join(struct.pack(">i", index) for index in partitions)
     return struct.pack(">hi", 0, 1) + named + indexes + struct.pack(">i", -1)

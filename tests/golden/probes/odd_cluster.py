@@ -1,4 +1,4 @@
-"""Each field wrong in turn: ACLs, quotas, credentials, tokens, elections, features, the quorum, log directories."""
+"""Invalid fields in requests for ACLs, quotas, credentials, tokens, elections, features, quorum and log dirs."""
 
 from __future__ import annotations
 

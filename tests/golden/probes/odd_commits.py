@@ -62,7 +62,7 @@ def simple_commit(lab: Lab, name: str) -> Any:
 
 @odd(ApiKey.OFFSET_COMMIT, stem="-of-a-member")
 def commit_of_a_member(lab: Lab, name: str) -> Any:
-    commit_for(lab, "")  # so that there is such a group
+    commit_for(lab, "")  # create the group with the empty id
     member = stable(lab, stem_of(lab, name), committed_topic(lab))
     return commit_request(lab, name, member_id=member.member_id, generation_id_or_member_epoch=member.generation_id)
 

@@ -110,7 +110,7 @@ def leave_of_a_static_member(lab: Lab, name: str) -> Any:
     return LeaveGroupRequest(group_id=name, members=(identity,))
 
 
-@odd(ApiKey.DESCRIBE_GROUPS, leave_out=["groups / empty"])  # other probes commit for it
+@odd(ApiKey.DESCRIBE_GROUPS, leave_out=["groups / empty"])  # other probes commit for the empty id
 def description(lab: Lab, name: str) -> Any:
     stable(lab, stem_of(lab, name))
     return DescribeGroupsRequest(groups=(name,))
@@ -123,7 +123,7 @@ def deletion(lab: Lab, name: str) -> Any:
 
 
 def how_many(_lab: Lab, answer: Answer) -> Answer:
-    """All the cluster's groups are listed."""
+    """Reduce the response, which lists all groups of the cluster."""
     if isinstance(answer, dict) and answer.get("groups"):
         answer["groups"] = "some"
     return answer
@@ -144,7 +144,7 @@ def static_members_in_disagreement(lab: Lab) -> Answer:
     member.sync((member.member_id, b"all"), group_instance_id="s1")
 
     def identity(member_id: str, instance: str | None) -> Answer:
-        """Heartbeat, sync, join and leave under it."""
+        """Heartbeat, sync, join and leave with this member id and instance id."""
         fields: dict[str, Any] = {"member_id": member_id, "group_instance_id": instance}
         leaving = LeaveGroupRequest(group_id=group, members=(MemberIdentity(**fields),))
         return [

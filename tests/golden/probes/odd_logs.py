@@ -26,7 +26,7 @@ UNANSWERED = ["acks 0", "topic_data / partition_data / records null"]
 
 
 def without_offsets(_lab: Lab, answer: Answer) -> Answer:
-    """Offsets count up with each probe."""
+    """Drop the offsets, which grow with each probe."""
     for topic in answer.get("responses", ()) if isinstance(answer, dict) else ():
         for partition in topic.get("partition_responses", ()):
             if "error_code" not in partition:
@@ -51,7 +51,7 @@ def produced_by_id(lab: Lab, _name: str) -> Any:
 
 
 def without_session(_lab: Lab, answer: Answer) -> Answer:
-    """Session ids are random."""
+    """Drop the session id, which is random."""
     if isinstance(answer, dict) and "session_id" in answer:
         answer["session_id"] = "<session>"
     return answer

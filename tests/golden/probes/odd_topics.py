@@ -90,7 +90,7 @@ def grown_topic(lab: Lab, _name: str) -> Any:
 
 @probe(each=versions(ApiKey.CREATE_PARTITIONS))
 def several_faults_in_one_entry(lab: Lab, version: int) -> Answer:
-    """Which of the errors is reported."""
+    """Record which of several errors is reported."""
     topic, own = lab.topic("odd-grown", partitions=2), node_id(lab)
 
     def ask(name: str, count: int, *replicas: tuple[int, ...], assigned: bool = True) -> Answer:
@@ -116,14 +116,14 @@ def several_faults_in_one_entry(lab: Lab, version: int) -> Answer:
 
 
 def known_topic(lab: Lab) -> str:
-    """One of several."""
+    """Create several topics, and return one of them."""
     for number in range(3):
         lab.topic(f"odd-other-{number}")
     return lab.topic("odd-known", partitions=2)
 
 
 def own_topics(lab: Lab, answer: Answer) -> Answer:
-    """Null requests all topics."""
+    """Replace a long topic list with a placeholder: a null request lists all topics of the cluster."""
     if answer != CLOSED and len(answer.get("topics", ())) > 3:
         answer["topics"] = "many"
     return answer
@@ -191,7 +191,7 @@ def described_partitions_of_several_topics(lab: Lab) -> Answer:
 
 
 def without_recorded_settings(_lab: Lab, answer: Answer) -> Answer:
-    """Where `min.insync.replicas` comes from depends on the configuration of the broker."""
+    """Drop `min.insync.replicas`, whose source depends on the broker's configuration."""
     for result in answer.get("results", ()) if isinstance(answer, dict) else ():
         if "configs" in result:
             result["configs"] = [config for config in result["configs"] if config["name"] != "min.insync.replicas"]
@@ -228,11 +228,11 @@ def changed_configs(lab: Lab, _name: str) -> Any:
 
 @probe(each=["-1", "", "a b", "1", "99"])
 def resources_of_each_type(lab: Lab, name: str) -> Answer:
-    """Described and changed under names that may not fit their type, all of one type twice."""
+    """Describe and alter a resource of each type under a name that may be invalid for that type."""
     told = {}
     for kind in (-128, 0, 1, 2, 4, 8, 16, 32, 64, 127):
         if kind == 4 and name in {"1", ""}:
-            continue  # that succeeds
+            continue  # these are valid broker resources
         wanted = DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=("x",))
         change = Change(name="no.such.key", config_operation=0, value="1")
         entry = ChangedResource(resource_type=kind, resource_name=name, configs=(change,))
@@ -249,7 +249,7 @@ def resources_of_each_type(lab: Lab, name: str) -> Answer:
 
 
 def kinds_listed(_lab: Lab, answer: Answer) -> Answer:
-    """All the cluster's resources are listed."""
+    """Reduce the response, which lists all resources of the cluster."""
     if answer != CLOSED and answer.get("config_resources"):
         answer["config_resources"] = sorted({entry.get("resource_type", 0) for entry in answer["config_resources"]})
     return answer

@@ -12,7 +12,7 @@ from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.wire import CLOSED
 
 TIMES_MS = (0, 100, 50, 200, 200, 150)
-"""Of the six records in two batches, relative to T0_MS: neither sorted nor unique."""
+"""Timestamps of six records in two batches, relative to T0_MS. They are neither sorted nor unique."""
 
 
 def timed(lab: Lab, stem: str = "timed", *, codec: int = 0) -> str:

@@ -18,7 +18,7 @@ UNASKED = {ApiKey.API_VERSIONS, ApiKey.LIST_GROUPS, ApiKey.LIST_CONFIG_RESOURCES
 """Skipped: their results depend on what other probes have created."""
 
 WAITS = (ApiKey.JOIN_GROUP, "-again")
-"""Some of these begin a rebalance."""
+"""Skipped: some mutations of this request start a rebalance."""
 
 
 def codes(answer: Answer) -> Answer:

@@ -252,7 +252,7 @@ def zstd_in_each_version(lab: Lab, version: int) -> Answer:
 
 @probe(each=["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"])
 def compression_type_of_the_topic(lab: Lab, kind: str) -> Answer:
-    """Whether the batch's codec is the topic's afterwards; sizes depend on the compressor."""
+    """Check whether the stored batch has the topic's codec. Sizes depend on the compressor."""
     topic = lab.topic(f"compression-{kind}", compression_type=kind)
     answers = [
         send(lab, topic, Batch(attributes=codec, records=values(b"a", b"b")).encode()) for codec in (0, GZIP, LZ4)

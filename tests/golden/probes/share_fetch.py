@@ -131,7 +131,7 @@ class Member:
         return self.ask(ApiKey.SHARE_FETCH, self.request(*acknowledged, **fields), version)
 
     def acquire(self, *acknowledged: tuple[int, ...], **fields: Any) -> list[Range] | str:
-        """What was acquired in partition 0, as first offset, last offset and delivery count; or the error."""
+        """Return the acquired (first offset, last offset, delivery count) ranges of partition 0, or the error."""
         wait_ms = fields.pop("wait_ms", 3_000)
         deadline = time.monotonic() + wait_ms / 1000
         while True:
@@ -264,7 +264,7 @@ def requests_without_sense(lab: Lab) -> Answer:
 
 @probe()
 def a_group_that_is_not_there(lab: Lab) -> Answer:
-    """Its members' fetches, without a heartbeat before."""
+    """Fetch as a member of an unknown group, without a prior heartbeat."""
     sharing = Sharing(lab, "there", 3)
     member = sharing.first
     return {"fetch": member.fetch(epoch=0, group_id=lab.name("not-there"), max_wait_ms=2_000)}
@@ -286,7 +286,7 @@ def acquired_batches(lab: Lab) -> Answer:
     }.items():
         sharing = Sharing(lab, name.replace(" ", "-"), 3, 5, 2, 1)
         member = sharing.first
-        # Once the first records came, nothing has to be waited for any more.
+        # Only the first fetch needs to wait for records.
         found[name] = [member.acquire(**fields), *(member.acquire(wait_ms=0, **fields) for _ in range(2))]
         found[name].append(member.acquire(wait_ms=0, max_wait_ms=0))
     return found
@@ -379,7 +379,7 @@ def overlapping_renewals(lab: Lab) -> Answer:
 
 @probe()
 def partitions_that_nobody_fetched(lab: Lab) -> Answer:
-    """Acknowledgements for partitions that are there, but of which the group has never read."""
+    """Acknowledge records of existing partitions that the group has never read."""
     sharing = Sharing(lab, "unread", 3, partitions=3)
     one = sharing.first
     found: dict[str, Answer] = {"of the first": one.acquire()}

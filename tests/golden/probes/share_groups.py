@@ -60,7 +60,7 @@ class Group:
         return self.beat(member_id, 0, **{"subscribed_topic_names": topics or (self.topic,)} | fields)
 
     def describe(self, group_id: str | None = None) -> Answer:
-        """With members in a fixed order."""
+        """Describe the group, with members in a fixed order."""
         request = ShareGroupDescribeRequest(group_ids=(self.group if group_id is None else group_id,))
         (found,) = self.lab.ask(ApiKey.SHARE_GROUP_DESCRIBE, request)["groups"]
         found.get("members", []).sort(key=lambda member: member["member_id"])

@@ -100,7 +100,7 @@ class States:
 
 
 def in_order(answer: Answer) -> Answer:
-    """Kafka returns partitions in hash order."""
+    """Sort the partitions, which Kafka returns in hash order."""
     for topic in answer.get("results", ()):
         topic["partitions"].sort(key=lambda partition: partition.get("partition", 0))
     return answer

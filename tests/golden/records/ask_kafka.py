@@ -88,7 +88,7 @@ def compress(codec: int, payload: bytes) -> bytes:
 
 
 def snappy_raw(payload: bytes) -> bytes:
-    """One literal: valid snappy that compresses nothing."""
+    """Encode the payload as a single snappy literal, without compression."""
     length, out = len(payload), bytearray()
     while length > 0x7F:
         out.append(length & 0x7F | 0x80)

@@ -140,7 +140,7 @@ class Kafka:
                 .topics[0]
                 .error_code
             ):
-                time.sleep(1)  # a broker is not there yet
+                time.sleep(1)  # a broker has not registered yet
 
     def state(self) -> dict[str, Any]:
         request = DescribeTopicPartitionsRequest(

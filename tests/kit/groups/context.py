@@ -76,7 +76,7 @@ class GroupContext:
         self.append_error: ErrorCode | None = None
         self.appends = 0
         self.batch_ends: list[int] = []
-        """Where each append ended: it is one batch, which is committed or lost as a whole."""
+        """The end offset of each append. An append is one batch, which is committed or lost as a whole."""
         self.replies: dict[int, Reply] = {}
         self.answered: set[int] = set()
         self._tokens = 0

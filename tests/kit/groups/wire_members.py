@@ -29,7 +29,7 @@ SETTINGS = {
 
 
 class Classic:
-    """A member that leads its group alone."""
+    """The only member, and so the leader, of a classic group."""
 
     def __init__(self, wire: Wire, group: str) -> None:
         self.wire, self.group, self.member_id = wire, group, ""

@@ -24,11 +24,12 @@ def _replace(owner: type, name: str, change: Any) -> None:
 def early_watermark(_: World) -> None:
     """Once all replicas are in sync, a leader waits for none of them."""
     hasty: dict[tuple[int, str, int], tuple[int, bool]] = {}
-    """By node and partition, with the latest partition epoch: the plane ignores a role that comes late."""
+    """(Latest partition epoch, bug is active) by node and partition. The data plane ignores older epochs."""
 
     def lead(lead: Any, plane: Any, topic: str, index: int, **role: Any) -> None:
         node_id = current().node.node_id
-        is_hasty = len(role["isr"]) == len(role["replicas"]) and topic != PASSING_TOPIC  # its epochs start again
+        # its epochs restart on re-creation
+        is_hasty = len(role["isr"]) == len(role["replicas"]) and topic != PASSING_TOPIC
         latest = role["partition_epoch"], is_hasty
         hasty[node_id, topic, index] = max(latest, hasty.get((node_id, topic, index), latest))
         lead(plane, topic, index, **role | {"isr": [node_id] if is_hasty else role["isr"]})

@@ -48,7 +48,7 @@ ENDS_A_TRANSACTION: Final = frozenset(
         ErrorCode.TRANSACTION_ABORTABLE,
     }
 )
-"""The transaction timed out, or a late copy of its InitProducerId came."""
+"""The transaction timed out, or a delayed duplicate of its InitProducerId arrived."""
 
 
 class TransactionEnded(Exception):

@@ -155,7 +155,7 @@ class Network:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
         with contextlib.ExitStack() as unless_connected:
             far = unless_connected.enter_context(socket.socket(socket.AF_UNIX))
-            far.connect(name)  # it does not wait
+            far.connect(name)  # does not block
             unless_connected.pop_all()
         own, near = socket.socketpair()
         self.links[Link(self, [near, far], [caller, called], port)] = None

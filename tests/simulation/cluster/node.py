@@ -137,7 +137,7 @@ class ServerProcess(Process):
             self.forget_plane()
 
     def freeze(self, duration_s: float) -> None:
-        """As SIGSTOP, and SIGCONT later."""
+        """Suspend the process for a while, as SIGSTOP and SIGCONT would."""
         self.frozen_until_s = max(self.frozen_until_s, monotonic() + duration_s)
         self.node.world.loop.pause(self, duration_s)
         self.node.world.loop.after(duration_s, self._watch_plane)

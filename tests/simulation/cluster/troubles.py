@@ -103,7 +103,7 @@ def stall_disk(world: World, node: Node, duration_s: float) -> None:
 
 
 def fail_disk(world: World, node: Node, duration_s: float) -> None:
-    """The controller counts a failed log as lost if its broker restarts before the log is back."""
+    """Inject I/O errors. The controller counts a failed log as lost if its broker restarts before recovery."""
     if world.syncs_each_write or world.may_forget(node):
         node.may_fail = True
         node.disk.fail(world.random.choice(("write", "sync")), path_suffix=".log", times=2, errno=errno.EIO)

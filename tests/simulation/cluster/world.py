@@ -170,7 +170,7 @@ class World(logging.Handler):
 
     async def _write_through_trouble(self) -> None:
         random = self.random
-        faults = random.sample(FAULTS, random.choice((4, 8, len(FAULTS))))  # among few, the same one strikes again
+        faults = random.sample(FAULTS, random.choice((4, 8, len(FAULTS))))  # a small set makes faults repeat
         faults += DISK_FAULTS * self._is_harsh
         async with trio.open_nursery() as writers:
             for partition in range(PARTITIONS):

@@ -40,7 +40,7 @@ class Fetched:
     records: list[Record] = field(default_factory=list)
     high_watermark: int = 0
     diverging: tuple[int, int] | None = None
-    """Epoch and end offset up to which both may agree."""
+    """The epoch and end offset up to which the leader's and the follower's logs may agree."""
 
 
 class Replica:
@@ -79,7 +79,7 @@ class Replica:
     def last_epoch(self) -> int:
         return self.log[-1][0] if self.log else -1
 
-    # A leader's part.
+    # Leader
 
     def append(self, number: int) -> int | None:
         """Take a record with acks=all; return its offset. None: not enough replicas are in sync, or no leader."""
@@ -155,7 +155,7 @@ class Replica:
         """Handle a rejection by the controller."""
         self.proposed = None
 
-    # A follower's part.
+    # Follower
 
     def fetch(self, broker_epoch: int) -> Fetch:
         assert isinstance(self.role, Follower)

@@ -46,7 +46,7 @@ TOPICS: Final = ("a", "b")
 
 
 class World:
-    """`trace` is the hash of all that happened: the same seed gives the same."""
+    """One simulation run. `trace` is a hash of all events, and is the same for the same seed."""
 
     def __init__(self, seed: int, *, brokers: int = 4, elr: bool = True, min_isr: int = 2) -> None:
         self.random = Random(seed)
@@ -69,7 +69,7 @@ class World:
         self.damaged: set[int] = set()
         """Brokers that crashed and have not rejoined all ISRs since."""
         self.forgetful: set[int] = set()
-        """Those of them that lost the tails of their logs."""
+        """The brokers in `damaged` that lost the tails of their logs."""
         self.cut: set[tuple[int, int]] = set()
         """Blocked (sender, receiver) pairs; 0 is the controller."""
         self.take_over()

@@ -1,4 +1,4 @@
-"""Consumer groups of KIP-848: epochs, and partitions that change hands one heartbeat at a time."""
+"""Consumer groups (KIP-848): epochs, and partitions that move between members over successive heartbeats."""
 
 from __future__ import annotations
 

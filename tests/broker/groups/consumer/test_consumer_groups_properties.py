@@ -67,7 +67,7 @@ class ConsumerGroupModel(ConsumerProtocolModel):
 
     clients_at = st.integers(0, CLIENTS - 1)
 
-    # What clients do
+    # Client actions
 
     def send(self, client: Client, epoch: int, **fields: Any) -> int:
         return self.group.begin_beat(client.member_id, epoch, instance_id=client.instance_id, **fields)

@@ -57,7 +57,7 @@ class GroupMigrationModel(ConsumerProtocolModel):
         self.classic = [Classic(), Classic(), Classic(instance_id="static")]
         self.waiting: dict[int, Consumer] = {}
 
-    # What consumers do
+    # Consumer actions
 
     def poll_modern(self, client: Consumer) -> None:
         if client.epoch == 0:

@@ -185,7 +185,7 @@ def test_waiting_members_may_leave_and_empty_the_group() -> None:
 
 
 def test_an_earlier_request_does_not_revive_a_temporarily_departed_static_member() -> None:
-    """Its request is parked on a closed connection, and its next process can take over the instance id."""
+    """The member's request is parked on a closed connection. Its next process can take over the instance id."""
     group = ConsumerContext()
     whole = {"rebalance_timeout_ms": 30_000, "owned": {}, "subscribed_topic_names": ("topic",), "instance_id": "s"}
     with group.holding_commits():

@@ -124,7 +124,7 @@ class Member(threading.Thread):
         if code is ErrorCode.NONE:
             self.acknowledged = self.sent
         elif code not in AGAIN:
-            # A member that was acknowledged as one before the crash must be one after it.
+            # A membership that was acknowledged before the crash must survive it.
             self.failure = f"{self.group_id}: {code.name} after {self.joins} joins"
         heartbeat = HeartbeatRequest(group_id=self.group_id, generation_id=self.generation_id, member_id=self.member_id)
         wire.ask(ApiKey.HEARTBEAT, 4, heartbeat)

@@ -68,7 +68,7 @@ def produce_frame(*batches: bytes | None, topic: str = "topic") -> bytes:
 
 
 def reply(sock: socket.socket) -> bytes | None:
-    """The next response; None: the connection was closed."""
+    """Return the next response, or None if the connection was closed."""
     received = b""
     with contextlib.suppress(ConnectionResetError):
         while len(received) < 4 or len(received) < 4 + int.from_bytes(received[:4], "big"):

@@ -28,7 +28,7 @@ from tests.kit.waiting import wait_until
 from tests.kit.wire import ClosedByBroker, Wire
 
 GROWTH_BYTES_MAX = 24 << 20
-"""What an attack may cost in memory, allocator and idle sessions included."""
+"""Maximum memory growth during an attack, including allocator overhead and idle sessions."""
 
 
 @pytest.fixture(scope="module")
@@ -106,7 +106,7 @@ def test_endless_requests_whose_responses_are_never_read(
 ) -> None:
     with connect(victim) as sock:
         sock.settimeout(0.5)
-        with contextlib.suppress(TimeoutError):  # the broker stopped reading: just what it should do
+        with contextlib.suppress(TimeoutError):  # the broker stopped reading, as it should
             sock.sendall(fetch_frame(max_wait_ms=max_wait_ms, min_bytes=min_bytes) * 20_000)
 
 
@@ -141,7 +141,7 @@ def test_every_api_with_oversized_length_fields(victim: BrokerProcess) -> None:
 
 def test_a_busy_connection_among_hundreds_of_idle_ones(victim: BrokerProcess) -> None:
     with contextlib.ExitStack() as stack, Wire(victim.port) as busy:
-        for _ in range(400):  # the usual limit of descriptors of one process is 1024, and this one has others
+        for _ in range(400):  # stay well below the usual limit of 1024 descriptors per process
             stack.enter_context(connect(victim))
         started_s = time.monotonic()
         for _ in range(100):

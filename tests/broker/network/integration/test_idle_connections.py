@@ -39,7 +39,7 @@ CONNECTION_BYTES_MAX: Final = 16 << 10
 
 @pytest.fixture
 def count() -> Iterator[int]:
-    """How many connections there may be: as many as the system allows, up to `CONNECTIONS`."""
+    """Yield the number of connections to open: as many as the system allows, up to `CONNECTIONS`."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     yield min(CONNECTIONS, hard - DESCRIPTORS_LEFT)
@@ -62,7 +62,7 @@ def take_no_answers(sock: socket.socket) -> None:
 
 
 def stay_silent(sock: socket.socket) -> None:
-    """Connected, and nothing more."""
+    """Keep the connection open without sending anything."""
 
 
 IDLERS: Final[Sequence[Callable[[socket.socket], None]]] = (say_hello, send_half_a_frame, take_no_answers, stay_silent)
@@ -115,7 +115,7 @@ def join(wire: Wire, group_id: str) -> tuple[str, int]:
 
 
 class SlowSenders(threading.Thread):
-    """Each sends a byte of a large frame now and then: slow, and not idle."""
+    """Sends one byte of a large frame on each connection at intervals, so that they are slow but not idle."""
 
     def __init__(self, socks: Sequence[socket.socket]) -> None:
         super().__init__(daemon=True)
@@ -180,7 +180,7 @@ def test_idle_connections_are_cheap_harmless_and_eventually_closed(tmp_path: Pat
                 idle.append(stack.enter_context(socket.create_connection(("127.0.0.1", broker.port), timeout=20)))
                 return idle[-1]
 
-            # Before the others, which may take longer than a connection may be idle.
+            # Start the slow senders first: opening the other connections may take longer than the idle timeout.
             slow = SlowSenders([connect() for _ in range(SLOW_COUNT)])
             slow.start()
             for number in range(SLOW_COUNT, count):

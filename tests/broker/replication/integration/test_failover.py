@@ -25,11 +25,11 @@ from tests.kit.wire import ClosedByBroker, Wire
 TOPIC = "kept"
 PARTITIONS = 6
 GAP_S_MAX = 45.0
-"""Less than a broker's session here: a failover must not wait for that. `bench.failover` measures the real gap."""
+"""Below the broker session timeout here: a failover must not wait for it. `bench.failover` measures the gap."""
 
 
 class Load:
-    """Sends numbers with an idempotent producer, one after the other in each of some tasks."""
+    """Sends numbers with an idempotent producer from several tasks, each sequentially."""
 
     def __init__(self, servers: str) -> None:
         self.acked: set[bytes] = set()

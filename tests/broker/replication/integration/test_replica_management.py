@@ -67,7 +67,7 @@ def test_a_throttle_holds_back_only_the_replica_that_is_out_of_sync(cluster: Loc
 
         limit("10")
         create(one, side, [1, 2], values, **{f"{side}.replication.throttled.replicas": "0:1,0:2,0:3"})
-        partition(three, side)  # it knows the throttle now
+        partition(three, side)  # wait until this broker has the throttle
         assert admin.replicas.reassign({at: [3, 2]}) == {}
         copy = three.data_dir / f"{side}-0"
         wait_until(copy.exists)

@@ -27,7 +27,7 @@ from tests.kit.wire import Connection, Wire
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedBroker]:
-    """Its clients may use the topics `a` and `c`, and not `b`."""
+    """Start a broker whose clients may use the topics `a` and `c`, but not `b`."""
 
     async def prepare(servers: str) -> None:
         async with Admin(servers) as admin:

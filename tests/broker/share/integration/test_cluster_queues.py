@@ -50,7 +50,7 @@ async def reject(servers: str, wanted: bytes) -> None:
             async for record in consumer:
                 assert record.value == wanted
                 consumer.reject(record)
-                with suppress(KafkaError):  # then the record comes again
+                with suppress(KafkaError):  # on an error, the record is redelivered
                     await consumer.commit()
                     return
 

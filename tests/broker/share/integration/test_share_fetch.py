@@ -143,7 +143,7 @@ def test_a_member_that_disconnects_releases_its_records(broker: BrokerProcess) -
 
 
 def test_a_disconnected_client_acquires_no_records(broker: BrokerProcess) -> None:
-    """Its fetch was waiting."""
+    """The client disconnects while its fetch is waiting."""
     with member(broker) as other:
         with member(broker) as one:
             one.begin_fetch(max_wait_ms=30_000)
@@ -205,7 +205,7 @@ def test_a_topic_that_is_deleted(broker: BrokerProcess) -> None:
         one.begin_fetch(max_wait_ms=30_000)
         request = DeleteTopicsRequest(topics=(DeleteTopicState(name="t"),), timeout_ms=10_000)
         assert wire.ask(ApiKey.DELETE_TOPICS, 6, request).responses[0].error_code is ErrorCode.NONE
-        # Its log may go a moment before its name.
+        # The topic's log may be deleted just before the topic leaves the metadata.
         assert one.end_fetch().error_code in (ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.KAFKA_STORAGE_ERROR)
 
 

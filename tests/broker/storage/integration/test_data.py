@@ -50,7 +50,7 @@ def test_a_produce_on_another_connection_completes_a_waiting_fetch(broker: Embed
         )
         reader.start()
         assert wire.produce("waited-for", b"now").error_code is ErrorCode.NONE
-        reader.join(timeout=4)  # half of what the fetch would wait
+        reader.join(timeout=4)  # half of the fetch's maximum wait
         assert found
         assert found[0]
 

@@ -36,7 +36,7 @@ VALUES = [b"%04d" % n + b"z" * 40_000 for n in range(80)]
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 40 MiB, of which the broker keeps 16 for itself."""
+    """Mount a file system of 40 MiB, of which the broker reserves 16 MiB."""
     path = tmp_path / "disk"
     path.mkdir()
     mounted = subprocess.run(
@@ -123,7 +123,7 @@ def test_a_broker_starts_on_a_full_disk_and_serves_its_data(small_disk: Path) ->
         with contextlib.suppress(OSError), hog.open("wb", buffering=0) as file:
             while file.write(bytes(4096)):
                 pass
-        for _ in range(2):  # the second start finds what the first one left of the space
+        for _ in range(2):  # the second startup has only the space that the first one left
             broker.start()
             with Wire(broker.port) as again:
                 for topic in topics:
@@ -255,7 +255,7 @@ def test_missing_records_are_reported(whole: Path, tmp_path: Path) -> None:
 def test_a_partition_missing_at_the_first_start_after_its_creation_is_reported(
     tmp_path: Path, end: str, told: str
 ) -> None:
-    """After a kill, it may never have been created."""
+    """After a kill, the broker cannot tell whether the partition was ever created."""
     broker = BrokerProcess(tmp_path / "data").start()
     with Wire(broker.port) as wire:
         wire.create("topic")
@@ -299,7 +299,7 @@ def test_a_corrupt_partition_is_taken_offline_and_reported(whole: Path, tmp_path
 
 
 def commit_offset(wire: Wire, offset: int) -> ErrorCode:
-    """As a group without members does."""
+    """Commit an offset for a group without members."""
     wanted = OffsetCommitRequestPartition(partition_index=0, committed_offset=offset)
     commit = OffsetCommitRequest(
         group_id="group", topics=(OffsetCommitRequestTopic(name="topic", partitions=(wanted,)),)

@@ -115,7 +115,7 @@ def test_partitions_on_a_dead_disk_stay_offline_and_the_rest_is_served(disks: Di
 @pytest.mark.parametrize("is_clean", [True, False], ids=["stopped", "killed"])
 @pytest.mark.slow
 def test_partitions_on_an_unmounted_disk_are_not_recreated(disks: Disks, is_clean: bool) -> None:
-    """Below its mount point is a fresh directory, at the second start, too."""
+    """The mount point is an empty directory, also at the second startup."""
     broker = disks.broker
     with broker, Wire(broker.port) as wire:
         placed = disks.fill(wire)

@@ -13,7 +13,7 @@ from tests.kit.wire import Wire
 
 SETTINGS = {"log.cleaner.backoff.ms": "100", "log.retention.check.interval.ms": "100"}
 SEGMENT_BYTES = 1 << 20
-"""The least that Kafka allows."""
+"""The minimum that Kafka allows."""
 
 
 def log_bytes(directory: Path) -> int:

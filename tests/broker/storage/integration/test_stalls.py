@@ -38,7 +38,7 @@ STOP_S = 10.0
 GIVE_UP_S = 30.0
 CLEAN = ".kafka_cleanshutdown"
 HELD_UP_S = 6.0
-"""Longer than the metadata waits for a disk (`STALL_TIMEOUT_S`, once more if it had begun)."""
+"""Longer than a metadata update waits for a stalled disk (at most twice `STALL_TIMEOUT_S`)."""
 
 
 class StallingDisk:
@@ -280,7 +280,7 @@ def test_shutdown_completes_while_a_disk_stalls(tmp_path: Path, slow_disk: Stall
             time.sleep(0.3)
             slow_disk.stall()
             try:
-                # A thread of Python's waits for the disk, too.
+                # Block a Python thread on the disk too.
                 request = DeleteTopicsRequest(topic_names=(doomed,), timeout_ms=60_000)
                 wire.send(ApiKey.DELETE_TOPICS, 5, request)
                 time.sleep(0.3)
@@ -288,7 +288,7 @@ def test_shutdown_completes_while_a_disk_stalls(tmp_path: Path, slow_disk: Stall
                 wait_until((fast / CLEAN).exists, timeout_s=STOP_S)
                 with pytest.raises(ConnectionRefusedError):
                     Wire(broker.port)
-                # The kernel keeps the rest of a process for as long as one of its threads waits for a disk.
+                # The kernel does not remove a process while one of its threads waits for a disk.
                 wait_until(lambda: is_over(broker.pid), timeout_s=GIVE_UP_S)
             finally:
                 slow_disk.go_on()
@@ -309,7 +309,7 @@ def test_shutdown_completes_while_a_disk_stalls(tmp_path: Path, slow_disk: Stall
 
 
 def test_shutdown_completes_while_the_metadata_disk_stalls(tmp_path: Path, slow_disk: StallingDisk) -> None:
-    """The metadata log is in the first directory. What is in the other one is found clean by the next start."""
+    """The metadata log is in the first directory. The other directory is still shut down cleanly."""
     fast, slow = tmp_path / "data", slow_disk.path / "data"
     broker = two_disks(slow, fast)
     broker.output_path = fast.with_suffix(".log")
@@ -321,7 +321,7 @@ def test_shutdown_completes_while_the_metadata_disk_stalls(tmp_path: Path, slow_
             slow_disk.stall()
             try:
                 produce(topic)(wire, 0)
-                # The metadata waits for the disk.
+                # Block a metadata write on the disk.
                 wire.send(ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=(topic,), timeout_ms=60_000))
                 time.sleep(0.3)
                 os.kill(broker.pid, signal.SIGTERM)
@@ -403,7 +403,7 @@ def two_disks(first: Path, second: Path) -> BrokerProcess:
 
 
 def create_on_both(wire: Wire, fast: Path, slow: Path) -> dict[str, str]:
-    """Topics by where their only partition is; the group's is on the fast disk."""
+    """Create one topic on each disk, and return their names by disk. The group's partition is on the fast one."""
     wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("g",)))
     assert (fast / "__consumer_offsets-0").exists()
     found: dict[str, str] = {}

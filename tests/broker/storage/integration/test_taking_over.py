@@ -59,7 +59,7 @@ def test_old_metadata_is_served_and_written_into_snapshots_again(left_by_kafka: 
     assert kept(ours) == kept(theirs)
     said = broker.output_path.read_text()
     assert "metadata_without_effect" not in said
-    # Kafka's own voters: without them it would not start from this snapshot
+    # Kafka's voter set must be kept: Kafka cannot start from a snapshot without it.
     assert b"CONTROLLER" in ours.read_bytes()
 
 

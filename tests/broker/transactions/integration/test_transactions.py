@@ -62,7 +62,7 @@ def test_committed_records_are_seen_and_aborted_ones_are_not(wire: Wire) -> None
 
 @pytest.mark.slow
 def test_an_acknowledged_commit_survives_the_broker(data_dir: Path) -> None:
-    """Killed as soon as the decision is acknowledged: what is missing of its markers is written after the restart."""
+    """The broker is killed once the commit is acknowledged. It writes the missing markers after the restart."""
     broker = BrokerProcess(data_dir).start()
     with Wire(broker.port) as wire:
         for topic in ("a", "b"):
@@ -121,7 +121,7 @@ def test_a_topic_deleted_during_a_transaction_blocks_nothing(wire: Wire) -> None
 def write_marker(
     wire: Wire, topic: str, producer: TransactionalProducer, *, commit: bool, coordinator_epoch: int
 ) -> None:
-    """As an administrator does by hand."""
+    """Write a marker directly, as an administrator would."""
     marker = WritableTxnMarker(
         producer_id=producer.producer_id,
         producer_epoch=producer.epoch,
