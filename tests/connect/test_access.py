@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import sys
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ import pytest
 from ottla.client._configuration import ADMIN, CONSUMER, PRODUCER
 from ottla.connect.access import Access, load_named
 from ottla.connect.api import ConnectError
+from ottla.connect.connectors.files.commits import Commits
 from ottla.connect.connectors.files.local import LocalStore
 from ottla.connect.connectors.log_files import _Log, _matches
 from ottla.connect.paths import client_paths
@@ -139,3 +141,23 @@ def test_a_connector_enables_no_provider(monkeypatch: pytest.MonkeyPatch) -> Non
     worker = {"config.providers": "env", "config.providers.env.param.allowlist.pattern": "OTHER"}
     config["config.providers.env.param.allowlist.pattern"] = ".*"
     assert "does not allow" in dict(errors_of(validate(find("FileStreamSource"), config, worker)))["topic"]
+
+
+@pytest.mark.parametrize(
+    ("name", "target"), [(f"{0:032}-0", "{}/moved"), (f"{0:032}-0", "../moved"), ("x/../../../kept", "moved")]
+)
+def test_a_forged_commit_moves_nothing_into_or_out_of_a_sinks_directory(tmp_path: Path, name: str, target: str) -> None:
+    (hidden := tmp_path / "lake/.log").mkdir(parents=True)
+    (hidden / f"{1:020}.x").mkdir()
+    for file in (hidden / f"{1:020}.{0:032}-0", tmp_path / "kept"):
+        file.write_text("marker")
+    (hidden / f"{1:020}.commit").write_text(json.dumps({"next_offset": 0, "moves": {name: target.format(tmp_path)}}))
+    with pytest.raises(ConnectError, match="outside"):
+        Commits(LocalStore(tmp_path / "lake"), ".log")
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["kept", "lake"]
+
+
+def test_a_sink_creates_no_directory_on_a_detour(allowed: Path) -> None:
+    LocalStore(allowed / "../made/../allowed/lake").write("file", b"")
+    assert (allowed / "lake/file").exists()
+    assert not (allowed.parent / "made").exists()

@@ -116,3 +116,8 @@ def test_length_and_line_framing_accept_any_chunking() -> None:
         assert [m for i in range(len(stream)) for m in frames.feed(stream[i : i + 1])] == wanted
     with pytest.raises(FramingError):
         Frames().feed(b"99999999999 x")
+
+
+def test_an_offset_that_identifies_no_file_applies_to_the_current_log_alone() -> None:
+    files = [seen("log", inode=7, size=3, modified=4, head=0), seen("log.key", inode=8, size=60, modified=1, head=0)]
+    assert plan(Place(position=6, inode=0, head=0, head_bytes=0), files) == Plan((("log", 0),), is_lost=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -76,15 +77,15 @@ def settings_of(
     is_broker = "broker" in settings.get("process.roles", "broker")
     if is_broker and (host is not None or port is not None or "listeners" not in settings):
         settings["listeners"] = _listeners(settings, host, port)
-    if controller_port is None and (host or (not is_broker and "listeners" not in settings)):
-        own = [e for e in _parsed(settings) if e.name in _controller_names(settings)]
-        # On a combined node, `roles.membership` binds the controller listener to the client listener's host.
-        if not own and not is_broker:
-            controller_port = _voter_port(settings)
-        elif len(own) == 1 and own[0].name == _controller_names(settings)[0] and own[0].host in ("0.0.0.0", "::"):
-            controller_port = own[0].port
+    # On a combined node, `roles.membership` binds the controller listener to the client listener's host.
+    if controller_port is None and not is_broker and (host or "listeners" not in settings):
+        has_listener = any(e.name in _controller_names(settings) for e in _parsed(settings))
+        controller_port = None if has_listener else _voter_port(settings)
     if controller_port is not None:
         settings["listeners"] = _with_controller(settings, host, controller_port)
+    if host and "listeners" in settings:  # controller listeners on every address get the host below
+        names = "|".join(map(re.escape, _controller_names(settings)))
+        settings["listeners"] = re.sub(rf"(?i)\b({names})://(0\.0\.0\.0|\[::\]):", r"\1://:", settings["listeners"])
     for key in ("listeners", "ottla.http.listeners"):
         if host and key in settings:  # an empty host would mean all interfaces
             settings[key] = settings[key].replace("://:", f"://[{host}]:" if ":" in host else f"://{host}:")

@@ -25,3 +25,8 @@ def test_listeners_without_a_host_get_it() -> None:
     settings = parse(["--host", "127.0.0.1", *others])
     assert settings["listeners"] == "A://127.0.0.1:1,B://127.0.0.1:2,CONTROLLER://127.0.0.1:3"
     assert settings["ottla.http.listeners"] == "http://127.0.0.1:4"
+
+
+def test_every_controller_listener_follows_the_host() -> None:
+    names = ["--set", "controller.listener.names=C1,C2", "--set", "listeners=A://:1,C1://0.0.0.0:2,C2://[::]:3"]
+    assert parse(["--host", "127.0.0.1", *names])["listeners"] == "A://127.0.0.1:1,C1://127.0.0.1:2,C2://127.0.0.1:3"

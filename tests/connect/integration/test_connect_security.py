@@ -68,6 +68,10 @@ def test_a_worker_of_a_group(servers: str, tmp_path: Path, monkeypatch: pytest.M
         worker.rest.until("/connectors/bad/status", lambda found: "cannot be read" in str(found))
         for path in ("/connectors?expand=status&expand=info", "/connectors/bad/tasks", "/converters"):
             assert "tweety" not in str(worker.rest.ask("GET", path))
+        assert put(worker, "named", SOURCE | {"file": str(data / "in.txt"), "topic": "${env:CANARY}"}) == 201
+        worker.rest.until("/connectors/named/topics", lambda found: found["named"]["topics"])
+        assert worker.rest.ask("PATCH", "/connectors/named/config", {"topic": "plain"})[0] == 200
+        assert "tweety" not in str(worker.rest.ask("GET", "/connectors/named/topics"))
         for headers, status in (
             ({"host": "rebound.test"}, 403),
             ({"host": "connect.test:8083", "origin": "http://connect.test:8083"}, 200),

@@ -187,7 +187,8 @@ class Operations:
         return {name: {"topics": await self._without_provided(name, topics)}}
 
     async def _without_provided(self, name: str, content: list[Any]) -> Any:
-        if not any("${" in text for text in self._storage.configs.connectors.get(name, {}).values()):
+        config = self._storage.configs.connectors.get(name, {})
+        if not any("${" in text for text in config.values()) and not self._worker.has_used_providers(name):
             return content
         return json_without_provided(content, await self._worker.refresh_provided(name))
 

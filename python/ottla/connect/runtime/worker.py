@@ -95,8 +95,8 @@ class Worker:
         return self.access_of(config).call(find, config.get("connector.class", ""), "source", "sink")
 
     def provided(self, name: str) -> set[str]:
-        """Return the set that collects a connector's values from config providers. No response may show them."""
-        return self._provided.setdefault(name, set(self._provided_to_worker))
+        """Return what config providers have supplied to this worker and to a connector. No response may show it."""
+        return {*self._provided_to_worker, *self._provided.get(name, ())}
 
     async def resolve(self, name: str, config: Mapping[str, str]) -> dict[str, str]:
         """Resolve a stored configuration and check its clients' file paths, or raise `ValueError`."""
@@ -105,7 +105,11 @@ class Worker:
             call = self.access_of(config).call
             return await trio.to_thread.run_sync(call, making.checked, config, self.settings.texts, values)
         finally:
-            self.provided(name).update(values)
+            self._provided.setdefault(name, set()).update(values)
+
+    def has_used_providers(self, name: str) -> bool:
+        """Return whether any configuration of a connector has used a config provider since this worker started."""
+        return bool(self._provided.get(name))
 
     async def refresh_provided(self, name: str) -> set[str]:
         """Refresh and return `provided`, also for a connector that runs on another worker."""
@@ -289,7 +293,7 @@ class Worker:
                         access.call, making.task_configs, config, self.settings.texts, values, abandon_on_cancel=True
                     )
             except Exception as error:
-                self.provided(name).update(values.copy())
+                self._provided.setdefault(name, set()).update(values.copy())
                 log.error("%s has failed: %s", name, self._scrubbed(name, config, str(error)))
                 await self._report(name, State.FAILED, self._scrubbed(name, config, described(error)))
                 return

@@ -8,6 +8,7 @@ writer repeats the moves of the last commit and resumes at its offset.
 from __future__ import annotations
 
 import json
+import re
 import uuid
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
@@ -15,6 +16,7 @@ from typing import Any, Final, Protocol
 from ottla.connect.api import ConnectError
 
 COMMIT: Final = "commit"
+_UPLOAD_NAME: Final = re.compile(r"[0-9a-f]{32}-[0-9]+")
 
 
 class Store(Protocol):
@@ -65,6 +67,11 @@ class Commits:
 
     def _complete(self, number: int, commit: Mapping[str, Any]) -> None:
         for name, target in commit.get("moves", {}).items():
+            # The commit is read back from the store, where another writer may have forged it.
+            if not _UPLOAD_NAME.fullmatch(name) or ".." in target.split("/"):
+                raise ConnectError(
+                    f"{self._path(number, COMMIT)} moves a file outside the sink's directory: inspect it"
+                )
             self._store.move(self._path(number, name), target)
         for entry in self._entries():
             if entry[0] <= number and entry != (number, COMMIT):

@@ -41,10 +41,12 @@ class LocalStore:
     """A `Store` on the local file system."""
 
     def __init__(self, root: Path) -> None:
-        self._root = root
+        self._root = Path(os.path.realpath(root))  # so that creating it cannot create a detour such as `a/..`
 
     @contextmanager
     def _at(self, path: str) -> Iterator[Path]:
+        if path.startswith("/") or ".." in path.split("/"):
+            raise ConnectError(f"{path} is outside the directory {self._root}: check the setting `path`")
         try:
             _make_directory(allowed_path(self._root / path).parent)
             yield self._root / path

@@ -68,8 +68,8 @@ def plan(place: Place, files: Sequence[FoundFile]) -> Plan:
     """
     current = [f for f in files if f.is_current]
     same = [f for f in files if f.size >= place.position and f.size >= place.head_bytes and f.head == place.head]
-    if place.head_bytes == 0 and place.inode:  # the checksum of zero bytes matches every file
-        same = [f for f in same if f.inode == place.inode]
+    if place.head_bytes == 0:  # the checksum of zero bytes matches every file
+        same = [f for f in same if (f.inode == place.inode if place.inode else f.is_current)]
     same.sort(key=lambda f: (f.inode != place.inode, not f.is_current, -f.modified_ns))
     if not same:
         return Plan(tuple((f.path, 0) for f in current), is_lost=place.position > 0)
