@@ -21,6 +21,7 @@ from ottla.client import Consumer, ConsumerRecord, TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(add_completion=False)
+WAITING_NOTICE = "Waiting for new records; --from-beginning shows old ones, too. Ctrl-C ends."
 POLL_MS = 200
 RECORDS_PER_POLL = 500
 REPORT_AFTER_MS = 2_000
@@ -86,6 +87,8 @@ def consume(
                 # Commit and leave the group even when interrupted, so that the partitions are reassigned at once.
                 reading = anyio.CancelScope()
                 await tasks.start(interruption.watch, reading)
+                if sys.stderr.isatty() and not (from_beginning or group or partition):
+                    print(WAITING_NOTICE, file=sys.stderr)
                 with reading:
                     try:
                         await _read(consumer, write, count_max=max_messages, idle_ms_max=timeout_ms)
@@ -100,8 +103,6 @@ def consume(
     def write(record: ConsumerRecord) -> None:
         sys.stdout.buffer.write(_line(record, keys=keys, as_json=as_json) + b"\n")
 
-    if sys.stderr.isatty() and not (from_beginning or group or partition):
-        print("Waiting for new records; --from-beginning shows old ones, too. Ctrl-C ends.", file=sys.stderr)
     run(main)
     interruption.exit_if_any()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import signal
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, TypeVar
@@ -17,7 +18,18 @@ T = TypeVar("T")
 
 def run(main: Callable[[], Awaitable[T]]) -> T:
     """Run a command's coroutine function on asyncio, because importing Trio takes longer than most commands."""
-    return anyio.run(main, backend="asyncio", backend_options={"loop_factory": _make_loop})
+    # Ctrl-C waits until asyncio handles it. Before that, it would be raised in an import or in the loop's constructor,
+    # where Python can drop it or print a traceback.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+
+    async def unblocked() -> T:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        return await main()
+
+    try:
+        return anyio.run(unblocked, backend="asyncio", backend_options={"loop_factory": _make_loop})
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def _make_loop() -> Any:
