@@ -17,7 +17,10 @@ SEGMENT_BYTES = 1 << 20
 
 
 def log_bytes(directory: Path) -> int:
-    return sum(path.stat().st_size for path in directory.glob("*.log"))
+    try:
+        return sum(path.stat().st_size for path in directory.glob("*.log"))
+    except FileNotFoundError:  # the cleaner removed a segment after the listing
+        return log_bytes(directory)
 
 
 def fill(wire: Wire, topic: str, *, rounds: int, timestamp_ms: int) -> None:
