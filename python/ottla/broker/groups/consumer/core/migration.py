@@ -47,7 +47,7 @@ def upgrade(classic: ClassicGroup, topics: Topics) -> list[CoordinatorRecord]:
         if subscription is None or assigned is None:
             raise Rejected(ErrorCode.GROUP_ID_NOT_FOUND, f"What {group_id} has of {member.member_id} cannot be read.")
         if assigned.has_user_data:
-            raise Rejected(ErrorCode.GROUP_ID_NOT_FOUND, f"{group_id} uses an assignor of its own.")
+            raise Rejected(ErrorCode.GROUP_ID_NOT_FOUND, f"{group_id} uses a custom assignor.")
         topic_ids = topics.image.topic_ids
         members.append(
             ConsumerMember(
