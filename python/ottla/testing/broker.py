@@ -50,10 +50,9 @@ class BrokerProcess:
         """The process id of the most recently launched broker.
 
         Raises:
-            AssertionError: The broker was never launched.
+            RuntimeError: The broker was never launched.
         """
-        assert self._process is not None
-        return self._process.pid
+        return self._launched.pid
 
     @property
     def is_running(self) -> bool:
@@ -98,10 +97,9 @@ class BrokerProcess:
 
         Raises:
             BrokerFailed: The broker exited, or did not start in time and was killed. The message quotes its log.
-            AssertionError: The broker was never launched.
+            RuntimeError: The broker was never launched.
         """
-        assert self._process is not None
-        line = self._first_line(self._process, timeout_s)
+        line = self._first_line(self._launched, timeout_s)
         if not line.startswith("listening on "):
             self.kill()
             raise BrokerFailed(f"the broker did not start; its log ends: {self.output_path.read_text()[-2000:]}")
@@ -118,21 +116,24 @@ class BrokerProcess:
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal to the process, such as `SIGSTOP` to simulate a long pause.
 
+        After `SIGSTOP`, it returns when every thread of the process has stopped.
+
         Raises:
-            AssertionError: The broker was never launched.
+            RuntimeError: The broker was never launched.
         """
-        assert self._process is not None
-        self._process.send_signal(number)
+        self._launched.send_signal(number)
+        if number == signal.SIGSTOP and self._launched.returncode is None:
+            # One thread receives the signal. Until that one is scheduled, the others still serve requests.
+            os.waitid(os.P_PID, self._launched.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def kill(self) -> None:
         """Simulate a crash: send SIGKILL and wait for the process to exit.
 
         Raises:
-            AssertionError: The broker was never launched.
+            RuntimeError: The broker was never launched.
         """
-        assert self._process is not None
-        self._process.kill()
-        self._process.wait()
+        self._launched.kill()
+        self._launched.wait()
         self._close_pipe()
 
     def terminate(self) -> int:
@@ -143,13 +144,18 @@ class BrokerProcess:
 
         Raises:
             subprocess.TimeoutExpired: The process did not exit within 30 seconds.
-            AssertionError: The broker was never launched.
+            RuntimeError: The broker was never launched.
         """
-        assert self._process is not None
-        self._process.send_signal(signal.SIGTERM)
-        status = self._process.wait(timeout=STOP_TIMEOUT_S)
+        self._launched.send_signal(signal.SIGTERM)
+        status = self._launched.wait(timeout=STOP_TIMEOUT_S)
         self._close_pipe()
         return status
+
+    @property
+    def _launched(self) -> subprocess.Popen[bytes]:
+        if self._process is None:
+            raise RuntimeError("the broker was never launched; call start() or launch() first")
+        return self._process
 
     def _close_pipe(self) -> None:
         if self._process is not None and self._process.stdout is not None:
