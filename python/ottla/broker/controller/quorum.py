@@ -15,12 +15,11 @@ import math
 import uuid
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
-from msgspec import Struct
+from msgspec import Struct, field
 
 from ottla._native import (
     Quorum,
@@ -156,8 +155,7 @@ class MetadataLog(Protocol):
         """Return a snapshot of everything delivered so far. Later callbacks must not affect the result."""
 
 
-@dataclass(slots=True, kw_only=True)
-class _Waiter:
+class _Waiter(Struct, kw_only=True):
     last_offset: int
     epoch: int
     done: trio.Event = field(default_factory=trio.Event)

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.connection import Connection
 
 
-@dataclass(slots=True)
-class BrokerEndpoints:
+class BrokerEndpoints(Struct):
     metadata: MetadataPublisher
     advertised: Mapping[str, Endpoint]
     """This broker's advertised listeners, by name. Missing values default to the address the client connected to."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
+
+from msgspec import Struct
 
 from ottla._auth.acl import Operation
 from ottla._protocol.versions import ApiKey
@@ -40,8 +41,7 @@ class Access(Protocol):
         """Authorize a request. Return None if all of it is allowed."""
 
 
-@dataclass(slots=True)
-class RequestContext:
+class RequestContext(Struct):
     """One request that Python serves."""
 
     access: Access

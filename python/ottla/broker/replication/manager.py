@@ -13,13 +13,12 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
-from msgspec import Struct
+from msgspec import Struct, field
 
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import LogConfig, ResourceType
@@ -71,8 +70,7 @@ class _Opening(Struct, frozen=True, kw_only=True):
         return self.role.leader_epoch
 
 
-@dataclass(slots=True, eq=False, kw_only=True)
-class _Work:
+class _Work(Struct, eq=False, kw_only=True):
     """The disk work of one publication: delete partitions, then open others."""
 
     deletions: list[tuple[str, int]] = field(default_factory=list)

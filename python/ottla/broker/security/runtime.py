@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
@@ -103,8 +102,7 @@ def decode_query(query: bytes) -> list[tuple[int, str]]:
     return found
 
 
-@dataclass(slots=True)
-class _PrincipalEntry:
+class _PrincipalEntry(Struct):
     """The data plane's number for a (principal, address) pair, and the pair's connection count."""
 
     number: int

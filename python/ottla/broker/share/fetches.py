@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 import trio
-from msgspec import Struct
+from msgspec import Struct, field
 
 from ottla.broker.clock import now_ms
 from ottla.broker.share.core.acknowledgement import Acknowledgement, check_acknowledgements
@@ -49,8 +48,7 @@ class FetchParams(Struct, frozen=True, kw_only=True):
     """
 
 
-@dataclass(slots=True)
-class Fetched:
+class Fetched(Struct):
     """The fetch result of one partition."""
 
     error: KafkaError | None = None
@@ -59,8 +57,7 @@ class Fetched:
     records: bytes = b""
 
 
-@dataclass(slots=True)
-class _Acknowledging:
+class _Acknowledging(Struct):
     """Applied acknowledgements, and the state writes that they wait for."""
 
     waiting: dict[TopicPartition, WriteOutcome] = field(default_factory=dict)

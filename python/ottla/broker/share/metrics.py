@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from ottla.broker.observability.metrics import Family
 from ottla.broker.share.core.acknowledgement import AcknowledgeType
 
 
-@dataclass(slots=True)
-class ShareCounters:
+class ShareCounters(Struct):
     """Share group counters since startup."""
 
     acquired_records: int = 0

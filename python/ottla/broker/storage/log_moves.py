@@ -11,12 +11,12 @@ import re
 import shutil
 import uuid
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
+from msgspec import Struct
 
 from ottla._native import DataPlane, LogMove
 from ottla.broker.clock import now_ms, wall_ms
@@ -37,8 +37,7 @@ NAME_BYTES_MAX: Final = 255
 _FUTURE: Final = re.compile(r"(?P<topic>.+)-(?P<index>[0-9]{1,9})\.[0-9a-f]{32}-future")
 
 
-@dataclass(slots=True)
-class FutureReplica:
+class FutureReplica(Struct):
     """The copy of a partition in the log directory that it moves to."""
 
     log_dir: int

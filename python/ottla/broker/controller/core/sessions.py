@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from ottla.broker.metadata.core.image import BrokerRegistration
 
 _UNKNOWN_OFFSET = -1
 
 
-@dataclass(slots=True)
-class _Session:
+class _Session(Struct):
     heard_ms: int
     incarnation_id: uuid.UUID | None
     """None if this controller has not heard from the broker itself. Such a session does not reserve the broker id."""

@@ -24,8 +24,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+
+from msgspec import Struct, field
 
 from ottla.broker.instant import Instant as Instant  # noqa: PLC0414  # part of every state machine's interface
 from ottla.errors import ErrorCode
@@ -95,8 +96,7 @@ class Reply(NamedTuple):
     error: ErrorCode = ErrorCode.NONE
 
 
-@dataclass(slots=True)
-class Write:
+class Write(Struct):
     """Records to append atomically, and the replies that depend on them.
 
     Without records, the replies wait for all earlier writes. That is how a read of the latest view waits until the
@@ -113,8 +113,7 @@ class Write:
     """A transaction marker to append instead of records."""
 
 
-@dataclass(slots=True)
-class Outcome:
+class Outcome(Struct):
     """The decision of a state machine."""
 
     replies: list[Reply] = field(default_factory=list)
@@ -191,8 +190,7 @@ class Machine(Protocol):
 M = TypeVar("M", bound=Machine)
 
 
-@dataclass(slots=True)
-class Batch:
+class Batch(Struct):
     """Records to append together. They have been replayed already."""
 
     base_offset: int
@@ -212,8 +210,7 @@ class Batch:
         return self.writes[0] if len(self.writes) == 1 else [record for write in self.writes for record in write]
 
 
-@dataclass(slots=True)
-class _Parked:
+class _Parked(Struct):
     end_offset: int
     """One past the last offset that the high watermark must cover."""
     deadline_ms: int

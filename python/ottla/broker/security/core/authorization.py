@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from ottla._auth.acl import CLUSTER_NAME, SUPPORTED_OPERATIONS, Operation, ResourceType
@@ -45,8 +45,7 @@ class Denial(NamedTuple):
     decision: Decision
 
 
-@dataclass(slots=True, kw_only=True)
-class AuthorizationContext:
+class AuthorizationContext(Struct, kw_only=True):
     """The context for authorizing one request: its API, its sender and the authorizer.
 
     Attributes:

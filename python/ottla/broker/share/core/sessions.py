@@ -8,8 +8,9 @@ from __future__ import annotations
 import uuid
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from typing import Final, NamedTuple
+
+from msgspec import Struct, field
 
 from ottla.errors import ErrorCode, KafkaError
 
@@ -35,8 +36,7 @@ class SessionKey(NamedTuple):
     member_id: str
 
 
-@dataclass(slots=True)
-class ShareSession:
+class ShareSession(Struct):
     """The share session of one member."""
 
     connection_id: int
