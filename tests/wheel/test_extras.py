@@ -58,7 +58,7 @@ EXTRAS = {
     "mongodb": connector("MongoDbConnector", "mongodb"),
     "mysql": connector("MySqlConnector", "mysql"),
     "oauth": Extra(
-        "broker.security.core.oauth",
+        "_auth.tokens",
         python("import json, ottla\nwith ottla.embedded(settings=json.load(open('oauth.json'))): pass"),
     ),
     "opensearch": connector("OpenSearchSink", "opensearch"),

@@ -22,6 +22,9 @@ KERBEROS_MODULE: Final = "com.sun.security.auth.module.Krb5LoginModule"
 
 _FLAGS: Final = ("required", "requisite", "sufficient", "optional")
 _WORD: Final = re.compile(r"\s*(?:\"((?:[^\"\\]|\\.)*)\"|'((?:[^'\\]|\\.)*)'|([^\s=;\"']+)|([=;]))")
+_QUOTED: Final = r'"(?:[^"\\]|\\.)*"'
+_COMMENT: Final = re.compile(rf"({_QUOTED})|//[^\n]*|/\*.*?\*/", re.DOTALL)
+_SECTION: Final = re.compile(rf'(?<![^\s;])([^\s{{}};]+)\s*\{{((?:{_QUOTED}|[^"{{}}])*)\}}')
 _ESCAPED: Final = re.compile(r"\\(.)")
 
 
@@ -38,7 +41,19 @@ class LoginModule(Struct, frozen=True, kw_only=True):
 
 def parse_login(text: str) -> LoginModule:
     """Parse a JAAS configuration that has exactly one login module, or raise `InvalidLogin`."""
-    words = _words(text)
+    return _module(_words(text))
+
+
+def parse_login_file(text: str, section: str) -> LoginModule:
+    """Return the only login module in a section of a JAAS file, `section { ... };`, or raise `InvalidLogin`."""
+    text = _COMMENT.sub(lambda found: found[1] or " ", text)
+    for found in _SECTION.finditer(text):
+        if found[1].strip('"') == section:
+            return _module(_words(found[2]))
+    raise InvalidLogin(f"there is no section {section}")
+
+
+def _module(words: list[tuple[str, bool]]) -> LoginModule:
     if len(words) < 3 or words[1][0].lower() not in _FLAGS or words[-1] != (";", False):
         raise InvalidLogin("sasl.jaas.config must be: module required name=value ... ;")
     body = words[2:-1]

@@ -18,7 +18,7 @@ Java accept such a CA.
 
 
 def client_context(
-    cafile: str | Path | None = None, *, capath: str | Path | None = None, cadata: str | None = None
+    cafile: str | Path | None = None, *, capath: str | Path | None = None, cadata: str | bytes | None = None
 ) -> ssl.SSLContext:
     """Create a context that verifies the chain and the host name, in the same way on every Python version.
 
@@ -27,7 +27,7 @@ def client_context(
     Args:
         cafile: A PEM file of trusted certificates.
         capath: A directory of trusted certificates, prepared by `openssl rehash`.
-        cadata: Trusted certificates as PEM text.
+        cadata: Trusted certificates as PEM text or DER bytes.
 
     Raises:
         OSError: A file is missing, or holds no certificate (`ssl.SSLError`).

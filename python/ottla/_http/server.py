@@ -5,15 +5,22 @@ from __future__ import annotations
 import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import cast
+from typing import Any, Final, cast
 
-import hypercorn.trio
 import trio
+from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
-from hypercorn.typing import Framework
-from starlette.types import ASGIApp
+from hypercorn.trio.tcp_server import TCPServer
+from hypercorn.trio.worker_context import WorkerContext
+from starlette.responses import JSONResponse
+from starlette.types import ASGIApp, Receive, Scope, Send
 
-from ottla._http.asgi import AllowedHosts, BodyLimit, OriginGuard
+from ottla._http.asgi import BodyLimit, discard_body
+from ottla._http.connections import Connection, Port
+from ottla._http.origin import AllowedHosts, header_table, origin_problem
+from ottla._http.security import PortSecurity
+
+HANDSHAKE_TIMEOUT_S: Final = 10.0
 
 
 async def serve(
@@ -22,6 +29,7 @@ async def serve(
     *,
     allowed_hosts: AllowedHosts | None,
     max_body_bytes: int,
+    security: PortSecurity | None = None,
     until: Callable[[], Awaitable[None]] | None = None,
     idle_timeout_s: float = 5,
     shutdown_timeout_s: float = 1,
@@ -29,25 +37,84 @@ async def serve(
 ) -> None:
     """Serve an application over HTTP/1.1 and HTTP/2 until `until` returns or the task is cancelled.
 
+    The application receives only HTTP requests, and no lifespan events. `scope["user"]` is the name of the user who
+    logged in with a password or a token, or "".
+
     Args:
         app: The application.
         listener: A socket from `ottla._http.listener.listen`. The server takes ownership of it.
-        allowed_hosts: The names that `OriginGuard` accepts. None disables the guard.
+        allowed_hosts: The names that `origin_problem` accepts. None disables that check.
         max_body_bytes: The size limit for request bodies; see `BodyLimit`.
+        security: TLS, logins and the connection limit. By default, the port has plain HTTP and no login.
         until: Returns when a graceful shutdown should begin.
         idle_timeout_s: The time after which an idle connection is closed.
         shutdown_timeout_s: The time that requests in flight get to finish during a graceful shutdown.
-        task_status: Receives the server's URL, `http://HOST:PORT`, once it accepts requests.
+        task_status: Receives the server's URL, `SCHEME://HOST:PORT`, once it accepts requests.
     """
-    app = BodyLimit(app, max_body_bytes)
-    if allowed_hosts is not None:
-        app = OriginGuard(app, allowed_hosts)
-    config = Config()
-    config.bind = [f"fd://{listener.detach()}"]
-    config.loglevel, config.graceful_timeout = "WARNING", shutdown_timeout_s
+    security = security or PortSecurity()
+    guard = partial(_guard, BodyLimit(app, max_body_bytes), security, allowed_hosts)
+    config, context = Config(), WorkerContext(None)
+    config.loglevel, config.include_server_header = "WARNING", False
     config.keep_alive_timeout, config.keep_alive_max_requests = idle_timeout_s, 2**31
-    async with trio.open_nursery() as nursery:
-        (url,) = await nursery.start(
-            partial(hypercorn.trio.serve, cast(Framework, app), config, shutdown_trigger=until)
+    config.ssl_handshake_timeout = HANDSHAKE_TIMEOUT_S
+
+    async def handle(connection: Connection) -> None:
+        await _Server(
+            ASGIWrapper(cast(Any, partial(guard, connection))), config, context, {}, cast(Any, connection.stream)
         )
-        task_status.started(url)
+
+    host, number = listener.getsockname()[:2]
+    # Hypercorn closes idle connections gracefully. The port's own timeout catches those that it does not see as idle.
+    timeout_s = idle_timeout_s + HANDSHAKE_TIMEOUT_S
+    port = Port(listener, security, handle, idle_timeout_s=timeout_s, protocols=("h2", "http/1.1"))
+
+    async def shut_down() -> None:
+        await (until or trio.sleep_forever)()
+        port.stop_accepting()
+        await context.terminated.set()
+        nursery.cancel_scope.deadline = trio.current_time() + shutdown_timeout_s
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(shut_down)
+        task_status.started(f"{security.scheme}://{f'[{host}]' if ':' in host else host}:{number}")
+        await port.run()
+
+
+class _Server(TCPServer):
+    async def _read_data(self) -> None:
+        await super()._read_data()
+        await self.idle_task.stop()  # otherwise a closed connection keeps its descriptor until the idle timeout
+
+
+async def _guard(
+    app: ASGIApp,
+    security: PortSecurity,
+    allowed_hosts: AllowedHosts | None,
+    connection: Connection,
+    scope: Scope,
+    receive: Receive,
+    send: Send,
+) -> None:
+    """Pass a request to the application if it has passed the checks of its origin and its credentials."""
+    if scope["type"] != "http":
+        await send({"type": "websocket.close"})
+        return
+    headers = header_table(scope["headers"])
+    if allowed_hosts is not None and (
+        problem := await origin_problem(headers, allowed_hosts, connection.local_address)
+    ):
+        response = JSONResponse({"error_code": 403, "message": problem}, 403)
+    else:
+        path = scope["raw_path"].decode("latin-1")
+        user = await security.authenticate(headers.get("authorization", ""), path=path, peer=connection.peer)
+        if user is not None:
+            with connection.serving():
+                await app({**scope, "user": user}, receive, send)
+            return
+        response = JSONResponse({"error_code": 401, "message": "The credentials are missing or wrong."}, 401)
+        for challenge in security.challenges:
+            response.headers.append("www-authenticate", challenge)
+    if scope["http_version"] != "2":
+        response.headers["connection"] = "close"
+    await discard_body(receive)
+    await response(scope, receive, send)

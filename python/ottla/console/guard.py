@@ -9,7 +9,7 @@ from starlette.datastructures import Headers
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from ottla._http.asgi import is_cross_origin, is_known_host
+from ottla._http.origin import is_cross_origin, is_known_host
 
 BODY_BYTES_MAX: Final = 4 << 20
 _POLICY: Final = (

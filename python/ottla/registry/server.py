@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from ottla._http.asgi import AllowedHosts
 from ottla._http.listener import listen
+from ottla._http.origin import AllowedHosts
 from ottla._http.server import serve
 from ottla.registry.rest import BODY_BYTES_MAX, application
 from ottla.registry.topic import SchemasTopic

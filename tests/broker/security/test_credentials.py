@@ -15,7 +15,7 @@ from joserfc.jwk import ECKey, OctKey
 from ottla._auth import sasl
 from ottla._auth.key_store import InvalidKeyStore, read_store
 from ottla._auth.scram import AuthenticationFailed, ScramCredential, ScramServer, unknown_credential
-from ottla.broker.security.core.oauth import TokenRules, check_token, read_keys
+from ottla._auth.tokens import TokenRules, check_token, read_keys
 from ottla.broker.security.core.plain import PlainServer
 from tests.kit.certificates import pem
 

@@ -55,10 +55,10 @@ from ottla.broker.security.listener_security import GSSAPI, ListenerSecurity
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
+    from ottla._auth.identity_provider import IdentityProvider
     from ottla._native import Request
     from ottla.broker.metadata.channel import ControllerChannel
     from ottla.broker.observability.metrics import Metrics
-    from ottla.broker.security.identity_provider import IdentityProvider
 
 log = EventLog("authentication")
 
@@ -113,9 +113,9 @@ class Authentication:
         """Set up a listener. Return its identity provider, if it needs one; the caller must run it."""
         if not security.has_sasl or OAUTHBEARER not in security.mechanisms(self.config()):
             return None
-        from ottla.broker.security.identity_provider import IdentityProvider
+        from ottla.broker.security.identity_provider import identity_provider
 
-        provider = self.providers[security.name] = IdentityProvider(security, self.config())
+        provider = self.providers[security.name] = identity_provider(security, self.config())
         return provider
 
     def server(self, security: ListenerSecurity, mechanism: str) -> SaslServer:

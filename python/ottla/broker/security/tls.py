@@ -8,14 +8,15 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 import trio
 
-from ottla._auth.key_store import InvalidKeyStore, KeyStore, expiry_of, read_pem, read_store, subject_of
+from ottla._auth.key_store import InvalidKeyStore, KeyStore, expiry_of, subject_of
 from ottla._auth.principals import InvalidRules, name_of_certificate, parse_certificate_rules, user
+from ottla._auth.store_files import own_store, trusted_certificates
 from ottla._auth.tls import client_context
+from ottla._common.files import file_versions
 from ottla._native import DataPlane, TlsClientSettings, TlsSettings
 from ottla.broker.clock import wall_ms
 from ottla.broker.config import BrokerConfig, InvalidConfig
@@ -92,10 +93,10 @@ class ListenerTls:
             log.warning("client_auth_ignored", listener=self.security.name, reason=f"SASL_SSL needs {own_key}")
             values["ssl.client.auth"] = "none"
         try:
-            own = _own(values)
+            own = own_store(values)
             if not own.key or not own.chain:
                 raise InvalidKeyStore("the key store has no key with a certificate")
-            trusted = _trusted(values)
+            trusted = trusted_certificates(values)
             if values["ssl.client.auth"] != "none" and not trusted:
                 raise InvalidKeyStore("ssl.client.auth needs a trust store")
             rules = parse_certificate_rules(values["ssl.principal.mapping.rules"])
@@ -135,11 +136,11 @@ class ClientTls:
     def _load(self, config: BrokerConfig) -> TlsClientSettings:
         values = _values(self._security, config)
         try:
-            own = _own(values) if values["ssl.keystore.key"] or values["ssl.keystore.location"] else KeyStore()
+            own = own_store(values) if values["ssl.keystore.key"] or values["ssl.keystore.location"] else KeyStore()
             return TlsClientSettings(
                 certificates=own.chain,
                 key=own.key,
-                trusted=_trusted(values) or client_context().get_ca_certs(binary_form=True),
+                trusted=trusted_certificates(values) or client_context().get_ca_certs(binary_form=True),
                 check_hostname=bool(values["ssl.endpoint.identification.algorithm"]),
                 protocols=values["ssl.enabled.protocols"],
                 cipher_suites=values["ssl.cipher.suites"] or (),
@@ -155,40 +156,7 @@ def _values(security: ListenerSecurity, config: BrokerConfig) -> dict[str, Any]:
 def _fingerprint(security: ListenerSecurity, config: BrokerConfig) -> tuple[object, ...]:
     """Return a fingerprint of the TLS settings and the store files, to detect changes."""
     values = {key: security.text(config, key) for key in _KEYS}
-    files: list[tuple[int, int, int] | None] = []
-    for name in ("ssl.keystore.location", "ssl.truststore.location"):
-        if not (path := values[name]):
-            continue
-        try:
-            found = Path(path).stat()
-            files.append((found.st_ino, found.st_size, found.st_mtime_ns))
-        except OSError:
-            files.append(None)
-    return (*values.items(), *files)
-
-
-def _own(values: Mapping[str, Any]) -> KeyStore:
-    if values["ssl.keystore.key"]:
-        text = f"{values['ssl.keystore.key']}\n{values['ssl.keystore.certificate.chain'] or ''}"
-        return read_pem(text.encode(), key_password=values["ssl.key.password"])
-    if not values["ssl.keystore.location"]:
-        raise InvalidKeyStore("neither ssl.keystore.location nor ssl.keystore.key is set")
-    return read_store(
-        Path(values["ssl.keystore.location"]).read_bytes(),
-        password=values["ssl.keystore.password"],
-        key_password=values["ssl.key.password"],
-    )
-
-
-def _trusted(values: Mapping[str, Any]) -> tuple[bytes, ...]:
-    if values["ssl.truststore.certificates"]:
-        store = read_pem(values["ssl.truststore.certificates"].encode())
-    elif values["ssl.truststore.location"]:
-        data = Path(values["ssl.truststore.location"]).read_bytes()
-        store = read_store(data, password=values["ssl.truststore.password"])
-    else:
-        return ()
-    return (*store.trusted, *store.chain)
+    return (*values.items(), *file_versions(values["ssl.keystore.location"], values["ssl.truststore.location"]))
 
 
 async def refresh_certificates(

@@ -14,8 +14,8 @@ from urllib.parse import urlsplit
 
 import trio
 
-from ottla._http.asgi import AllowedHosts
 from ottla._http.listener import listen
+from ottla._http.origin import AllowedHosts
 from ottla._http.server import serve
 from ottla.connect.access import set_default
 from ottla.connect.runtime.clients import open_admin

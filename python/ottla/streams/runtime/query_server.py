@@ -24,8 +24,8 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
-from ottla._http.asgi import AllowedHosts
 from ottla._http.listener import listen
+from ottla._http.origin import AllowedHosts
 from ottla._http.server import serve
 from ottla.streams.errors import StreamsError
 from ottla.streams.queries import KeyQuery, Query, RangeQuery, VersionsQuery, WindowQuery, decode_query, encode_rows

@@ -1,0 +1,105 @@
+"""How an HTTP client logs in and which CAs it trusts, with the setting names of Confluent's registry clients."""
+
+from __future__ import annotations
+
+import base64
+import ssl
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from ottla._config.definition import PASSWORD, STRING, ConfigError, ConfigKey, InvalidConfig, by_name, one_of
+from ottla._config.reader import read
+from ottla._http.tls import TLS_KEYS, Tls
+from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    import httpx
+
+USER_INFO: Final = "basic.auth.user.info"
+_TOKEN_URL: Final = "bearer.auth.issuer.endpoint.url"
+KEYS: Final = by_name(
+    (
+        ConfigKey("basic.auth.credentials.source", STRING, valid=one_of("URL", "USER_INFO", any_case=True)),
+        ConfigKey(USER_INFO, PASSWORD),
+        ConfigKey("bearer.auth.credentials.source", STRING, valid=one_of("STATIC_TOKEN", "OAUTHBEARER", any_case=True)),
+        ConfigKey("bearer.auth.token", PASSWORD),
+        ConfigKey(_TOKEN_URL, STRING),
+        ConfigKey("bearer.auth.client.id", STRING),
+        ConfigKey("bearer.auth.client.secret", PASSWORD),
+        ConfigKey("bearer.auth.scope", STRING),
+        ConfigKey("bearer.auth.logical.cluster", STRING),
+        ConfigKey("bearer.auth.identity.pool.id", STRING),
+    )
+)
+NAMES: Final = frozenset((*KEYS, *TLS_KEYS))
+_NEEDS: Final = {
+    "USER_INFO": (USER_INFO,),
+    "STATIC_TOKEN": ("bearer.auth.token",),
+    "OAUTHBEARER": (_TOKEN_URL, "bearer.auth.client.id", "bearer.auth.client.secret"),
+}
+_HEADERS: Final = {
+    "bearer.auth.logical.cluster": "target-sr-cluster",
+    "bearer.auth.identity.pool.id": "Confluent-Identity-Pool-Id",
+}
+
+
+class Credentials:
+    """The login and the TLS context of a client. The constructor reads the key stores.
+
+    Args:
+        settings: Values by the names in `NAMES`. Other names, and values that are None, are ignored.
+
+    Raises:
+        InvalidConfig: A setting is invalid or missing, or a key store cannot be read.
+    """
+
+    def __init__(self, settings: Mapping[str, object] | None = None) -> None:
+        given = {name: value for name, value in (settings or {}).items() if value is not None}
+        values = read(KEYS, given)
+        sources = [values.get(f"{kind}.auth.credentials.source", "").upper() for kind in ("basic", "bearer")]
+        for source in (*sources, "OAUTHBEARER" if values.get(_TOKEN_URL) else ""):
+            for name in _NEEDS.get(source, ()):
+                if not values.get(name):
+                    raise InvalidConfig([ConfigError(name, f"The credentials source {source} needs {name}: set it.")])
+        self._tls = None if given.keys().isdisjoint(TLS_KEYS) else Tls(given, is_server=False)
+        self._headers = {header: values[name] for name, header in _HEADERS.items() if values.get(name)}
+        self._token: Callable[[], str] | None = None
+        if values.get(_TOKEN_URL) and sources[1] != "STATIC_TOKEN":
+            from ottla._http.oauth import ClientCredentials
+
+            if not values[_TOKEN_URL].startswith(("https://", "http://")):
+                raise InvalidConfig([ConfigError(_TOKEN_URL, f"{_TOKEN_URL} must begin with https:// or http://")])
+            grant = (values[name] for name in _NEEDS["OAUTHBEARER"])
+            self._token = ClientCredentials(*grant, scope=values.get("bearer.auth.scope"))
+        elif token := values.get("bearer.auth.token"):
+            if not (token.isascii() and token.isprintable()):  # the HTTP library's error would quote it
+                raise InvalidConfig([ConfigError("bearer.auth.token", "bearer.auth.token must be printable ASCII")])
+            self._headers["Authorization"] = f"Bearer {token}"
+        elif user_info := values.get(USER_INFO):
+            self._headers["Authorization"] = f"Basic {base64.b64encode(user_info.encode()).decode()}"
+
+    def context(self) -> ssl.SSLContext | None:
+        """Return the TLS context for a new connection; None for the default. Blocks to read renewed files."""
+        return None if self._tls is None else self._tls.refresh()
+
+    def headers(self) -> dict[str, str]:
+        """Return the headers that log in. Blocks if a token must be fetched.
+
+        Raises:
+            ConnectionError: The token endpoint is unavailable.
+            PermissionError: The token endpoint rejected the client.
+        """
+        try:
+            return self._headers | ({} if self._token is None else {"Authorization": f"Bearer {self._token()}"})
+        except KafkaError as error:
+            is_rejected = error.code == ErrorCode.SASL_AUTHENTICATION_FAILED
+            raise (PermissionError if is_rejected else ConnectionError)(str(error)) from error
+
+    def request(
+        self, method: str, url: str, *, headers: Mapping[str, str] | None = None, **options: Any
+    ) -> httpx.Response:
+        """Call `ottla._http.client.request` with these credentials. Blocking. `headers` take precedence."""
+        from ottla._http.client import request
+
+        options["context"] = options.get("context") or self.context()
+        return request(method, url, headers=self.headers() | dict(headers or {}), **options)

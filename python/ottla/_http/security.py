@@ -1,0 +1,238 @@
+"""The security of one HTTP port: TLS, logins and the connection limit. Imports no HTTP library.
+
+The settings have the names of Kafka Connect and of Confluent's REST services. See docs/security.md.
+"""
+
+from __future__ import annotations
+
+import base64
+import logging
+import socket
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from hmac import compare_digest
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from ottla._auth.scram import AuthenticationFailed
+from ottla._common.extras import needs_extra
+from ottla._config.definition import (
+    BOOLEAN,
+    INT,
+    LIST,
+    PASSWORD,
+    STRING,
+    ConfigError,
+    ConfigKey,
+    InvalidConfig,
+    at_least,
+    by_name,
+    one_of,
+)
+from ottla._config.reader import read
+from ottla._http.origin import is_loopback
+from ottla._http.passwords import JAAS_FILE, PasswordFile, from_jaas
+from ottla._http.tls import TLS_KEYS, Tls
+
+if TYPE_CHECKING:
+    from ottla._auth.identity_provider import IdentityProvider
+
+log = logging.getLogger("ottla.http")
+
+INSECURE: Final = "ottla.insecure"
+PASSWORD_FILE: Final = "ottla.password.file"
+BASIC_EXTENSION: Final = "org.apache.kafka.connect.rest.basic.auth.extension.BasicAuthSecurityRestExtension"
+REFRESH_S: Final = 2.0
+FAILURE_DELAY_S: Final = 0.1
+"""The delay before a rejection of credentials, as with the broker's `connection.failed.authentication.delay.ms`."""
+_HTTPS_PREFIX: Final = "listeners.https."
+_JWKS: Final = "oauthbearer.jwks.endpoint.url"
+_ISSUER: Final = "oauthbearer.expected.issuer"
+_AUDIENCE: Final = "oauthbearer.expected.audience"
+
+KEYS: Final = by_name(
+    (
+        ConfigKey("authentication.method", LIST, "NONE", valid=one_of("NONE", "BASIC", "BEARER", any_case=True)),
+        ConfigKey("authentication.realm", STRING, ""),
+        ConfigKey("authentication.roles", LIST, "*"),
+        ConfigKey("authentication.skip.paths", LIST, ""),
+        ConfigKey("rest.extension.classes", LIST, "", valid=one_of(BASIC_EXTENSION)),
+        ConfigKey(JAAS_FILE, STRING, ""),
+        ConfigKey(PASSWORD_FILE, STRING, ""),
+        ConfigKey("ottla.bearer.token", PASSWORD, ""),
+        ConfigKey(_JWKS, STRING, ""),
+        ConfigKey(_ISSUER, STRING, ""),
+        ConfigKey(_AUDIENCE, LIST, ""),
+        ConfigKey("oauthbearer.sub.claim.name", STRING, "sub"),
+        ConfigKey("oauthbearer.scope.claim.name", STRING, "scope"),
+        ConfigKey("ottla.oauthbearer.required.scopes", LIST, ""),
+        ConfigKey("ottla.max.connections", INT, "256", valid=at_least(1)),
+        ConfigKey("ottla.allowed.hosts", LIST, ""),
+        ConfigKey(INSECURE, BOOLEAN, "false"),
+    )
+)
+NAMES: Final = frozenset((*KEYS, *TLS_KEYS))
+"""The settings of a port, without their `listeners.https.` variants."""
+
+
+def tls_settings(settings: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the `listeners.https.ssl.*` settings without their prefix or, if there is none, all settings (KIP-208)."""
+    own = {name.removeprefix(_HTTPS_PREFIX): v for name, v in settings.items() if name.startswith(_HTTPS_PREFIX)}
+    # Kafka ignores a plain `ssl.client.auth` in this case, which leaves the port open.
+    return {name: v for name, v in settings.items() if name.startswith("ssl.client.auth")} | own if own else settings
+
+
+def _invalid(name: str, message: str) -> InvalidConfig:
+    return InvalidConfig([ConfigError(name, message)])
+
+
+class PortSecurity:
+    """Who may use a port. Without settings, that is everybody, over plain HTTP. The constructor reads files.
+
+    Args:
+        settings: Values by the names in `NAMES`. Other names are ignored.
+        https: Whether the port uses TLS. By default it does if a key store is configured.
+
+    Attributes:
+        tls: The port's TLS context; None for plain HTTP.
+        allowed_hosts: The value of `ottla.allowed.hosts`, to be passed to the server in an `AllowedHosts`.
+        challenges: The values of the `WWW-Authenticate` headers of a 401 response. Empty if no header is required.
+
+    Raises:
+        InvalidConfig: A setting is invalid, or a file cannot be read.
+        MissingExtra: Tokens must be validated, and `ottla[oauth]` is not installed.
+    """
+
+    def __init__(self, settings: Mapping[str, object] | None = None, *, https: bool | None = None) -> None:
+        given = {name: value for name, value in (settings or {}).items() if value is not None}
+        values = read(KEYS, {name: key.default for name, key in KEYS.items()} | given)
+        stores = read(TLS_KEYS, tls_settings(given))
+        if https is None:
+            https = any(stores.get(name) for name in ("ssl.keystore.location", "ssl.keystore.key"))
+        if not https and stores.get("ssl.client.auth"):
+            raise _invalid("ssl.client.auth", "ssl.client.auth needs HTTPS: configure a key store and an HTTPS port")
+        self.tls = Tls(tls_settings(given), is_server=True) if https else None
+        self.allowed_hosts: tuple[str, ...] = values["ottla.allowed.hosts"]
+        self.max_connections: int = values["ottla.max.connections"]
+        self._is_insecure, self._open_paths = values[INSECURE], values["authentication.skip.paths"]
+        methods = {method.upper() for method in values["authentication.method"]}
+        has_basic = "BASIC" in methods or values["rest.extension.classes"] or values[PASSWORD_FILE]
+        self._passwords = _passwords(values) if has_basic else None
+        self._token: str = values["ottla.bearer.token"]
+        has_provider = values[_JWKS] or values[_ISSUER] or ("BEARER" in methods and not self._token)
+        self._provider = _provider(values) if has_provider else None
+        schemes = {"Basic": self._passwords, "Bearer": self._provider or self._token}
+        self.challenges = tuple(f'{scheme} realm="ottla"' for scheme, source in schemes.items() if source)
+        self._next_log_s = 0.0
+
+    @property
+    def scheme(self) -> str:
+        """The URL scheme of the port."""
+        return "http" if self.tls is None else "https"
+
+    @property
+    def has_login(self) -> bool:
+        """Whether clients need a password, a token or a certificate."""
+        return bool(self.challenges) or (self.tls is not None and self.tls.requires_certificate)
+
+    def check_exposure(self, host: str, *, service: str, remedy: str) -> None:
+        """Reject a port that other hosts can use without a login, unless `ottla.insecure` is set. Blocks on DNS.
+
+        Args:
+            host: The address to listen on.
+            service: The subject of the error message, such as "The registry".
+            remedy: How to configure a login, and how to do without one.
+
+        Raises:
+            InvalidConfig: The port would be open.
+        """
+        address = host.strip("[]")
+        with suppress(OSError, UnicodeError):  # an IPv6 address, or a name that cannot be bound either
+            address = socket.gethostbyname(address)
+        if is_loopback(address):
+            return
+        where = f"{host or '0.0.0.0'}, which other hosts can reach,"
+        if not self.has_login and not self._is_insecure:
+            raise _invalid(INSECURE, f"{service} does not listen on {where} without a login: {remedy}")
+        if not self.has_login:
+            log.warning("%s listens on %s without a login.", service, where)
+        elif self.tls is None:
+            log.warning("%s listens on %s without HTTPS: credentials are sent unencrypted.", service, where)
+
+    async def authenticate(self, authorization: str, *, path: str, peer: str) -> str | None:
+        """Check a request's `Authorization` header.
+
+        Returns:
+            The user's name; "" if the request needs no credentials or has the static token; None if it is rejected.
+        """
+        if not self.challenges or path in self._open_paths:
+            return ""
+        if not authorization:
+            return None
+        scheme, _, credentials = authorization.partition(" ")
+        try:
+            return await self._user(scheme.lower(), credentials.strip())
+        except AuthenticationFailed as failure:
+            if time.monotonic() >= self._next_log_s:  # at most one line per second
+                self._next_log_s = time.monotonic() + 1
+                log.warning("An HTTP login from %s failed: %.200r", peer, str(failure))
+        await trio.sleep(FAILURE_DELAY_S)
+        return None
+
+    async def _user(self, scheme: str, credentials: str) -> str:
+        if scheme == "basic" and self._passwords is not None:
+            with suppress(ValueError):
+                user, _, password = base64.b64decode(credentials, validate=True).decode().partition(":")
+                if self._passwords.accepts(user, password):
+                    return user
+            raise AuthenticationFailed("the user or the password is wrong")
+        if scheme == "bearer" and self._token and compare_digest(credentials.encode(), self._token.encode()):
+            return ""
+        if scheme == "bearer" and self._provider is not None:
+            await self._provider.has_tried.wait()
+            return self._provider.check(credentials, now_s=int(time.time())).name
+        raise AuthenticationFailed("the token or the authentication scheme is wrong")
+
+    async def run(self) -> None:
+        """Keep the certificates, the passwords and the identity provider's keys up to date, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            if self._provider is not None:
+                nursery.start_soon(self._provider.run)
+            while sources := [source for source in (self.tls, self._passwords) if source is not None]:
+                await trio.sleep(REFRESH_S)
+                for source in sources:
+                    await trio.to_thread.run_sync(source.refresh, abandon_on_cancel=True)
+
+
+def _passwords(values: Mapping[str, Any]) -> PasswordFile:
+    try:
+        if values[PASSWORD_FILE]:
+            return PasswordFile(values[PASSWORD_FILE])
+        section = values["authentication.realm"] or "KafkaConnect"
+        return from_jaas(values[JAAS_FILE], section, values["authentication.roles"])
+    except (OSError, ValueError) as error:
+        text = f"Set {PASSWORD_FILE} to a file of user=password lines, or {JAAS_FILE} to a JAAS file."
+        raise _invalid(PASSWORD_FILE, f"Basic authentication cannot be set up: {error}. {text}") from error
+
+
+def _provider(values: Mapping[str, Any]) -> IdentityProvider:
+    if not values[_JWKS] and not values[_ISSUER]:
+        raise _invalid(_JWKS, f"Bearer tokens cannot be validated: set {_JWKS} or {_ISSUER}.")
+    with needs_extra("oauth", "the validation of bearer tokens", "joserfc"):
+        from ottla._auth.identity_provider import IdentityProvider
+        from ottla._auth.tokens import TokenRules
+    rules = TokenRules(
+        audiences=values[_AUDIENCE],
+        audience_setting=_AUDIENCE,
+        issuer=values[_ISSUER] or None,
+        subject_claim=values["oauthbearer.sub.claim.name"],
+        scope_claim=values["oauthbearer.scope.claim.name"],
+        scopes=values["ottla.oauthbearer.required.scopes"],
+    )
+    return IdentityProvider(
+        rules,
+        values[_JWKS] or None,
+        on_error=lambda error: log.warning("The identity provider's keys cannot be fetched: %s", error),
+    )

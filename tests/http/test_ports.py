@@ -1,0 +1,220 @@
+"""TLS, logins and limits of the HTTP server that all services share."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import socket
+import ssl
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+import trio
+from anyio.from_thread import start_blocking_portal
+from joserfc import jwt
+from joserfc.jwk import ECKey
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Route
+
+from ottla._config.definition import InvalidConfig
+from ottla._http import asgi, connections, security
+from ottla._http.credentials import Credentials
+from ottla._http.listener import listen
+from ottla._http.origin import AllowedHosts
+from ottla._http.security import BASIC_EXTENSION, PortSecurity
+from ottla._http.server import serve
+from tests.kit.certificates import Authority
+from tests.kit.waiting import wait_until
+
+
+async def _echo(request: Request) -> Response:
+    await request.body()
+    return PlainTextResponse("x" * (64 << 20) if request.url.path == "/large" else request.user)
+
+
+@contextmanager
+def served(settings: dict[str, Any]) -> Iterator[str]:
+    app = Starlette(routes=[Route("/{path:path}", _echo, methods=["GET", "POST"])])
+    options = {"allowed_hosts": AllowedHosts([], "hosts"), "max_body_bytes": 1000, "idle_timeout_s": 600}
+    with start_blocking_portal("trio") as portal:
+        listener = listen("127.0.0.1", 0, setting="port")
+        running, url = portal.start_task(partial(serve, app, listener, security=PortSecurity(settings), **options))
+        try:
+            yield url
+        finally:
+            running.cancel()
+
+
+def get(url: str, settings: dict[str, Any] | None = None, **options: Any) -> httpx.Response:
+    return Credentials(settings).request("GET", url, timeout_s=60, direct=True, **options)
+
+
+def connect(url: str) -> socket.socket:
+    return socket.create_connection(("127.0.0.1", int(url.rpartition(":")[2])), timeout=60)
+
+
+@pytest.fixture(autouse=True)
+def _frequent_refresh(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(security, "REFRESH_S", 0.05)
+    monkeypatch.setattr(security, "FAILURE_DELAY_S", 0)
+
+
+def test_basic_login_follows_the_password_file(tmp_path: Path) -> None:
+    (file := tmp_path / "passwords").write_text("alice=a:b,c\nempty=\n")
+    alice = {"basic.auth.user.info": "alice:a:b,c"}
+    with served({"ottla.password.file": file, "authentication.skip.paths": "/health"}) as url:
+        assert get(url, alice).text == "alice"
+        assert get(url).headers["www-authenticate"] == 'Basic realm="ottla"'
+        for wrong in ("alice:a", "bob:", "empty:", ":"):
+            assert get(url, {"basic.auth.user.info": wrong}).status_code == 401
+        for header in ("Basic", "Basic !", "Basic /w==", "Bearer ", "Bearer x"):
+            assert get(url, headers={"Authorization": header.strip()}).status_code == 401
+        assert [get(url + path).status_code for path in ("/health", "/health/x", "/%68ealth")] == [200, 401, 401]
+        assert get(url, alice, headers={"Host": "evil.example"}).status_code == 403
+        file.write_text("")  # in Kafka, an empty file admits everybody
+        wait_until(lambda: get(url, alice).status_code == 401)
+
+
+def accepts(port: PortSecurity, user_info: str) -> bool:
+    header = Credentials({"basic.auth.user.info": user_info}).headers()["Authorization"]
+    return trio.run(partial(port.authenticate, header, path="/", peer="")) is not None
+
+
+def test_jaas_files_of_connect_and_of_the_registry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "connect").write_text("alice=secret,admin\n")
+    (tmp_path / "jetty").write_text(f"bob: MD5:{hashlib.md5(b'pw').hexdigest()},user,admin\ncarol: pw,user\n")
+    (jaas := tmp_path / "jaas.conf").write_text(f"""
+        // KafkaConnect {{ commented.Out required; }};
+        KafkaConnect {{ /* the users */
+            org.apache.kafka.connect.rest.basic.auth.extension.PropertyFileLoginModule required
+            file="{tmp_path}//connect";
+        }};
+        SchemaRegistry-Props {{
+            org.eclipse.jetty.jaas.spi.PropertyFileLoginModule required file="{tmp_path}/jetty" debug="false";
+        }};
+    """)
+    monkeypatch.setenv("KAFKA_OPTS", f"-Xmx1g -Djava.security.auth.login.config={jaas}")
+    worker = PortSecurity({"rest.extension.classes": BASIC_EXTENSION})
+    assert [accepts(worker, text) for text in ("alice:secret,admin", "alice:secret")] == [True, False]
+    realm = {"authentication.realm": "SchemaRegistry-Props", "authentication.roles": "admin"}
+    registry = PortSecurity({"authentication.method": "BASIC", **realm})
+    assert [accepts(registry, text) for text in ("bob:pw", "bob:other", "carol:pw")] == [True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"authentication.method": "BASIC"}, "there is no password file"),
+        ({"authentication.method": "BEARER"}, "set oauthbearer.jwks.endpoint.url"),
+        ({"authentication.method": "DIGEST"}, "must be one of"),
+        ({"rest.extension.classes": "com.example.Login"}, "rest.extension.classes"),
+        ({"ottla.password.file": "/dev/null"}, "has no user"),
+        ({"ssl.client.auth": "required"}, "needs HTTPS"),
+        ({"ssl.keystore.location": "/no/such.pem"}, "Check ssl.keystore.location"),
+        ({"ssl.keystore.location": "/no/such.pem", "ssl.client.authentication": "REQUIRED"}, "needs a trust store"),
+    ],
+)
+def test_an_incomplete_configuration_never_leaves_the_port_open(settings: dict[str, str], message: str) -> None:
+    with pytest.raises(InvalidConfig, match=message):
+        PortSecurity(settings)
+
+
+def test_bearer_tokens_are_validated(tmp_path: Path) -> None:
+    key, other = ECKey.generate_key("P-256"), ECKey.generate_key("P-256")
+    (keys := tmp_path / "jwks.json").write_text(json.dumps({"keys": [key.as_dict(private=False)]}))
+
+    def login(signer: ECKey = key, **changes: Any) -> dict[str, str]:
+        claims = {"sub": "alice", "aud": "registry", "exp": int(time.time()) + 3600} | changes
+        return {"bearer.auth.token": jwt.encode({"alg": "ES256"}, claims, signer)}
+
+    with served({"oauthbearer.jwks.endpoint.url": keys.as_uri(), "oauthbearer.expected.audience": "registry"}) as url:
+        assert get(url, login()).text == "alice"
+        for wrong in (None, login(other), login(aud="other"), login(exp=1)):
+            assert get(url, wrong).status_code == 401
+
+
+def test_mutual_tls_and_renewed_certificates(tmp_path: Path) -> None:
+    ours, theirs = Authority(tmp_path / "ours"), Authority(tmp_path / "theirs")
+    trust = {"ssl.truststore.location": ours.trust_store}
+    stores = {f"listeners.https.{name}": value for name, value in ours.node_settings().items()}
+    alice = trust | {"ssl.keystore.location": ours.issue("alice")}
+
+    def certificate() -> bytes | None:
+        context = ours.context(alice["ssl.keystore.location"])
+        with context.wrap_socket(connect(url), server_hostname="localhost") as secured:
+            return secured.getpeercert(binary_form=True)
+
+    with served(stores | {"ssl.client.auth": "required"}) as url:
+        assert url.startswith("https://")
+        stranger = trust | {"ssl.keystore.location": theirs.issue("alice")}
+        for wrong in (trust, stranger, alice | {"ssl.truststore.location": theirs.trust_store}):
+            with pytest.raises(ConnectionError):
+                get(url, wrong)
+        assert get(url, alice).status_code == 200
+        before = certificate()
+        ours.issue("node")
+        wait_until(lambda: certificate() != before)
+
+
+def test_a_client_reads_a_renewed_certificate_and_survives_a_broken_one(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    credentials = Credentials({"ssl.keystore.location": (store := authority.issue("alice"))})
+    first = credentials.context()
+    assert isinstance(first, ssl.SSLContext)
+    Path(store).write_text("half written")
+    assert credentials.context() is first
+    authority.issue("alice")
+    assert credentials.context() is not first
+
+
+@pytest.mark.parametrize("host", ["0.0.0.0", "", "[::]", "192.0.2.1", "0"])
+def test_other_hosts_need_a_login(host: str, tmp_path: Path) -> None:
+    check = partial(PortSecurity.check_exposure, service="The service", remedy="pass --insecure")
+    optional = Authority(tmp_path).node_settings() | {"ssl.client.auth": "requested"}
+    for settings in ({}, optional):
+        with pytest.raises(InvalidConfig, match="without a login: pass --insecure"):
+            check(PortSecurity(settings), host)
+    for settings in ({"ottla.insecure": "true"}, {"ottla.bearer.token": "t"}, optional | {"ssl.client.auth": "true"}):
+        check(PortSecurity(settings), host)
+    for local in ("localhost", "127.0.0.2", "[::1]"):
+        check(PortSecurity(), local)
+
+
+def test_idle_connections_do_not_lock_out_a_request() -> None:
+    with served({"ottla.max.connections": 4}) as url, ExitStack() as stack:
+        busy = stack.enter_context(connect(url))
+        busy.sendall(b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n")
+        assert get(url).status_code == 200
+        idle = [stack.enter_context(connect(url)) for _ in range(10)]
+        assert get(url).status_code == 200
+        assert [connection.recv(1) for connection in idle[:6]] == [b""] * 6
+        busy.sendall(b"x")
+        assert busy.recv(100).startswith(b"HTTP/1.1 200")
+
+
+def test_a_slow_body_and_a_peer_that_does_not_read_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(asgi, "BODY_TIMEOUT_S", 0.05)
+    with served({}) as url, connect(url) as slow:
+        slow.sendall(b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n")
+        assert slow.recv(100).startswith(b"HTTP/1.1 408")
+    monkeypatch.setattr(asgi, "BODY_TIMEOUT_S", 60)
+    monkeypatch.setattr(connections, "WRITE_TIMEOUT_S", 0.5)
+
+    def is_free() -> bool:
+        try:
+            return get(url).status_code == 200
+        except ConnectionError:
+            return False
+
+    with served({"ottla.max.connections": 1}) as url, connect(url) as stalled:
+        stalled.sendall(b"GET /large HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        stalled.recv(1)
+        wait_until(is_free)
