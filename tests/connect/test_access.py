@@ -28,6 +28,9 @@ PATH_LIKE = re.compile(
 NOT_LOCAL = {
     *("path", "path.format"),  # below a store's root, and checked for each record
     *("topics.dir", "hdfs.url", "store.url", "url", "query.url", "schema.registry.url"),  # HTTP only
+    *("oauthbearer.jwks.endpoint.url", "bearer.auth.issuer.endpoint.url"),  # HTTP only
+    "schema.registry.ssl.keystore.password",
+    *("ssl.keystore.password", "ssl.key.password", "schema.registry.ssl.key.password"),
     "OpensearchSinkConnector connection.url",
 }
 
@@ -70,6 +73,8 @@ def test_every_setting_that_looks_like_a_path_is_declared() -> None:
         ("LogFileSource", "files", "{0}/*.log,{0}/*/../../*"),
         ("FilesSink", "directory", "/nowhere"),
         ("HttpSink", "ssl.ca", "/nowhere"),
+        ("HttpPushSource", "ottla.password.file", "/nowhere"),
+        ("HttpPushSource", "ssl.keystore.location", "/nowhere"),
         ("HttpSink", "consumer.override.ssl.truststore.location", "/nowhere"),
         ("HttpSink", "consumer.override.sasl.jaas.config", 'a.Krb5LoginModule required keyTab="/nowhere";'),
         ("MirrorSource", "source.cluster.sasl.kerberos.keytab", "FILE:/nowhere"),

@@ -14,17 +14,17 @@ def test_urls_are_tried_in_order_and_ids_are_cached(driver: str, monkeypatch: py
     responses = [ConnectionError("refused"), (503, b"busy"), (200, b"<html>"), (200, b'{"id": 7}')]
     sent: list[Request] = []
 
-    def send(request: Request, context: None) -> object:
+    def send(request: Request, credentials: None) -> object:
         sent.append(request)
         return responses.pop(0)
 
     monkeypatch.setattr("ottla._schemas.client._send", send)
-    registry = Registry(["http://a", "http://b", "http://c", "http://x:y@d/base/"], "u:p")
+    registry = Registry(["http://a", "http://b", "http://c", "http://x:y@d/base/"])
     for _ in range(2):
         operation = registry.schema_id("a/b", '"int"', "AVRO", register=True)
         assert (run(operation) if driver == "blocking" else anyio.run(run_async, operation, backend=driver)) == 7
     assert sent[-1].url == "http://d/base/subjects/a%2Fb/versions"
-    assert [request.headers["Authorization"] for request in sent] == ["Basic dTpw"] * 3 + ["Basic eDp5"]
+    assert [request.headers.get("Authorization") for request in sent] == [None] * 3 + ["Basic eDp5"]
 
 
 @pytest.mark.parametrize(

@@ -48,14 +48,16 @@ class Credentials:
 
     Args:
         settings: Values by the names in `NAMES`. Other names, and values that are None, are ignored.
+        context: A ready TLS context, used instead of the `ssl.*` settings.
 
     Raises:
         InvalidConfig: A setting is invalid or missing, or a key store cannot be read.
     """
 
-    def __init__(self, settings: Mapping[str, object] | None = None) -> None:
+    def __init__(self, settings: Mapping[str, object] | None = None, context: ssl.SSLContext | None = None) -> None:
+        self._context = context
         given = {name: value for name, value in (settings or {}).items() if value is not None}
-        values = read(KEYS, given)
+        values = read(KEYS, {name: value for name, value in given.items() if value != ""})
         sources = [values.get(f"{kind}.auth.credentials.source", "").upper() for kind in ("basic", "bearer")]
         for source in (*sources, "OAUTHBEARER" if values.get(_TOKEN_URL) else ""):
             for name in _NEEDS.get(source, ()):
@@ -80,7 +82,7 @@ class Credentials:
 
     def context(self) -> ssl.SSLContext | None:
         """Return the TLS context for a new connection; None for the default. Blocks to read renewed files."""
-        return None if self._tls is None else self._tls.refresh()
+        return self._context or (None if self._tls is None else self._tls.refresh())
 
     def headers(self) -> dict[str, str]:
         """Return the headers that log in. Blocks if a token must be fetched.
@@ -101,5 +103,4 @@ class Credentials:
         """Call `ottla._http.client.request` with these credentials. Blocking. `headers` take precedence."""
         from ottla._http.client import request
 
-        options["context"] = options.get("context") or self.context()
-        return request(method, url, headers=self.headers() | dict(headers or {}), **options)
+        return request(method, url, context=self.context(), headers=self.headers() | dict(headers or {}), **options)

@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import socket
+from contextlib import suppress
+from ipaddress import ip_address
+from urllib.parse import urlsplit
+
+from ottla._config.definition import ConfigError, InvalidConfig
 
 
 def listen(host: str, port: int, *, setting: str) -> socket.socket:
@@ -30,3 +35,22 @@ def listen(host: str, port: int, *, setting: str) -> socket.socket:
         failure.errno = error.errno
         raise failure from error
     return listener
+
+
+def parse_listener(text: str) -> tuple[bool, str, int]:
+    """Return whether an entry of `listeners` has HTTPS, its host and its port, or raise `InvalidConfig`."""
+    with suppress(ValueError):
+        parts = urlsplit(text.strip())
+        if parts.scheme in ("http", "https") and parts.port is not None:
+            return parts.scheme == "https", parts.hostname or "0.0.0.0", parts.port
+    message = f"listeners has {text!r}: it must be http://HOST:PORT or https://HOST:PORT"
+    raise InvalidConfig([ConfigError("listeners", message)])
+
+
+def is_exposed(host: str) -> bool:
+    """Return whether other hosts may reach a port on this address. Blocks on DNS."""
+    address = host.strip("[]")
+    try:
+        return not ip_address(address if ":" in address else socket.gethostbyname(address)).is_loopback
+    except (OSError, ValueError):
+        return True

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import logging
-import socket
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -32,7 +31,7 @@ from ottla._config.definition import (
     one_of,
 )
 from ottla._config.reader import read
-from ottla._http.origin import is_loopback
+from ottla._http.listener import is_exposed
 from ottla._http.passwords import JAAS_FILE, PasswordFile, from_jaas
 from ottla._http.tls import TLS_KEYS, Tls
 
@@ -107,6 +106,7 @@ class PortSecurity:
 
     def __init__(self, settings: Mapping[str, object] | None = None, *, https: bool | None = None) -> None:
         given = {name: value for name, value in (settings or {}).items() if value is not None}
+        given |= {name: ",".join(value) for name, value in given.items() if isinstance(value, list | tuple)}
         values = read(KEYS, {name: key.default for name, key in KEYS.items()} | given)
         stores = read(TLS_KEYS, tls_settings(given))
         if https is None:
@@ -137,6 +137,11 @@ class PortSecurity:
         """Whether clients need a password, a token or a certificate."""
         return bool(self.challenges) or (self.tls is not None and self.tls.requires_certificate)
 
+    @property
+    def password_file(self) -> str | None:
+        """The path of the password file, if the port has one."""
+        return None if self._passwords is None else self._passwords.path
+
     def check_exposure(self, host: str, *, service: str, remedy: str) -> None:
         """Reject a port that other hosts can use without a login, unless `ottla.insecure` is set. Blocks on DNS.
 
@@ -148,10 +153,7 @@ class PortSecurity:
         Raises:
             InvalidConfig: The port would be open.
         """
-        address = host.strip("[]")
-        with suppress(OSError, UnicodeError):  # an IPv6 address, or a name that cannot be bound either
-            address = socket.gethostbyname(address)
-        if is_loopback(address):
+        if not is_exposed(host):
             return
         where = f"{host or '0.0.0.0'}, which other hosts can reach,"
         if not self.has_login and not self._is_insecure:

@@ -41,15 +41,14 @@ class Registry:
 
     Args:
         urls: The registry's base URLs, tried in order. `user:password@` in a URL is sent as basic authentication.
-        user_info: `user:password` for the URLs that contain no credentials.
     """
 
-    def __init__(self, urls: Sequence[str], user_info: str | None = None) -> None:
+    def __init__(self, urls: Sequence[str]) -> None:
         self._headers_by_url: dict[str, dict[str, str]] = {}
         for parts in map(urlsplit, urls):
             credentials, _, address = parts.netloc.rpartition("@")
             headers = {"Content-Type": CONTENT_TYPE, "Accept": CONTENT_TYPE}
-            if user := unquote(credentials) or user_info:
+            if user := unquote(credentials):
                 headers["Authorization"] = f"Basic {base64.b64encode(user.encode()).decode()}"
             self._headers_by_url[f"{parts.scheme}://{address}{parts.path.rstrip('/')}"] = headers
         self._ids: dict[tuple[str, str], int] = {}

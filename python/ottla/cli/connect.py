@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from functools import partial
+import re
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -11,6 +11,7 @@ import typer
 
 from ottla._common.extras import needs_extra
 from ottla.cli import connect_doctor
+from ottla.cli.http_options import Insecure, read_settings
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, BootstrapOverFile, with_servers
 from ottla.cli.output import print_done, print_json
 
@@ -22,7 +23,7 @@ app.add_typer(connect_doctor.app, name="doctor")
 Files = Annotated[list[Path], typer.Argument(help="Connectors as JSON, YAML or properties; a worker's settings too.")]
 
 
-def _serve(texts: dict[str, str], found: Any, files: list[Path]) -> None:
+def _serve(texts: dict[str, str], found: Any, files: list[Path], *, insecure: bool) -> None:
     """Run a worker until it receives a stop signal."""
     import gc
     import logging
@@ -33,6 +34,7 @@ def _serve(texts: dict[str, str], found: Any, files: list[Path]) -> None:
 
         from ottla.connect.errors import RestError
         from ottla.connect.runtime.clients import open_admin
+        from ottla.connect.runtime.ports import RestPorts
         from ottla.connect.runtime.server import run
         from ottla.connect.settings import InvalidConfig
         from ottla.connect.worker_config import Worker
@@ -45,13 +47,14 @@ def _serve(texts: dict[str, str], found: Any, files: list[Path]) -> None:
         print(f"connect worker listening on {address}", flush=True)
 
     async def main() -> None:
-        settings = Worker(texts, found.worker_as_written)
+        settings = Worker(texts | ({"ottla.insecure": "true"} if insecure else {}), found.worker_as_written)
+        ports = RestPorts(settings)
         gc.freeze()
         gc.enable()
-        async with open_admin(settings.consumer_settings()) as admin:
+        async with open_admin(settings.own_settings()) as admin:
             await reach(admin.network, settings.config.bootstrap_servers, timeout_ms=REACH_TIMEOUT_MS)
         connectors = [] if settings.config.group_id else list(found.connectors.values())
-        await run(settings, connectors, files=files, on_ready=announce)
+        await run(settings, ports, connectors, files=files, on_ready=announce)
 
     try:
         trio.run(main)
@@ -87,6 +90,7 @@ def _read(files: list[Path]) -> Any:
         found = read_files(files)
         found.worker_as_written, found.worker = found.worker, resolved(found.worker, found.worker)
         paths = {name: found.worker.get(name, "") for name in ("plugin.path", "ottla.allowed.paths")}
+        paths["ottla.insecure"] = found.worker.get("ottla.insecure", "false")
         set_default(replace(Worker(paths).access(files), is_operator=True))
         for _, message in typos(
             found.worker, [*(key.name for key in keys_of(WorkerConfig)), *known_keys(found.worker)]
@@ -105,6 +109,7 @@ def run(
     offsets: Annotated[Path, typer.Option("--offsets", help="The file that stores source offsets.")] = Path(
         "connect.offsets"
     ),
+    insecure: Insecure = False,
 ) -> None:
     """Run connectors in a standalone worker.
 
@@ -124,12 +129,13 @@ def run(
     for name, config in found.connectors.items():
         for _, message in typos(config, known_keys(config)):
             raise typer.BadParameter(f"{name}: {message}")
-    _serve(texts, found, files)
+    _serve(texts, found, files, insecure=insecure)
 
 
 @app.command()
 def worker(
     file: Annotated[Path, typer.Argument(help="Kafka's connect-distributed.properties.")],
+    insecure: Insecure = False,
 ) -> None:
     """Run a distributed worker, whose connectors are created through its REST API.
 
@@ -138,14 +144,20 @@ def worker(
     found = _read([file])
     if "group.id" not in found.worker:
         raise typer.BadParameter(f"{file} has no group.id: workers with the same one share the work")
-    _serve(with_servers(found.worker, BOOTSTRAP_DEFAULT), found, [file])
+    _serve(with_servers(found.worker, BOOTSTRAP_DEFAULT), found, [file], insecure=insecure)
 
 
 Connector = Annotated[str | None, typer.Option("--connector", "-c", help="The connector, if there are several.")]
 Url = Annotated[str, typer.Option("--url", help="A worker's REST API, for connectors by name instead of files.")]
+CommandConfig = Annotated[
+    Path | None,
+    typer.Option(help="A properties file with the login and the CA for --url: basic.auth.user.info, ssl.ca.location."),
+]
 
 
-def _chosen(words: list[str], wanted: str | None, url: str) -> tuple[dict[str, str], dict[str, str]]:
+def _chosen(
+    words: list[str], wanted: str | None, url: str, login: Path | None
+) -> tuple[dict[str, str], dict[str, str]]:
     """Return a connector's configuration, from files or from a worker, and the worker's settings."""
     paths = [Path(word) for word in words]
     if all(path.exists() for path in paths):
@@ -160,7 +172,7 @@ def _chosen(words: list[str], wanted: str | None, url: str) -> tuple[dict[str, s
 
     from ottla.connect.access import Access, set_default
 
-    get = partial(_get, url, context=f"{words[0]} is not a file, and ")
+    get = _getter(url, login, context=f"{words[0]} is not a file, and ")
     path = f"/connectors/{quote(words[0], safe='')}"
     config = get(f"{path}/config")
     set_default(Access(**get(f"{path}/access")))  # apply the same permissions as the worker
@@ -172,19 +184,29 @@ def _chosen(words: list[str], wanted: str | None, url: str) -> tuple[dict[str, s
     return config, converters
 
 
-def _get(url: str, path: str, context: str = "") -> Any:
-    """Return the JSON response of a worker. `context` is the beginning of the message of `typer.BadParameter`."""
-    from ottla._http.client import request
+def _getter(url: str, login: Path | None, context: str = "") -> Callable[[str], Any]:
+    """Return a function that GETs JSON from a worker. `context` begins the message of its `typer.BadParameter`."""
+    from ottla._http.credentials import Credentials
 
     try:
-        response = request("GET", url.rstrip("/") + path, timeout_s=30)
-    except OSError as error:
-        raise typer.BadParameter(f"{context}no worker responds at {url}: {error}") from error
-    if not response.is_success:
-        raise typer.BadParameter(
-            f"{context}{url} responds to GET {path} with {response.status_code} {response.reason_phrase}"
-        )
-    return response.json()
+        credentials = Credentials(read_settings(login))
+    except ValueError as error:
+        raise typer.BadParameter(f"{login}: {error}") from error
+    shown = re.sub(r"//.*@", "//", url)
+
+    def get(path: str) -> Any:
+        try:
+            response = credentials.request("GET", url.rstrip("/") + path, timeout_s=30)
+        except OSError as error:
+            hint = "; set ssl.ca.location in --command-config" if "CERTIFICATE_VERIFY" in str(error) else ""
+            raise typer.BadParameter(f"{context}no worker responds at {shown}: {error}{hint}") from error
+        if not response.is_success:
+            hint = ": set basic.auth.user.info or bearer.auth.* in --command-config" * (response.status_code == 401)
+            status = f"{response.status_code} {response.reason_phrase}".strip()
+            raise typer.BadParameter(f"{context}{shown} responds to GET {path} with {status}{hint}")
+        return response.json()
+
+    return get
 
 
 def _parts(config: dict[str, str], worker_texts: dict[str, str], bootstrap_server: str) -> Any:
@@ -238,6 +260,7 @@ def preview(
     bootstrap_server: BootstrapOverFile = BOOTSTRAP_DEFAULT,
     connector: Connector = None,
     url: Url = "http://localhost:8083",
+    command_config: CommandConfig = None,
     patience: Annotated[float, typer.Option(help="Seconds to wait for the next row.")] = 5.0,
 ) -> None:
     """Show what a connector would write, and write nothing.
@@ -257,7 +280,7 @@ def preview(
     places = [word for word in words if not word.isdecimal() or Path(word).exists()]
     if len(counts) > 1 or not places:
         raise typer.BadParameter("preview takes a number of rows and a file, or the name of a connector")
-    parts, settings = _parts(*_chosen(places, connector, url), bootstrap_server)
+    parts, settings = _parts(*_chosen(places, connector, url, command_config), bootstrap_server)
 
     def show(record: ConnectRecord | StageError) -> None:
         if isinstance(record, StageError):
@@ -269,7 +292,8 @@ def preview(
 
     async def main() -> int:
         count = counts[0] if counts else 10
-        return await run_preview(parts, settings.consumer_settings(), count=count, idle_timeout_s=patience, show=show)
+        consumer = settings.consumer_settings({}, is_operator=True)
+        return await run_preview(parts, consumer, count=count, idle_timeout_s=patience, show=show)
 
     try:
         if not trio.run(main):
@@ -284,6 +308,7 @@ def replay(
     bootstrap_server: BootstrapOverFile = BOOTSTRAP_DEFAULT,
     connector: Connector = None,
     url: Url = "http://localhost:8083",
+    command_config: CommandConfig = None,
     as_json: AsJson = False,
 ) -> None:
     """Replay a connector's dead letter queue after the cause of the failures is fixed.
@@ -298,13 +323,14 @@ def replay(
     from ottla.connect.runtime.replay import DeadLetter
     from ottla.connect.runtime.replay import replay as send_again
 
-    parts, settings = _parts(*_chosen(words, connector, url), bootstrap_server)
+    parts, settings = _parts(*_chosen(words, connector, url, command_config), bootstrap_server)
 
     def report(letter: DeadLetter, error: Exception) -> None:
         print(f"{letter.topic}-{letter.partition}@{letter.offset} failed again: {error}", file=sys.stderr)
 
     async def main() -> tuple[int, int]:
-        return await send_again(parts, settings.consumer_settings(), settings.producer_settings(), on_failure=report)
+        consumer = settings.consumer_settings({}, is_operator=True)
+        return await send_again(parts, consumer, settings.producer_settings({}, is_operator=True), on_failure=report)
 
     try:
         arrived, failed = trio.run(main)
@@ -316,7 +342,7 @@ def replay(
 
 
 @app.command()
-def status(url: Url = "http://localhost:8083", as_json: AsJson = False) -> None:
+def status(url: Url = "http://localhost:8083", command_config: CommandConfig = None, as_json: AsJson = False) -> None:
     """Show the status of connectors and tasks: failures first with their cause, and the progress of snapshots.
 
     Example: ottla connect status
@@ -324,9 +350,10 @@ def status(url: Url = "http://localhost:8083", as_json: AsJson = False) -> None:
     from ottla.cli.output import print_rows
     from ottla.connect.worker.progress import progress_text
 
-    progress = {(row["connector"], row["task"]): progress_text(row) for row in _get(url, "/progress")}
+    get = _getter(url, command_config)
+    progress = {(row["connector"], row["task"]): progress_text(row) for row in get("/progress")}
     rows = []
-    for name, found in _get(url, "/connectors?expand=status").items():
+    for name, found in get("/connectors?expand=status").items():
         if "status" not in found:
             continue
         parts = [("", found["status"]["connector"]), *((task["id"], task) for task in found["status"]["tasks"])]

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from ottla._common.extras import needs_extra
-from ottla.cli.options import BOOTSTRAP_DEFAULT, Bootstrap
+from ottla.cli.http_options import Insecure, read_settings
+from ottla.cli.options import BOOTSTRAP_DEFAULT, BOOTSTRAP_DEFAULT_HELP, with_servers
 
 REACH_TIMEOUT_MS = 30_000
 """A supervisor may start the registry before the broker."""
@@ -17,10 +19,26 @@ app = typer.Typer(add_completion=False)
 
 @app.command()
 def registry(
-    bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
-    host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
-    port: Annotated[int, typer.Option(min=0, max=65_535, help="0 picks a free one.")] = 8081,
-    topic: Annotated[str, typer.Option(help="The topic for schemas; created if missing.")] = "_schemas",
+    bootstrap_server: Annotated[
+        str,
+        typer.Option(
+            "--bootstrap-server",
+            "-b",
+            show_default=f"kafkastore.bootstrap.servers, {BOOTSTRAP_DEFAULT_HELP}",
+            help="host:port of any broker; several are separated by commas.",
+        ),
+    ] = BOOTSTRAP_DEFAULT,
+    host: Annotated[str | None, typer.Option(show_default="127.0.0.1", help="The address to listen on.")] = None,
+    port: Annotated[
+        int | None, typer.Option(min=0, max=65_535, show_default="8081", help="0 picks a free one.")
+    ] = None,
+    topic: Annotated[
+        str | None, typer.Option(show_default="_schemas", help="The topic for schemas; created if missing.")
+    ] = None,
+    config: Annotated[
+        Path | None, typer.Option(help="Confluent's schema-registry.properties: HTTPS, logins and kafkastore.*.")
+    ] = None,
+    insecure: Insecure = False,
     allow_host: Annotated[
         list[str] | None, typer.Option(help="A DNS name under which clients reach the registry. May be repeated.")
     ] = None,
@@ -35,15 +53,22 @@ def registry(
 
     from ottla.cli.clients import reach
     from ottla.client import Admin
+    from ottla.registry.settings import Settings
+
+    texts = read_settings(config) | ({"ottla.insecure": "true"} if insecure else {})
+    try:
+        settings = Settings(texts | ({"kafkastore.topic": topic} if topic else {}), host, port, allow_host or ())
+        settings.client = with_servers(settings.client, bootstrap_server)
+        admin = Admin(settings.client)
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from error
 
     def announce(address: str) -> None:
         print(f"schema registry listening on {address}", flush=True)
 
     async def main() -> None:
-        async with Admin(bootstrap_server) as admin:
-            await reach(admin.network, bootstrap_server, timeout_ms=REACH_TIMEOUT_MS)
-        await run(
-            bootstrap_server, host=host, port=port, topic=topic, allowed_hosts=allow_host or (), on_ready=announce
-        )
+        async with admin:
+            await reach(admin.network, settings.client["bootstrap.servers"], timeout_ms=REACH_TIMEOUT_MS)
+        await run(settings, on_ready=announce)
 
     trio.run(main)

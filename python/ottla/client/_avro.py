@@ -10,6 +10,8 @@ from typing import Any
 
 import fastavro
 
+from ottla._config.reader import did_you_mean
+from ottla._http.credentials import NAMES, Credentials
 from ottla._schemas.client import run
 from ottla._schemas.core import Registry
 from ottla._schemas.framing import split_id, with_id
@@ -25,13 +27,18 @@ class AvroCodec:
         subject: str | None,
         auto_register: bool,
         context: ssl.SSLContext | None,
+        config: Mapping[str, object],
     ) -> None:
         if not url.lower().startswith(("http://", "https://")):
             raise ValueError("registry_url must begin with http:// or https://")
+        config = {name.removeprefix("schema.registry."): value for name, value in config.items()}
+        if unknown := sorted(config.keys() - NAMES - {"ssl.keystore.type", "ssl.truststore.type"}):
+            raise ValueError(f"registry_config has no setting {unknown[0]!r}{did_you_mean(unknown[0], NAMES)}")
         self._registry = Registry([url])
+        self._credentials = Credentials(config, context)
         self._text = schema if schema is None or isinstance(schema, str) else json.dumps(schema)
         self._schema = None if self._text is None else fastavro.parse_schema(json.loads(self._text))
-        self._subject, self._auto_register, self._context = subject, auto_register, context
+        self._subject, self._auto_register = subject, auto_register
         self._writer_id: int | None = None
         self._by_id: dict[int, Any] = {}
 
@@ -50,13 +57,13 @@ class AvroCodec:
         if self._subject is None:
             raise ValueError('writing Avro needs a subject, such as subject="orders-value"')
         if self._text is None:
-            return run(self._registry.latest_id(self._subject), self._context)
+            return run(self._registry.latest_id(self._subject), self._credentials)
         operation = self._registry.schema_id(self._subject, self._text, "AVRO", register=self._auto_register)
-        return run(operation, self._context)
+        return run(operation, self._credentials)
 
     def _schema_of(self, schema_id: int) -> Any:
         if schema_id not in self._by_id:
             named: dict[str, Any] = {}
-            texts = run(self._registry.with_references(schema_id), self._context)
+            texts = run(self._registry.with_references(schema_id), self._credentials)
             self._by_id[schema_id] = [fastavro.parse_schema(json.loads(text), named) for text in texts.values()][-1]
         return self._by_id[schema_id]

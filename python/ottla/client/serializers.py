@@ -82,6 +82,7 @@ def avro(
     subject: str | None = None,
     auto_register: bool = True,
     ssl_context: ssl.SSLContext | None = None,
+    registry_config: Mapping[str, object] | None = None,
 ) -> Serde[Any]:
     """Avro in Confluent's wire format, with a schema registry (`ottla registry`, or Confluent's). Extra `avro`.
 
@@ -95,9 +96,11 @@ def avro(
         subject: Needed for writing; by convention "TOPIC-value" or "TOPIC-key".
         auto_register: False: the schema must be in the subject already.
         ssl_context: Custom TLS settings for an `https` registry.
+        registry_config: The login and the key stores for the registry, by Confluent's names: `basic.auth.user.info`,
+            `bearer.auth.*`, `ssl.ca.location` and so on. See docs/security.md.
     """
     with needs_extra("avro", "this serializer"):
         from ottla.client._avro import AvroCodec
 
-    codec = AvroCodec(registry_url, schema, subject, auto_register, ssl_context)
+    codec = AvroCodec(registry_url, schema, subject, auto_register, ssl_context, registry_config or {})
     return Serde(codec.serialize, codec.deserialize)

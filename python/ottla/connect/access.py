@@ -32,6 +32,8 @@ class Access:
         plugin_path: The worker's `plugin.path`.
         operator_folders: The folders of the operator's modules. They are never on `sys.path`.
         worker_files: The worker's configuration and offset files, which are denied even inside an allowed folder.
+        may_use_any_path: The settings being read are the worker's own, so their files are not restricted.
+        is_insecure: The worker has `--insecure`, so a source may open a port without a login beyond loopback.
     """
 
     is_operator: bool = False
@@ -39,6 +41,8 @@ class Access:
     plugin_path: Sequence[str] = ()
     operator_folders: Sequence[str] = ()
     worker_files: Sequence[str] = ()
+    may_use_any_path: bool = False
+    is_insecure: bool = False
 
     @contextmanager
     def applied(self) -> Iterator[None]:
@@ -81,7 +85,7 @@ def is_below(path: str, folders: Sequence[str]) -> bool:
 def path_problem(path: str | Path) -> str | None:
     """Return why the connector may not use a path; None if it may. The result is the same for a missing file."""
     access = current()
-    if access.is_operator:
+    if access.is_operator or access.may_use_any_path:
         return None
     real = "" if "\0" in str(path) else os.path.realpath(path)
     if not is_below(real, access.allowed_paths):

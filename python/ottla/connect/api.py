@@ -362,6 +362,18 @@ class SourceTask(Generic[C]):
         """
         return None
 
+    def on_rejected(self, record: SourceRecord, error: Exception) -> Awaitable[None] | None:
+        """Handle a record that cannot be converted or written, and that no dead letter queue has taken.
+
+        Override this method in a source that can report the failure to the record's sender. Such a record then never
+        fails the task, even with `errors.tolerance=none`. It is still passed to `on_written`.
+
+        Args:
+            record: The record as `poll` returned it.
+            error: The error of the transform or the converter, or the producer's `KafkaError`.
+        """
+        return None
+
     def on_offsets_assigned(self, written: Sequence[tuple[SourceRecord, int]]) -> Awaitable[None] | None:
         """Handle the Kafka offsets of acknowledged records.
 

@@ -6,9 +6,10 @@ An error carries the stage and the class that failed, for the dead letter queue'
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, TypeVar
 
+from ottla.connect.access import current
 from ottla.connect.api import ConnectRecord, Header, SinkRecord, SourceRecord, SourceValues
 from ottla.connect.convert import Converter
 from ottla.connect.plugins import Kind, find
@@ -119,7 +120,10 @@ class Converters:
     def _make(name: str, kind: Kind, connector: Mapping[str, str], worker: Mapping[str, str]) -> tuple[str, Converter]:
         config = connector if name in connector else worker
         class_name = config.get(name, SIMPLE_HEADERS if kind == "header_converter" else "")
-        made = configured(class_name, kind, below(name + ".", config), is_key=name == "key.converter")
+        # The operator wrote the worker's settings, so their key stores need not be in `ottla.allowed.paths`.
+        access = replace(current(), may_use_any_path=True) if config is worker else current()
+        with access.applied():
+            made = configured(class_name, kind, below(name + ".", config), is_key=name == "key.converter")
         return find(class_name, kind).name, made
 
     def to_kafka(self, record: SourceRecord, now_ms: int) -> Produced:

@@ -7,13 +7,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, TypeVar
 
+from ottla._http.credentials import Credentials
 from ottla._schemas.client import run
 from ottla._schemas.core import Operation, Registry, RequestRejected
 from ottla._schemas.framing import split_id, with_id
 from ottla.connect.api import DataError, RetriableError, Secret, Setting
 from ottla.connect.convert.json_values import decoder, encoder, read_json, write_json
 from ottla.connect.convert.names import with_allowed_names
+from ottla.connect.paths import local_path
 from ottla.connect.schema import PerSchema, Schema
+from ottla.connect.settings import texts_of
 
 Write = tuple[str, Callable[[Any], bytes]]
 Read = Callable[[bytes], tuple[Schema | None, Any]]
@@ -32,17 +35,33 @@ class RegistryConfig:
     schema_registry_url: Annotated[tuple[str, ...], Setting("The URLs of the schema registry.", check=_check_urls)]
     auto_register_schemas: Annotated[bool, Setting("Whether new schemas are registered automatically.")] = True
     basic_auth_user_info: Annotated[Secret | None, Setting("`user:password` of the registry.")] = None
+    basic_auth_credentials_source: Annotated[str | None, Setting("URL or USER_INFO; it is detected.")] = None
+    bearer_auth_credentials_source: Annotated[str | None, Setting("STATIC_TOKEN or OAUTHBEARER; it is detected.")] = (
+        None
+    )
+    bearer_auth_token: Annotated[Secret | None, Setting("A static bearer token.")] = None
+    bearer_auth_issuer_endpoint_url: Annotated[str | None, Setting("The OAuth 2 token endpoint.")] = None
+    bearer_auth_client_id: Annotated[str | None, Setting("The OAuth client id.")] = None
+    bearer_auth_client_secret: Annotated[Secret | None, Setting("The OAuth client secret.")] = None
+    bearer_auth_scope: Annotated[str | None, Setting("The scope to request with a token.")] = None
+    bearer_auth_logical_cluster: Annotated[str | None, Setting("The registry's id in Confluent Cloud.")] = None
+    bearer_auth_identity_pool_id: Annotated[str | None, Setting("The identity pool in Confluent Cloud.")] = None
+    schema_registry_ssl_truststore_location: Annotated[
+        str | None, Setting("The trusted CAs (PEM, PKCS#12 or JKS). By default, the system's.", paths=local_path)
+    ] = None
+    schema_registry_ssl_truststore_password: Annotated[Secret | None, Setting("The trust store's password.")] = None
+    schema_registry_ssl_keystore_location: Annotated[
+        str | None, Setting("The key and certificate for mutual TLS.", paths=local_path)
+    ] = None
+    schema_registry_ssl_keystore_password: Annotated[Secret | None, Setting("The key store's password.")] = None
+    schema_registry_ssl_key_password: Annotated[Secret | None, Setting("The private key's password.")] = None
 
+    def __post_init__(self) -> None:
+        self.credentials()
 
-def _run(operation: Operation[T]) -> T:
-    """Run a registry operation. A rejection raises `DataError`, and an unavailable registry `RetriableError`."""
-    try:
-        return run(operation)
-    except (ValueError, RequestRejected) as error:
-        is_login = isinstance(error, RequestRejected) and error.status in (401, 403)
-        raise DataError(f"{error}; check basic.auth.user.info" if is_login else str(error)) from None
-    except ConnectionError as error:
-        raise RetriableError(str(error)) from None
+    def credentials(self) -> Credentials:
+        """Load the login and the key stores, or raise `InvalidConfig`."""
+        return Credentials({name.removeprefix("schema.registry."): text for name, text in texts_of(self).items()})
 
 
 class SchemaConverter:
@@ -52,8 +71,7 @@ class SchemaConverter:
     schema_type: ClassVar[str]
 
     def __init__(self, config: RegistryConfig, *, is_key: bool = False) -> None:
-        user = config.basic_auth_user_info
-        self._registry = Registry(config.schema_registry_url, None if user is None else user.reveal())
+        self._registry, self._credentials = Registry(config.schema_registry_url), config.credentials()
         self._register = config.auto_register_schemas
         self._suffix = "-key" if is_key else "-value"
         self._writers: PerSchema[Write] = PerSchema(self._writer)
@@ -65,7 +83,7 @@ class SchemaConverter:
                 return None
             raise DataError(f"{type(self).__name__} needs a value with a schema")
         text, write = self._writers(schema)
-        schema_id = _run(
+        schema_id = self._run(
             self._registry.schema_id(topic + self._suffix, text, self.schema_type, register=self._register)
         )
         return with_id(schema_id, write(value))
@@ -81,6 +99,18 @@ class SchemaConverter:
         if read is None:
             read = self._readers[schema_id] = self._reader(schema_id)
         return read(payload)
+
+    def _run(self, operation: Operation[T]) -> T:
+        """Run a registry operation. A rejection raises `DataError`, and an unavailable registry `RetriableError`."""
+        try:
+            return run(operation, self._credentials)
+        except (ValueError, RequestRejected) as error:
+            is_login = isinstance(error, RequestRejected) and error.status in (401, 403)
+            raise DataError(
+                f"{error}; check basic.auth.user.info or bearer.auth.*" if is_login else str(error)
+            ) from None
+        except ConnectionError as error:
+            raise RetriableError(str(error)) from None
 
     def _writer(self, schema: Schema) -> Write:
         raise NotImplementedError
@@ -104,7 +134,7 @@ class AvroConverter(SchemaConverter):
     def _reader(self, schema_id: int) -> Read:
         from ottla.connect.convert.avro import avro_reader
 
-        *referenced, own = map(json.loads, _run(self._registry.with_references(schema_id)).values())
+        *referenced, own = map(json.loads, self._run(self._registry.with_references(schema_id)).values())
         return avro_reader(own, referenced)
 
 
@@ -134,7 +164,7 @@ class JsonSchemaConverter(SchemaConverter):
     def _reader(self, schema_id: int) -> Read:
         from ottla.connect.convert.json_schema import from_json_schema
 
-        found = json.loads(_run(self._registry.schema(schema_id)))
+        found = json.loads(self._run(self._registry.schema(schema_id)))
         try:
             schema = from_json_schema(found)
         except DataError:  # Connect schemas have no unions and no references
@@ -158,4 +188,4 @@ class ProtobufConverter(SchemaConverter):
     def _reader(self, schema_id: int) -> Read:
         from ottla.connect.convert.protobuf import protobuf_reader
 
-        return protobuf_reader(_run(self._registry.with_references(schema_id, serialized=True)))
+        return protobuf_reader(self._run(self._registry.with_references(schema_id, serialized=True)))

@@ -7,12 +7,28 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
+from ottla.connect.errors import bad_request
 from ottla.connect.plugins import UnknownPlugin, find
 from ottla.connect.settings import HIDDEN, ConfigType, keys_of
 
 _NAME: Final = re.compile(
-    r"(password|passphrase|secret|token|(access|api|keystore)\.key|jaas\.config|user\.info)$|^headers$", re.IGNORECASE
+    r"(password|passwd|pwd|passphrase|secret|token|credentials?(.json)?|(access|api|keystore|private|secret).?key"
+    r"|key\.pem|jaas\.config|user\.info)$|^headers$",
+    re.IGNORECASE,
 )
+_VALUE: Final = re.compile(
+    r"PRIVATE KEY-----|[?&;](\w{0,20}(password|token|secret)|api_?key|sig|signature)=(?!\$\{)", re.IGNORECASE
+)
+_DESTINATION: Final = re.compile(
+    r"url|uri|host|ssl|tls|cert|sasl|proxy|endpoint|address|region|bucket|dbname|pdb\.name|connection\.string|broker"
+    r"|(?<![a-z])(port|servers?$|headers$|auth)|^connector\.class$|converter$|^(transforms|predicates)\.[^.]*\.type$",
+    re.IGNORECASE,
+)
+"""The keys that decide where a secret is sent, and who can read it on the way. `security` matches `uri`."""
+_PART: Final = re.compile(
+    r"(key|value|header)\.converter|(producer|consumer|admin)\.override|(transforms|predicates)\.[^.]*|"
+)
+"""The prefix of the settings that belong together: those of a converter, a client, a transform, or the connector."""
 _URL: Final = re.compile(r"://[^/@:]*:(?!\$\{)[^/@]+@|[?&;]password=(?!\$\{)", re.IGNORECASE)
 LENGTH_MIN: Final = 4
 """Shorter secrets are not redacted from text, because they would match ordinary words."""
@@ -20,7 +36,7 @@ LENGTH_MIN: Final = 4
 
 def secrets_of(config: Mapping[str, str]) -> set[str]:
     """Return the keys that hold secrets, judged by name, by type, or by a password in a URL."""
-    found = {name for name, text in config.items() if _NAME.search(name) or _URL.search(text)}
+    found = {name for name, text in config.items() if _NAME.search(name) or _URL.search(text) or _VALUE.search(text)}
     try:
         connector = find(config.get("connector.class", ""), "source", "sink").load()
     except UnknownPlugin:
@@ -32,6 +48,32 @@ def masked(config: Mapping[str, str]) -> dict[str, str]:
     """Return the configuration with `[hidden]` for its secrets. A config provider reference is not a secret."""
     hidden = secrets_of(config)
     return {k: HIDDEN if k in hidden and not v.startswith("${") else v for k, v in config.items()}
+
+
+def with_stored_secrets(config: Mapping[str, str], stored: Mapping[str, str]) -> dict[str, str]:
+    """Replace the `[hidden]` values, which a caller copied from a response, with the stored secrets.
+
+    Raises:
+        RestError: A secret is not stored, or the new configuration would send it somewhere else.
+    """
+    hidden = sorted(name for name, text in config.items() if text == HIDDEN)
+    if missing := [name for name in hidden if name not in stored]:
+        raise bad_request(f"{missing[0]} is {HIDDEN}, but no value is stored for it: give its real value")
+    found = {**config, **{name: stored[name] for name in hidden}}
+    changed = {
+        _part_of(name): name
+        for name in sorted(found.keys() | stored.keys())
+        if found.get(name) != stored.get(name) and (_DESTINATION.search(name) or "://" in found.get(name, ""))
+    }
+    for name in hidden:
+        if cause := changed.get(_part_of(name)):
+            raise bad_request(f"A change of {cause} could send the stored {name} elsewhere: give {name} again")
+    return found
+
+
+def _part_of(name: str) -> str:
+    found = _PART.match(name)
+    return found[0] if found else ""
 
 
 def without_provided(text: str, values: Iterable[str]) -> str:

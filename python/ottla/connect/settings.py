@@ -203,6 +203,13 @@ def to_text(key: ConfigKey, value: Any) -> str | None:
     return key.format(value.value if isinstance(value, Enum) else value)
 
 
+def texts_of(config: Any) -> dict[str, str]:
+    """Return the values of a typed configuration as text, by key. Secrets are revealed, and None is left out."""
+    values = ((key, getattr(config, key.field)) for key in keys_of(type(config)))
+    texts = ((key.name, value.reveal() if isinstance(value, Secret) else to_text(key, value)) for key, value in values)
+    return {name: text for name, text in texts if text is not None}
+
+
 def paths_problem(paths: Callable[..., Iterable[str]], *arguments: Any) -> str | None:
     """Return why the connector may not use the paths that `paths(*arguments)` names; None if it may."""
     if current().is_operator:

@@ -3,18 +3,26 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
+from ottla._http.security import BASIC_EXTENSION
 from ottla.client.lowlevel import CONSUMER, PRODUCER, Table
 from ottla.connect.access import ALLOWED_PATHS, Access, is_below
 from ottla.connect.settings import ConfigError, InvalidConfig, Setting, read_config
 
 KEY_CONVERTER: Final = "org.apache.kafka.connect.storage.StringConverter"
 _SECURITY: Final = ("security.", "sasl.", "ssl.")
-"""The prefixes of the worker settings that its clients inherit."""
+"""The prefixes of the settings with which a Kafka client logs in and verifies the brokers."""
+_PROTECTION: Final = re.compile(r"security\.|sasl\.mechanism|.*\.url$|ssl\.(ca|truststore|endpoint)\.|enable\.ssl\.")
+"""The client settings that decide who can read a SASL credential."""
+_SASL_CREDENTIAL: Final = re.compile(
+    r"sasl\.(jaas\.config|username|password|oauthbearer\.client\.|kerberos\.(key|pri))"
+)
+_KEY_FILES: Final = ("keystore.location", "key.location", "keytab", "login.config")
 VALUE_CONVERTER: Final = "org.apache.kafka.connect.json.JsonConverter"
 
 
@@ -35,6 +43,9 @@ class WorkerConfig:
     offset_storage_file_filename: Annotated[str | None, Setting("The offsets file in standalone mode.")] = None
     listeners: Annotated[tuple[str, ...], Setting("The REST API's listeners.")] = ("http://:8083",)
     rest_advertised_host_name: Annotated[str | None, Setting("The host advertised to other workers.")] = None
+    rest_advertised_listener: Annotated[
+        str | None, Setting("The protocol of the listener for other workers.", choices=("http", "https"), any_case=True)
+    ] = None
     rest_advertised_port: Annotated[int | None, Setting("The port advertised to other workers.")] = None
     offset_flush_interval_ms: Annotated[int, Setting("How often offsets are committed.", minimum=1)] = 60_000
     task_shutdown_graceful_timeout_ms: Annotated[int, Setting("How long a task may take to stop.")] = 5_000
@@ -66,7 +77,10 @@ class WorkerConfig:
     allowed_hosts: Annotated[
         tuple[str, ...], Setting("More DNS names under which clients reach the REST API.", name="ottla.allowed.hosts")
     ] = ()
-    rest_extension_classes: Annotated[str, Setting("Java's extensions cannot be loaded.")] = ""
+    insecure: Annotated[
+        bool, Setting("Whether ports that other hosts can reach may have no login.", name="ottla.insecure")
+    ] = False
+    rest_extension_classes: Annotated[str, Setting("Only Kafka's BasicAuthSecurityRestExtension is supported.")] = ""
     task_restarts_max: Annotated[
         int,
         Setting("Maximum consecutive automatic restarts of a failed task; 0: none.", name="ottla.task.restarts.max"),
@@ -76,8 +90,9 @@ class WorkerConfig:
     ] = 1_000
 
     def __post_init__(self) -> None:
-        if self.rest_extension_classes:  # most extensions add authentication: ignoring one would leave the API open
-            text = "rest.extension.classes needs a JVM: remove it, and put a proxy with a login in front of the worker"
+        # Most extensions add authentication: ignoring one would leave the API open.
+        if self.rest_extension_classes not in ("", BASIC_EXTENSION):
+            text = f"rest.extension.classes supports only {BASIC_EXTENSION}: remove the others, which need a JVM"
             raise ConfigError("rest.extension.classes", text)
         if self.is_exactly_once and self.group_id is None:
             text = "exactly.once.source.support needs offsets in a topic: use `ottla connect worker` with a group.id"
@@ -128,30 +143,84 @@ class Worker:
                     text = f"{ALLOWED_PATHS} has {folder} and plugin.path has {other}, so a sink could write code"
                     raise InvalidConfig([ConfigError(ALLOWED_PATHS, f"{text}: use folders that do not overlap")])
         own = [*files, self.config.offset_storage_file_filename, os.environ.get("OTTLA_CLIENT_CONFIG")]
+        own += [text for name, text in self.texts.items() if name.endswith(_KEY_FILES)]
         folders = [*(file.parent for file in files), Path.cwd()] if files else []
         return Access(
             allowed_paths=allowed,
             plugin_path=plugins,
             operator_folders=list(dict.fromkeys(map(os.path.realpath, folders))),
             worker_files=[os.path.realpath(file) for file in own if file],
+            is_insecure=self.config.insecure,
         )
 
-    def client_settings(self, table: Table, prefix: str, *overrides: Mapping[str, str]) -> dict[str, str]:
-        """Merge a client's settings: the worker's, then those with the prefix, then the connector's overrides."""
-        found = {name: text for name, text in self.texts.items() if name in table and name.startswith(_SECURITY)}
-        found["bootstrap.servers"] = self.config.bootstrap_servers
-        for more in (_below(prefix, self.texts), *overrides):
-            found |= {name: text for name, text in more.items() if name in table}
-        return found
+    def own_settings(self, table: Table = CONSUMER, prefix: str = "consumer.") -> dict[str, str]:
+        """Return the settings of the worker's own clients, which use its internal topics and its group."""
+        tuning = {name: text for name, text in _below(prefix, self.texts).items() if not _is_security(name)}
+        found = tuning | self._own_login() | {"bootstrap.servers": self.config.bootstrap_servers}
+        return {name: text for name, text in found.items() if name in table or name == "bootstrap.servers"}
 
-    def producer_settings(self, connector: Mapping[str, str] | None = None) -> dict[str, str]:
-        return self.client_settings(PRODUCER, "producer.", _below("producer.override.", connector or {}))
+    def producer_settings(self, connector: Mapping[str, str], *, is_operator: bool = False) -> dict[str, str]:
+        """Return the settings of a connector's producer. See `consumer_settings`."""
+        return self._connector_settings(PRODUCER, "producer.", connector, is_operator)
 
-    def consumer_settings(self, connector: Mapping[str, str] | None = None) -> dict[str, str]:
-        return self.client_settings(CONSUMER, "consumer.", _below("consumer.override.", connector or {}))
+    def consumer_settings(self, connector: Mapping[str, str], *, is_operator: bool = False) -> dict[str, str]:
+        """Return the settings of a connector's consumer: the worker's `consumer.*`, then `consumer.override.*`.
+
+        As in Kafka, a connector does not get the worker's own login, unless it is one of the operator's. The worker's
+        credentials are left out if the connector overrides where they would go.
+        """
+        return self._connector_settings(CONSUMER, "consumer.", connector, is_operator)
+
+    def _connector_settings(
+        self, table: Table, prefix: str, connector: Mapping[str, str], is_operator: bool
+    ) -> dict[str, str]:
+        def known(texts: Mapping[str, str]) -> dict[str, str]:
+            return {name: text for name, text in texts.items() if name in table or name == "bootstrap.servers"}
+
+        found = known(self._own_login() if is_operator else {}) | {"bootstrap.servers": self.config.bootstrap_servers}
+        found |= known(_below(prefix, self.texts))
+        overrides = known(_below(prefix + "override.", connector))
+        changed = [name for name, text in overrides.items() if text != found.get(name)]
+        is_elsewhere = any(
+            _is_address(table, name) and not _entries(overrides[name]) <= _entries(found["bootstrap.servers"])
+            for name in changed
+        )
+        if is_elsewhere:
+            found = {name: text for name, text in found.items() if not _is_security(name)}
+        elif any(map(_PROTECTION.match, changed)):
+            found = {name: text for name, text in found.items() if not _SASL_CREDENTIAL.match(name)}
+        # Without any security setting, a client would log in with the worker's OTTLA_CLIENT_CONFIG.
+        no_login = {"security.protocol": "PLAINTEXT"} if is_elsewhere or not is_operator else {}
+        return no_login | found | overrides
+
+    def _own_login(self) -> dict[str, str]:
+        """Return the top-level security settings. Without TLS to the brokers, `ssl.*` is only for an HTTPS listener."""
+        has_https = any(listener.lower().startswith("https:") for listener in self.config.listeners)
+        is_for_rest = has_https and not self.texts.get("security.protocol", "").strip().upper().endswith("SSL")
+        prefixes = tuple(prefix for prefix in _SECURITY if prefix != "ssl." or not is_for_rest)
+        return {name: text for name, text in self.texts.items() if name.startswith(prefixes)}
+
+    @property
+    def lacks_connector_login(self) -> bool:
+        """Whether the worker's own clients use TLS or SASL, and those of connectors do not."""
+        is_secured = self.texts.get("security.protocol", "PLAINTEXT").upper() != "PLAINTEXT"
+        has_own = is_secured or bool(os.environ.get("OTTLA_CLIENT_CONFIG"))
+        return has_own and self.texts.keys().isdisjoint(("producer.security.protocol", "consumer.security.protocol"))
 
     def converter_settings(self) -> dict[str, str]:
         return {k: v for k, v in self.texts.items() if k.split(".")[0] in ("key", "value", "header")}
+
+
+def _is_security(name: str) -> bool:
+    return name.startswith((*_SECURITY, "enable.ssl."))
+
+
+def _is_address(table: Table, name: str) -> bool:
+    return "bootstrap.servers" in (name, table[name].name if name in table else None)
+
+
+def _entries(text: str) -> set[str]:
+    return {entry.strip() for entry in text.split(",")}
 
 
 def _below(prefix: str, texts: Mapping[str, str]) -> dict[str, str]:

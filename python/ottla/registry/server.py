@@ -3,25 +3,21 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import trio
 
 from ottla._http.listener import listen
-from ottla._http.origin import AllowedHosts
 from ottla._http.server import serve
 from ottla.registry.rest import BODY_BYTES_MAX, application
+from ottla.registry.settings import Settings
 from ottla.registry.topic import SchemasTopic
 
 
 async def run(
-    bootstrap_servers: str,
+    settings: Settings,
     *,
-    host: str,
-    port: int,
-    topic: str = "_schemas",
     timeout_ms: int = 10_000,
-    allowed_hosts: Sequence[str] = (),
     on_ready: Callable[[str], None],
 ) -> None:
     """Serve until SIGTERM or SIGINT. Call `on_ready` with the address after the topic has been read.
@@ -29,7 +25,7 @@ async def run(
     Raises:
         KafkaError: The schemas topic cannot be created or read.
     """
-    schemas = SchemasTopic(bootstrap_servers, topic, timeout_ms=timeout_ms)
+    schemas = SchemasTopic(settings.client, settings.topic, timeout_ms=timeout_ms)
     stop = trio.Event()
 
     async with trio.open_nursery() as nursery:
@@ -45,8 +41,9 @@ async def run(
         async def serve_http(task_status: trio.TaskStatus[str]) -> None:
             await serve(
                 application(schemas),
-                listen(host, port, setting="--host and --port"),
-                allowed_hosts=AllowedHosts([host, *allowed_hosts], "the registry's --allow-host"),
+                listen(settings.host, settings.port, setting="--host and --port"),
+                allowed_hosts=settings.allowed_hosts,
+                security=settings.security,
                 max_body_bytes=BODY_BYTES_MAX,
                 until=stop.wait,
                 shutdown_timeout_s=2,

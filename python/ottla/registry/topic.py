@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import anyio
@@ -29,7 +29,7 @@ class SchemasTopic:
     `change` requires that `run` is running and `ready` is set.
     """
 
-    def __init__(self, servers: str, topic: str, *, timeout_ms: int) -> None:
+    def __init__(self, servers: str | Mapping[str, str], topic: str, *, timeout_ms: int) -> None:
         self.subjects = Subjects()
         self.ready = anyio.Event()
         self._servers = servers

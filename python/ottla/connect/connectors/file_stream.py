@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 import time
@@ -10,6 +11,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import IO, Annotated
 
+from ottla.connect.access import current
 from ottla.connect.api import (
     STRING,
     ConnectError,
@@ -26,6 +28,8 @@ from ottla.connect.convert.text import text_of
 from ottla.connect.paths import allowed_path, local_path
 from ottla.connect.settings import ConfigType
 from ottla.connect.transform.headers import not_empty
+
+log = logging.getLogger("ottla.connect.file")
 
 READ_BYTES = 256 * 1024
 PAUSE_S = 0.2
@@ -48,6 +52,7 @@ class FileStreamSourceTask(SourceTask[FileStreamSourceConfig]):
     """A task that tails one file. It waits for an incomplete last line to end, and for a missing file to appear."""
 
     _file: IO[bytes] | None = None
+    _has_warned = False
     _rest = b""
     """The bytes read after the last complete line."""
     _position = 0
@@ -82,6 +87,9 @@ class FileStreamSourceTask(SourceTask[FileStreamSourceConfig]):
         try:
             self._file = allowed_path(path).open("rb", buffering=0)
         except FileNotFoundError:
+            if not self._has_warned:
+                log.warning("%s: file %s does not exist; waiting for it", self.context.connector, os.path.abspath(path))
+                self._has_warned = True
             return False
         except OSError as error:
             raise ConnectError(f"{path} cannot be read: {error.strerror}") from error
@@ -145,6 +153,8 @@ class FileStreamSinkTask(SinkTask[FileStreamSinkConfig]):
 
     def start(self) -> None:
         path = self.config.file
+        if path is None and not current().is_operator:  # as in Kafka, the configuration itself is valid
+            raise ConnectError("file is not set, and only `ottla connect run` may write to standard output: set file")
         try:
             self._file = sys.stdout.buffer if path is None else allowed_path(path).open("ab")
         except OSError as error:

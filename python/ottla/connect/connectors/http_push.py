@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
+import logging
 import socket
 import zlib
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from hmac import compare_digest
 from typing import Annotated, Any, TypeVar
 
 import trio
@@ -19,19 +19,28 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from ottla._http.listener import listen
+from ottla._http.origin import AllowedHosts
+from ottla._http.security import PortSecurity
 from ottla._http.server import serve
-from ottla.connect.api import ConnectError, Connector, Header, Secret, Setting, SourceRecord, SourceTask
+from ottla.connect.api import ConnectError, Connector, Header, Setting, SourceRecord, SourceTask
+from ottla.connect.connectors.ports import PortConfig
+from ottla.errors import ErrorCode, KafkaError
+
+log = logging.getLogger("ottla.connect.http")
 
 REQUESTS_MAX = 1_000
+PATH_COPIES_FACTOR = 16
+"""The `path` headers of one request may add up to this multiple of `max.request.bytes`."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class EndpointConfig:
+class EndpointConfig(PortConfig):
     topic: Annotated[str, Setting("The topic to write to.")]
-    host: Annotated[str, Setting("The address to listen on.")] = "127.0.0.1"
     port: Annotated[int, Setting("The port.", minimum=1, maximum=65_535)] = 8090
-    token: Annotated[Secret | None, Setting("Requests need `Authorization: Bearer TOKEN`.")] = None
     max_request_bytes: Annotated[int, Setting("Larger requests are rejected.", minimum=1)] = 1_000_000
+
+    def __post_init__(self) -> None:
+        self.security()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,20 +73,29 @@ class EndpointTask(SourceTask[C]):
         self._send, self._receive = trio.open_memory_channel[tuple[list[SourceRecord], trio.Event]](REQUESTS_MAX)
         self._waiting: dict[int, trio.Event] = {}
         """The pending requests, by the id of their last record."""
-        self._skipped: dict[int, SourceRecord] = {}
-        """The skipped records by id, kept until the response to their request is sent."""
+        self._rejected: dict[int, tuple[SourceRecord, Exception]] = {}
+        """The records that cannot be written, by id, kept until the response to their request is sent."""
+        self._rejections = 0
+        security = self.config.security()
         self._stop, self._ended = trio.Event(), trio.Event()
         try:
             listener = listen(self.config.host, self.config.port, setting="the settings host and port")
         except OSError as error:
             raise ConnectError(str(error)) from error
-        trio.lowlevel.spawn_system_task(self._run, listener)
+        trio.lowlevel.spawn_system_task(self._run, listener, security)
 
-    async def _run(self, listener: socket.socket) -> None:
-        app = Starlette(routes=[Route("/{path:path}", self._take, methods=["POST", "PUT"])])
-        limit = self.config.max_request_bytes
-        # Webhooks arrive under any DNS name, so `token` protects this port instead of a Host check.
-        await serve(app, listener, allowed_hosts=None, max_body_bytes=limit, until=self._stop.wait, idle_timeout_s=120)
+    async def _run(self, listener: socket.socket, security: PortSecurity) -> None:
+        await serve(
+            Starlette(routes=[Route("/{path:path}", self._take, methods=["POST", "PUT"])]),
+            listener,
+            allowed_hosts=AllowedHosts(
+                [self.config.host, *security.allowed_hosts], "the connector's ottla.allowed.hosts"
+            ),
+            max_body_bytes=self.config.max_request_bytes,
+            security=security,
+            until=self._stop.wait,
+            idle_timeout_s=120,
+        )
         self._ended.set()
 
     async def _take(self, request: Request) -> Any:
@@ -91,22 +109,21 @@ class EndpointTask(SourceTask[C]):
             written = trio.Event()
             await self._send.send((records, written))
             await written.wait()
-        if skipped := [n for n, record in enumerate(records) if self._skipped.pop(id(record), None) is not None]:
-            text = f"{len(skipped)} of {len(records)} records cannot be written, the first at index {skipped[0]}"
+        if errors := {
+            n: found[1] for n, record in enumerate(records) if (found := self._rejected.pop(id(record), None))
+        }:
+            first, error = next(iter(errors.items()))
+            text = f"{len(errors)} of {len(records)} records cannot be written, the first at index {first}"
+            if isinstance(error, KafkaError) and error.code is ErrorCode.MESSAGE_TOO_LARGE:
+                return self.response(request, Rejected(413, f"{text}: it is too large after its conversion"))
             return self.response(request, Rejected(400, f"{text}: the worker's log says why"))
         return self.response(request, None)
 
     async def _body(self, request: Request) -> bytes:
-        token, given = self.config.token, request.headers.get("authorization", "")
-        if token is not None and not compare_digest(given.encode(), f"Bearer {token.reveal()}".encode()):
-            with suppress(HTTPException):
-                async for _ in request.stream():  # a client that is still sending would miss the response
-                    continue
-            raise Rejected(401, "the token is missing or wrong")
         try:
             return self.inflated(await request.body(), request.headers.get("content-encoding"))
-        except HTTPException:
-            raise self._too_large() from None
+        except HTTPException as error:
+            raise (self._too_large() if error.status_code == 413 else Rejected(408, error.detail)) from None
 
     def _too_large(self) -> Rejected:
         return Rejected(413, f"a request may have {self.config.max_request_bytes} bytes (max.request.bytes)")
@@ -140,8 +157,11 @@ class EndpointTask(SourceTask[C]):
                     break
         return records
 
-    async def on_skipped(self, record: SourceRecord) -> None:
-        self._skipped[id(record)] = record
+    async def on_rejected(self, record: SourceRecord, error: Exception) -> None:
+        self._rejected[id(record)] = record, error
+        self._rejections += 1
+        if self._rejections.bit_count() == 1:  # the 1st, 2nd, 4th, 8th and so on
+            log.warning("%s: %d records were rejected, the last: %s", self.context.connector, self._rejections, error)
 
     async def on_written(self, records: Sequence[SourceRecord]) -> None:
         for record in records:
@@ -164,7 +184,10 @@ class HttpPushTask(EndpointTask[HttpPushConfig]):
             found = json.loads(body) if is_json else body.decode()
         except (ValueError, RecursionError) as error:
             raise Rejected(400, f"the body is not {'JSON' if is_json else 'UTF-8'}: {error}") from None
-        return [self._record(value, request.url.path) for value in (found if isinstance(found, list) else [found])]
+        values, path = found if isinstance(found, list) else [found], request.url.path
+        if len(values) * len(path) > PATH_COPIES_FACTOR * max(self.config.max_request_bytes, len(path)):
+            raise Rejected(413, "every record gets the path as a header: send fewer records, or use a shorter path")
+        return [self._record(value, path) for value in values]
 
     def _record(self, value: Any, path: str) -> SourceRecord:
         name = self.config.key_field

@@ -8,13 +8,13 @@ from typing import Any, Final
 
 import trio
 
-from ottla.client import OffsetAndMetadata, TopicPartition
+from ottla.client import Admin, OffsetAndMetadata, TopicPartition
 from ottla.connect.errors import RestError, bad_request, not_found
 from ottla.connect.plugins import UnknownPlugin
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.worker import Worker
-from ottla.connect.secrets import json_without_provided, masked, without_provided
-from ottla.connect.settings import HIDDEN, read_config
+from ottla.connect.secrets import json_without_provided, masked, with_stored_secrets, without_provided
+from ottla.connect.settings import read_config
 from ottla.connect.validation import reject_invalid
 from ottla.connect.worker.codec import TaskId
 from ottla.connect.worker.configs import (
@@ -132,6 +132,7 @@ class Operations:
         async with self._lock:
             if name in self._storage.configs.connectors:
                 raise RestError(409, f"Connector {name} already exists")
+            config = with_stored_secrets(config, {})
             await self._check(config)
             await self._storage.write_configs(connector_records(name, config, target))
             return self.info(name, tasks=0)
@@ -140,19 +141,14 @@ class Operations:
         """Create or update a connector. Return whether it is new, and its info."""
         async with self._lock:
             old = self._storage.configs.connectors.get(name)
-            config = self._with_secrets(config, old)
+            config = with_stored_secrets(config, old or {})
             await self._check(config)
             await self._storage.write_configs(connector_records(name, config))
             return old is None, self.info(name)
 
     async def patch(self, name: str, changes: Mapping[str, str | None]) -> Json:
-        merged = {**self.config(name), **changes}
+        merged = {**self._masked(self.config(name)), **changes}
         return (await self.put(name, {k: v for k, v in merged.items() if v is not None}))[1]
-
-    @staticmethod
-    def _with_secrets(config: Config, old: Config | None) -> Config:
-        """Replace `[hidden]` values, which a client copied from a response, with the stored secrets."""
-        return {k: old[k] if v == HIDDEN and old and k in old else v for k, v in config.items()}
 
     async def _check(self, config: Config) -> None:
         with trio.move_on_after(VALIDATION_TIMEOUT_S):
@@ -207,11 +203,20 @@ class Operations:
     def _group(self, name: str) -> str:
         return self.config(name).get("consumer.override.group.id", f"connect-{name}")
 
+    async def _admin(self, name: str) -> Admin:
+        """Create a client with a sink's own login: the connector chooses its group, so the worker's would be abused."""
+        config, worker = self.config(name), self._worker
+        try:
+            texts, is_operator = await worker.resolve(name, config), worker.access_of(config).is_operator
+            return open_admin(worker.settings.consumer_settings(texts, is_operator=is_operator))
+        except (ValueError, OSError) as error:
+            raise RestError(500, without_provided(str(error), worker.provided(name))) from error
+
     async def offsets(self, name: str) -> Json:
         if not self._is_sink(name):
             found = [{"partition": p, "offset": o} for p, o in await self._storage.offsets_of(name)]
             return {"offsets": await self._without_provided(name, found)}
-        async with open_admin(self._worker.settings.consumer_settings()) as admin:
+        async with await self._admin(name) as admin:
             committed = await admin.offsets.committed(self._group(name), None)
         found = [
             {
@@ -244,7 +249,7 @@ class Operations:
                 known = await self._storage.offsets_of(name)
                 await self._alter_source(name, [(partition, None) for partition, _ in known])
             else:
-                async with open_admin(self._worker.settings.consumer_settings()) as admin:
+                async with await self._admin(name) as admin:
                     try:
                         await admin.groups.delete(self._group(name))
                     except KafkaError as error:
@@ -277,7 +282,7 @@ class Operations:
                 dropped.append(place)
             else:
                 setting[place] = OffsetAndMetadata(_number(offset, "kafka_offset"))
-        async with open_admin(self._worker.settings.consumer_settings()) as admin:
+        async with await self._admin(name) as admin:
             try:
                 await admin.topics.describe({place.topic for place in setting})
                 if setting:

@@ -20,6 +20,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from ottla._http.asgi import Handler, KeepEncodedPaths, flag, routes
+from ottla._http.credentials import Credentials
 from ottla.connect import plugins
 from ottla.connect.api import ConnectError
 from ottla.connect.convert.text import float_text
@@ -195,11 +196,11 @@ class Pages:
         self._replaying.add(name)
         try:
             texts = await self._worker.resolve(name, config)
-            with self._worker.access_of(config).applied():
+            with (access := self._worker.access_of(config)).applied():
                 sent, failed = await replay(
                     await _in_thread(make_parts, texts, settings.texts),
-                    settings.consumer_settings(texts),
-                    settings.producer_settings(texts),
+                    settings.consumer_settings(texts, is_operator=access.is_operator),
+                    settings.producer_settings(texts, is_operator=access.is_operator),
                     on_failure=lambda letter, error: log.warning("%s: a dead letter failed again: %s", name, error),
                 )
         except Exception as error:
@@ -342,8 +343,8 @@ async def _in_thread(function: Callable[..., Any], *arguments: Any, **named: Any
 class _Forwarding:
     """Forwarding of write requests to the leader, and of task restarts to the task's owner."""
 
-    def __init__(self, worker: Worker) -> None:
-        self._worker = worker
+    def __init__(self, worker: Worker, credentials: Credentials) -> None:
+        self._worker, self._credentials = worker, credentials
 
     def _url(self, request: Request) -> str | None:
         """Return the URL of the worker to forward to, or None. Raise `RestError` during a rebalance."""
@@ -367,20 +368,22 @@ class _Forwarding:
         if url is None:
             return None
         query = "&".join(part for part in (request.url.query, "forward=false") if part)
-        headers = {"Content-Type": kind} if (kind := request.headers.get("content-type")) else {}
+        # As in Kafka, the other worker checks the caller's own login.
+        headers = {name: request.headers[name] for name in ("Content-Type", "Authorization") if name in request.headers}
         target = f"{url}{request.scope['path']}?{query}"
-        response: Response = await _in_thread(_forward, request.method, target, headers, await request.body())
+        body = await request.body()
+        response: Response = await _in_thread(_forward, self._credentials, request.method, target, headers, body)
         with suppress(KafkaError):
             await self._worker.storage.catch_up()  # read-your-writes for the client's next request
         return response
 
 
-def _forward(method: str, url: str, headers: Mapping[str, str], body: bytes) -> Response:
+def _forward(credentials: Credentials, method: str, url: str, headers: Mapping[str, str], body: bytes) -> Response:
     """Send a request to another worker, and return its response. Blocking."""
-    from ottla._http.client import request
-
     try:
-        found = request(method, url, timeout_s=FORWARD_TIMEOUT_S, headers=headers, content=body)
+        found = credentials.request(
+            method, url, timeout_s=FORWARD_TIMEOUT_S, direct=True, headers=headers, content=body
+        )
     except OSError as error:
         raise RestError(409, f"the leader of the workers does not respond (rebalance): {error}") from error
     location = {"Location": found.headers["Location"]} if "Location" in found.headers else None
@@ -439,10 +442,10 @@ async def _on_http_error(request: Request, error: Exception) -> Response:
     return json_response({"error_code": error.status_code, "message": text}, error.status_code)
 
 
-def application(worker: Worker, operations: Operations, cluster_id: str) -> ASGIApp:
-    """Create the REST API of a worker that has read its topics."""
+def application(worker: Worker, operations: Operations, cluster_id: str, credentials: Credentials) -> ASGIApp:
+    """Create the REST API of a worker that has read its topics. It forwards requests with `credentials`."""
     made = Starlette(
-        routes=_routes(Pages(worker, operations, cluster_id), _Forwarding(worker)),
+        routes=_routes(Pages(worker, operations, cluster_id), _Forwarding(worker, credentials)),
         exception_handlers={
             RestError: _on_rest_error,
             KafkaError: _on_kafka_error,

@@ -2,54 +2,32 @@
 
 from __future__ import annotations
 
+import logging
 import signal
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Final
-from urllib.parse import urlsplit
 
 import trio
 
-from ottla._http.listener import listen
-from ottla._http.origin import AllowedHosts
-from ottla._http.server import serve
+from ottla.client.lowlevel import PRODUCER
 from ottla.connect.access import set_default
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.members import WorkerMembership, follow_members
 from ottla.connect.runtime.operations import Operations
-from ottla.connect.runtime.rest import BODY_BYTES_MAX, application
+from ottla.connect.runtime.ports import RestPorts
+from ottla.connect.runtime.rest import application
 from ottla.connect.runtime.storage import InternalTopic, KafkaStorage, StandaloneStorage, Storage
 from ottla.connect.runtime.worker import Worker
-from ottla.connect.settings import ConfigError, InvalidConfig
 from ottla.connect.worker.assignment import Members
 from ottla.connect.worker_config import Worker as WorkerSettings
 
+log = logging.getLogger("ottla.connect")
+
 CLOSE_TIMEOUT_S: Final = 3.0
-LOOPBACK: Final = "127.0.0.1"
-
-
-def listening_address(settings: WorkerSettings) -> str:
-    """Return `host:port` of the first listener. The default is loopback, because the API has no authentication.
-
-    Raises:
-        InvalidConfig: The listener is not `http://HOST:PORT`.
-    """
-    if "listeners" not in settings.texts:
-        return f"{LOOPBACK}:8083"
-    listener = settings.config.listeners[0]
-    parts = urlsplit(listener)
-    try:
-        host, port = parts.hostname or "0.0.0.0", parts.port
-    except ValueError:
-        port = None
-    if parts.scheme.lower() != "http" or port is None:
-        text = f"listeners is {listener!r}: it has to be http://HOST:PORT (HTTPS needs a proxy in front)"
-        raise InvalidConfig([ConfigError("listeners", text)])
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def make_storage(settings: WorkerSettings) -> Storage:
@@ -60,8 +38,8 @@ def make_storage(settings: WorkerSettings) -> Storage:
             Path(config.offset_storage_file_filename) if config.offset_storage_file_filename else None
         )
     return KafkaStorage(
-        settings.producer_settings(),
-        settings.consumer_settings(),
+        settings.own_settings(PRODUCER, "producer."),
+        settings.own_settings(),
         configs=InternalTopic(
             name=config.config_storage_topic,
             partitions=1,
@@ -88,7 +66,7 @@ def worker_id(settings: WorkerSettings, address: str) -> str:
     return f"{settings.config.rest_advertised_host_name or host}:{settings.config.rest_advertised_port or port}"
 
 
-async def _join(settings: WorkerSettings, worker: Worker, task_status: trio.TaskStatus[None]) -> None:
+async def _join(settings: WorkerSettings, worker: Worker, scheme: str, task_status: trio.TaskStatus[None]) -> None:
     """Stay in the group of workers. Report the task as started after the first assignment."""
     config = settings.config
     assert config.group_id is not None
@@ -99,7 +77,7 @@ async def _join(settings: WorkerSettings, worker: Worker, task_status: trio.Task
         rebalance_timeout_ms=config.rebalance_timeout_ms,
         heartbeat_interval_ms=config.heartbeat_interval_ms,
         worker_id=worker.worker_id,
-        url=f"http://{worker.worker_id}",
+        url=f"{scheme}://{worker.worker_id}",
     )
     is_known = False
 
@@ -110,12 +88,13 @@ async def _join(settings: WorkerSettings, worker: Worker, task_status: trio.Task
             is_known = True
             task_status.started()
 
-    async with open_admin(settings.consumer_settings()) as admin:
+    async with open_admin(settings.own_settings()) as admin:
         await follow_members(admin.network, membership, on_members)
 
 
 async def run(
     settings: WorkerSettings,
+    ports: RestPorts,
     connectors: Sequence[Mapping[str, str]] = (),
     *,
     files: Sequence[Path] = (),
@@ -125,6 +104,7 @@ async def run(
 
     Args:
         settings: The worker's settings.
+        ports: The listeners of the REST API.
         connectors: The operator's connectors, created at startup in standalone mode. They may use any file and module.
         files: The configuration files, whose folders may hold the operator's modules.
         on_ready: Called with the address once the REST API is serving.
@@ -136,10 +116,12 @@ async def run(
         OSError: The port or the offsets file cannot be used.
     """
     access = settings.access(files)
+    access = replace(access, worker_files=[*access.worker_files, *ports.password_files])
     set_default(access)
-    host, _, port = listening_address(settings).rpartition(":")
-    names = [host, settings.config.rest_advertised_host_name or "", *settings.config.allowed_hosts]
-    hosts = AllowedHosts(names, "the worker's ottla.allowed.hosts")
+    if settings.lacks_connector_login:
+        log.warning(
+            "Connectors created over REST do not use the worker's login: set producer.* and consumer.* for them"
+        )
     stop = trio.Event()
     is_serving = False
 
@@ -157,23 +139,19 @@ async def run(
         async with AsyncExitStack() as stack:
             storage = make_storage(settings)
             await storage.open(stack)
-            async with open_admin(settings.consumer_settings()) as admin:
+            async with open_admin(settings.own_settings()) as admin:
                 cluster_id = (await admin.describe_cluster()).cluster_id
             async with trio.open_nursery() as nursery:
                 if isinstance(storage, KafkaStorage):
                     nursery.start_soon(storage.follow)
                 worker = Worker(settings, storage, access, connectors)
                 operations = Operations(worker)
-                app, listener = (
-                    application(worker, operations, cluster_id),
-                    listen(host, int(port), setting="--port or listeners"),
-                )
-                address = await nursery.start(
-                    partial(serve, app, listener, allowed_hosts=hosts, max_body_bytes=BODY_BYTES_MAX, until=stop.wait)
-                )
-                worker.worker_id = worker_id(settings, address.removeprefix("http://"))
+                app = application(worker, operations, cluster_id, ports.credentials)
+                address = await ports.start(app, nursery, until=stop.wait)
+                scheme, _, host_and_port = address.partition("://")
+                worker.worker_id = worker_id(settings, host_and_port)
                 if settings.config.group_id is not None:
-                    await nursery.start(_join, settings, worker)
+                    await nursery.start(_join, settings, worker, scheme)
                 is_serving = True
                 for config in connectors:
                     with replace(access, is_operator=True).applied():

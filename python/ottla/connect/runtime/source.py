@@ -18,7 +18,7 @@ from ottla.connect.api import Json, SourceRecord, SourceTask, SourceValues
 from ottla.connect.pipeline import Converters, Produced, StageError, Transforms
 from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
 from ottla.connect.runtime.task_topics import TopicCreation
-from ottla.connect.runtime.tolerance import Tolerance
+from ottla.connect.runtime.tolerance import Tolerance, ToleranceExceeded
 from ottla.connect.worker.offsets import offset_record, partition_key
 from ottla.errors import ErrorCode, KafkaError
 
@@ -121,7 +121,7 @@ class SourceRunner:
         self._tolerance, self._retries, self._topics = tolerance, retries, topics
         self._flush_interval_ms = flush_interval_ms
         self._offsets_topics, self._transaction_interval_ms = offsets_topics, transaction_interval_ms
-        self._calls = Calls()
+        self._calls, self._can_reject = Calls(), is_overridden(task.on_rejected)
         self._stop = trio.Event()
         self._sent: deque[_Sent] = deque()
         self._enqueued, self._drained = trio.Event(), trio.Event()
@@ -209,14 +209,22 @@ class SourceRunner:
 
     async def _on_error(self, error: StageError, record: SourceRecord) -> None:
         """Handle a failed record. This may raise `ToleranceExceeded` or `KafkaError`."""
-        await self._tolerance.on_error(error, record)
-        if not self._tolerance.topic:
+        try:
+            await self._tolerance.on_error(error, record)
+        except (ToleranceExceeded, KafkaError) as failure:  # a dead letter can be too large as well
+            if not self._can_reject or (isinstance(failure, KafkaError) and failure.code not in RECORD_ERRORS):
+                raise
+        else:
+            if self._tolerance.topic:
+                return
             await self._calls(self._task.on_skipped, record)
+        if self._can_reject:
+            await self._calls(self._task.on_rejected, record, error.error)
 
     async def _send(self, records: Sequence[SourceRecord]) -> _Sent:
         """Pass the records to the producer. This may raise `KafkaError` or `ToleranceExceeded`."""
         # A task that tolerates errors has to know which records the broker rejects.
-        one_by_one = self._tolerance.tolerates_all or is_overridden(self._task.on_offsets_assigned)
+        one_by_one = self._tolerance.tolerates_all or self._can_reject or is_overridden(self._task.on_offsets_assigned)
         if isinstance(records, SourceValues) and not (self._transforms or one_by_one):  # noqa: SIM102
             if values := self._converters.values_to_kafka(records):
                 await self._topics.prepare(topics := {records.topic})
@@ -312,7 +320,28 @@ class SourceRunner:
 
     async def _transaction(self, records: Sequence[SourceRecord]) -> None:
         """Write these records, those polled within the interval, and their offsets in one transaction."""
-        deadline = trio.current_time() + self._transaction_interval_ms / 1000
+        await self._write_or_reject(records, trio.current_time() + self._transaction_interval_ms / 1000)
+
+    async def _write_or_reject(self, records: Sequence[SourceRecord], deadline: float) -> None:
+        """Write a transaction. If one record aborts it and the task can reject records, bisect to find that record."""
+        polled: list[SourceRecord] = []
+        try:
+            await self._write_transaction(records, deadline, polled)
+        except KafkaError as error:
+            if not self._can_reject or error.code not in RECORD_ERRORS:
+                raise
+            records = [*records, *polled]
+            if middle := len(records) // 2:
+                await self._write_or_reject(records[:middle], 0)
+                await self._write_or_reject(records[middle:], 0)
+            else:
+                await self._on_error(StageError("KAFKA_PRODUCE", "ottla.client.Producer", error), records[0])
+                await self._calls(self._task.on_written, records)
+
+    async def _write_transaction(
+        self, records: Sequence[SourceRecord], deadline: float, polled: list[SourceRecord]
+    ) -> None:
+        """Write one transaction. If the task can reject records, those polled meanwhile are appended to `polled`."""
         everything: list[_Sent] = []
         offsets: dict[str, tuple[Json, Json]] = {}
         async with self._producer.transaction():
@@ -322,6 +351,7 @@ class SourceRunner:
                 if trio.current_time() >= deadline or self._stop.is_set():
                     break
                 records = await self._poll()
+                polled += records if self._can_reject else ()
             for partition, offset in offsets.values():
                 key, value = offset_record(self._context.connector, partition, offset)
                 for topic in self._offsets_topics:

@@ -342,7 +342,12 @@ class Worker:
             return  # the connector has failed with the same error
         for number in range(0 if before == len(tasks) == 1 else before):  # a single task fences its predecessor
             transactional_id = f"{self.settings.config.group_id}-{TaskId(name, number)}"
-            async with Producer(self.settings.producer_settings(texts), transactional_id=transactional_id) as producer:
+            try:
+                producer = Producer(self.settings.producer_settings(texts), transactional_id=transactional_id)
+            except (ValueError, OSError) as error:
+                log.error("%s: its tasks cannot start until its producer settings are fixed: %s", name, error)
+                return
+            async with producer:
                 await producer.init_transactions()
         if configs.tasks.get(name, ()) is tasks:
             await self.storage.write_configs([fencing_record(name, len(tasks))])
@@ -371,20 +376,22 @@ class Worker:
     async def _start_message(self, task: TaskId, config: Config) -> Message:
         """Build a task's start message. It contains secrets, so it must only be sent over the task's socket."""
         settings = self.settings
+        texts, is_operator = await self.resolve(task.connector, config), self.access_of(config).is_operator
+        consumer = settings.consumer_settings(texts, is_operator=is_operator)
         if (member := self._members_of_groups.pop(task, None)) is not None:
-            await remove_dead_member(settings.consumer_settings(), *member)  # harmless if the member has already left
-        texts = await self.resolve(task.connector, config)
+            with suppress(ValueError, OSError):  # invalid client settings, which the task reports
+                await remove_dead_member(consumer, *member)  # harmless if the member has already left
         message: dict[str, Any] = {
             "connector": task.connector,
             "task": task.task,
             "config": texts,
             "access": asdict(self.access_of(config)),
             "worker": settings.converter_settings(),
-            "producer": settings.producer_settings(texts),
+            "producer": settings.producer_settings(texts, is_operator=is_operator),
             "consumer": {
                 "group.id": f"connect-{task.connector}",
                 "auto.offset.reset": "earliest",
-                **settings.consumer_settings(texts),
+                **consumer,
             },
             "topic_creation": settings.config.topic_creation_enable,
             "flush_interval_ms": settings.config.offset_flush_interval_ms,

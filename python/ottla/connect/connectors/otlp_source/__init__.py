@@ -23,7 +23,7 @@ _SIGNALS: Final = {
     _GRPC + "metrics.v1.MetricsService/Export": "metrics",
     _GRPC + "trace.v1.TraceService/Export": "spans",
 }
-_GRPC_STATUS: Final = {400: 3, 401: 16, 404: 12, 413: 8, 415: 12}
+_GRPC_STATUS: Final = {400: 3, 404: 12, 408: 4, 413: 8, 415: 12}
 
 
 @dataclass(frozen=True, kw_only=True)

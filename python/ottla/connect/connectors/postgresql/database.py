@@ -15,6 +15,7 @@ from ottla.connect.connectors.changes.envelope import PlainColumn, Row, Table, T
 from ottla.connect.connectors.postgresql.columns import SOURCE, column
 from ottla.connect.connectors.postgresql.config import PostgresConfig
 from ottla.connect.connectors.postgresql.pgoutput import Attribute, Relation
+from ottla.connect.paths import libpq_login
 
 log = logging.getLogger("ottla.connect.postgresql")
 
@@ -58,7 +59,6 @@ def open_connection(config: PostgresConfig, **more: Any) -> psycopg.Connection[A
         port=config.database_port,
         dbname=config.database_dbname,
         user=config.database_user,
-        password=config.database_password and config.database_password.reveal(),
         sslmode=config.database_sslmode,
         sslrootcert=config.database_sslrootcert,
         sslcert=config.database_sslcert,
@@ -71,6 +71,7 @@ def open_connection(config: PostgresConfig, **more: Any) -> psycopg.Connection[A
         options=_SESSION,
         autocommit=True,
         prepare_threshold=None,
+        **libpq_login(config.database_password and config.database_password.reveal()),
         **more,
     )
 

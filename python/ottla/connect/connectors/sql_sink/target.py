@@ -11,6 +11,7 @@ from urllib.parse import parse_qsl, unquote
 from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError
 from ottla.connect.connectors.sql_sink.config import JdbcConfig
 from ottla.connect.connectors.sql_sink.dialect import Dialect
+from ottla.connect.paths import libpq_login
 
 _BAD_ROW: Final = ("42804", "42883", "54000", "P0001", 1292, 1364, 1644, 3140, 3819, 4025)
 """SQLSTATEs and MySQL codes caused by the row that the drivers do not map to DataError or IntegrityError."""
@@ -129,6 +130,7 @@ def _settings(config: JdbcConfig, *, is_mysql: bool) -> dict[str, Any]:
         session = "SET time_zone='+00:00', sql_mode='STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO'"
         tls = tls_settings(mode.lower(), options.get("sslCa"))
         return shared | tls | {"database": database, "init_command": session, "read_timeout": 600}
+    shared |= libpq_login(str(shared["password"]))
     tls = {"sslmode": "verify-full"} if options.get("ssl") == "true" else {}
     tls |= {name: options[name] for name in ("sslmode", "sslrootcert", "sslcert", "sslkey") if name in options}
     session = "--TimeZone=UTC" + (f" --search_path={options['currentSchema']}" if "currentSchema" in options else "")

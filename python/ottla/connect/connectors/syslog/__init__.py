@@ -10,6 +10,7 @@ from typing import Annotated
 import trio
 
 from ottla.connect.api import ConnectError, Connector, Setting, SourceRecord, SourceTask
+from ottla.connect.connectors.ports import check_open_host
 from ottla.connect.connectors.syslog.format import SCHEMA, Frames, FramingError, parse
 
 log = logging.getLogger("ottla.connect.syslog")
@@ -23,7 +24,7 @@ BATCH_MAX = 1_000
 @dataclass(frozen=True, kw_only=True)
 class SyslogConfig:
     topic: Annotated[str, Setting("The topic to write to.")]
-    host: Annotated[str, Setting("The address to listen on.")] = "127.0.0.1"
+    host: Annotated[str, Setting("The address to listen on.", check=check_open_host)] = "127.0.0.1"
     port: Annotated[int, Setting("The port for TCP and UDP.", minimum=1, maximum=65_535)] = 5514
     protocols: Annotated[tuple[str, ...], Setting("tcp, udp, or both.", choices=("tcp", "udp"))] = ("tcp", "udp")
 

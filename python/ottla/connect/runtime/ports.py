@@ -1,0 +1,69 @@
+"""The listeners of a worker's REST API."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import trio
+from starlette.types import ASGIApp
+
+from ottla._http.credentials import Credentials
+from ottla._http.listener import listen, parse_listener
+from ottla._http.origin import AllowedHosts
+from ottla._http.security import PASSWORD_FILE, PortSecurity, tls_settings
+from ottla._http.server import serve
+from ottla._http.tls import TLS_KEYS
+from ottla.connect.runtime.rest import BODY_BYTES_MAX
+from ottla.connect.settings import ConfigError, InvalidConfig
+from ottla.connect.worker_config import Worker
+
+DEFAULT_LISTENER: Final = "http://127.0.0.1:8083"
+_REMEDY: Final = f"set {PASSWORD_FILE} or another login in the worker's settings, or pass --insecure"
+
+
+class RestPorts:
+    """The entries of `listeners`, each with its security. The constructor reads key stores and passwords.
+
+    Attributes:
+        credentials: The key stores with which the worker forwards requests to other workers.
+
+    Raises:
+        InvalidConfig: A setting is invalid, or other hosts could use a listener without a login.
+    """
+
+    def __init__(self, settings: Worker) -> None:
+        config, texts = settings.config, settings.texts
+        listeners = [parse_listener(text) for text in config.listeners if "listeners" in texts]
+        listeners = listeners or [parse_listener(DEFAULT_LISTENER)]
+        has_https = any(is_https for is_https, _, _ in listeners)
+        plain = {name: text for name, text in texts.items() if not name.startswith(("ssl.", "listeners.https."))}
+        if not has_https:
+            plain = dict(texts)  # `PortSecurity` then rejects an `ssl.client.auth` that would have no effect
+        self._ports = [
+            (host, port, PortSecurity(texts if is_https else plain, https=is_https))
+            for is_https, host, port in listeners
+        ]
+        for host, _, security in self._ports:
+            security.check_exposure(host, service="The worker", remedy=_REMEDY)
+        if scheme := (config.rest_advertised_listener or "").lower():
+            self._ports.sort(key=lambda entry: entry[2].scheme != scheme)
+            if self._ports[0][2].scheme != scheme:
+                text = f"rest.advertised.listener is {scheme}, and listeners has no such entry: add one"
+                raise InvalidConfig([ConfigError("rest.advertised.listener", text)])
+        stores = tls_settings(texts) if has_https else {}
+        self.credentials = Credentials({name: text for name, text in stores.items() if name in TLS_KEYS})
+        self.password_files = {os.path.realpath(file) for _, _, port in self._ports if (file := port.password_file)}
+        names = [*(host for _, host, _ in listeners), config.rest_advertised_host_name or "", *config.allowed_hosts]
+        self._hosts = AllowedHosts(names, "the worker's ottla.allowed.hosts")
+
+    async def start(self, app: ASGIApp, nursery: trio.Nursery, *, until: Callable[[], Awaitable[None]]) -> str:
+        """Serve on all listeners, and return the URL of the one that is advertised. Raises `OSError`."""
+        launch = partial(serve, app, allowed_hosts=self._hosts, max_body_bytes=BODY_BYTES_MAX, until=until)
+        urls: list[str] = [
+            await nursery.start(partial(launch, security=security), listen(host, port, setting="--port or listeners"))
+            for host, port, security in self._ports
+        ]
+        return urls[0]
