@@ -109,8 +109,9 @@ class Streams:
 
         Raises:
             RuntimeError: The instance was already started or closed.
-            OSError: `state.dir` is not writable, or `application.server` cannot be bound.
-            ValueError: `state.snapshot.dir` is a URL of an unsupported kind.
+            OSError: `state.dir` is not writable or belongs to another user, or `application.server` cannot be bound.
+            ValueError: `state.snapshot.dir` is a URL of an unsupported kind, or other hosts could query
+                `application.server` without a login.
             StreamsError: The processor of a global store failed to initialize.
         """
         with self._changing():
@@ -130,8 +131,11 @@ class Streams:
 
                 try:
                     interactive = Interactive(self._environment, self._query_here)
-                    self._close_server = QueryServer(address, interactive, self._query_here, self.status).close
-                except OSError:
+                    security = self._environment.query_security.port
+                    self._close_server = QueryServer(
+                        address, security, interactive, self._query_here, self.status
+                    ).close
+                except (OSError, ValueError, ImportError):
                     self._environment.close()
                     raise
             self._set_state("REBALANCING")

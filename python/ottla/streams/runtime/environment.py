@@ -6,7 +6,8 @@ import logging
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Literal, TypeAlias
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 from ottla.client import NewTopic, TopicPartition
 from ottla.streams.config import StreamsConfig
@@ -23,6 +24,9 @@ from ottla.streams.stores.builders import StoreSetup
 from ottla.streams.stores.cache import ENTRY_MEMORY_BYTES, CacheBudget
 from ottla.streams.stores.memory import MemoryEngines
 from ottla.streams.topology import Topology
+
+if TYPE_CHECKING:
+    from ottla.streams.runtime.query_security import QuerySecurity
 
 StandbyEvent: TypeAlias = Literal["started", "loaded", "promoted", "migrated"]
 
@@ -164,6 +168,13 @@ class Environment:
                 if topic in (self.topology.full_topic_name(each, application_id) for each in topics):
                     return spec.offset_reset
         return "earliest" if topic in self.layout.internal else self.settings.auto_offset_reset
+
+    @cached_property
+    def query_security(self) -> QuerySecurity:
+        """The security of interactive queries over HTTP. Raises `InvalidConfig`."""
+        from ottla.streams.runtime.query_security import QuerySecurity  # most applications never need it
+
+        return QuerySecurity(self.settings.http)
 
     def close(self) -> None:
         _memory_limits.pop(self, None)

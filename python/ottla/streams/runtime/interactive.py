@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -75,17 +74,22 @@ class Interactive:
         if found := self._local(name, query, task.partition, standby):
             return found[0]
         active, standbys, _ = self._hosts(task)
+        reason = f"task {task} is migrating, or its instance has no address"
         for host in filter(None, (active, *standbys) if standby else (active,)):
             if host != self._environment.settings.application_server:
-                with suppress(OSError):
+                try:
                     return self._query_host(host, name, shape, query, task.partition, standby)
-        raise StreamsError(f"store {name} is not available: task {task} is migrating, or its instance has no address")
+                except OSError as error:
+                    reason = f"task {task} is migrating, or its instance {host} does not respond: {error}"
+        raise StreamsError(f"store {name} is not available: {reason}")
 
     def _query_host(self, host: str, name: str, shape: Any, query: Query, partition: int, standby: bool) -> list[Row]:
-        from ottla._http.client import request
-
-        url = f"http://{host}/stores/{quote(name, safe='')}?partition={partition}&standby={int(standby)}"
-        response = request("POST", url, timeout_s=TIMEOUT_S, direct=True, content=encode_query(shape, query))
+        security, body = self._environment.query_security, encode_query(shape, query)
+        path = f"/stores/{quote(name, safe='')}?partition={partition}&standby={int(standby)}"
+        url = f"{security.port.scheme}://{host}{path}"
+        response = security.credentials.request("POST", url, timeout_s=TIMEOUT_S, direct=True, content=body)
+        if response.status_code == 401:
+            raise StreamsError(f"{host} rejected this instance's login: check basic.auth.user.info or bearer.auth.*")
         if response.status_code != 200:
             raise StreamsError(f"{host}: {response.text}")
         return decode_rows(shape, response.content)

@@ -26,6 +26,7 @@ from starlette.routing import Route
 
 from ottla._http.listener import listen
 from ottla._http.origin import AllowedHosts
+from ottla._http.security import INSECURE, PortSecurity
 from ottla._http.server import serve
 from ottla.streams.errors import StreamsError
 from ottla.streams.queries import KeyQuery, Query, RangeQuery, VersionsQuery, WindowQuery, decode_query, encode_rows
@@ -40,15 +41,20 @@ class QueryServer:
 
     Raises:
         OSError: The address cannot be bound.
+        InvalidConfig: Other hosts could query the stores without a login.
     """
 
-    def __init__(self, address: str, interactive: Interactive, local: Local, status: Callable[[], object]) -> None:
+    def __init__(
+        self, address: str, security: PortSecurity, interactive: Interactive, local: Local, status: Callable[[], object]
+    ) -> None:
         self._interactive, self._local, self._status = interactive, local, status
         self._closed = threading.Event()
         # Unlimited: with a limit, two instances that query each other could exhaust their threads and deadlock.
         self._limiter = trio.CapacityLimiter(math.inf)
         host, _, port = address.rpartition(":")
-        arguments = (self._serve, listen(host, int(port), setting="application.server"), host)
+        remedy = f"set ottla.bearer.token or another login, or {INSECURE}=true"
+        security.check_exposure(host, service="application.server", remedy=remedy)
+        arguments = (self._serve, listen(host, int(port), setting="application.server"), host, security)
         self._thread = threading.Thread(target=trio.run, args=arguments, name="ottla-streams-queries", daemon=True)
         self._thread.start()
 
@@ -56,13 +62,13 @@ class QueryServer:
         self._closed.set()
         self._thread.join()
 
-    async def _serve(self, listener: socket.socket, host: str) -> None:
+    async def _serve(self, listener: socket.socket, host: str, security: PortSecurity) -> None:
         async def closed() -> None:
             await trio.to_thread.run_sync(self._closed.wait, abandon_on_cancel=True)
 
         app = Starlette(routes=[Route("/{path:path}", self._handle, methods=["GET", "POST"])])
-        hosts = AllowedHosts([host], "application.server")
-        await serve(app, listener, allowed_hosts=hosts, max_body_bytes=QUERY_BYTES_MAX, until=closed)
+        hosts = AllowedHosts([host, *security.allowed_hosts], "the application's ottla.allowed.hosts")
+        await serve(app, listener, allowed_hosts=hosts, max_body_bytes=QUERY_BYTES_MAX, security=security, until=closed)
 
     async def _handle(self, request: Request) -> Response:
         try:

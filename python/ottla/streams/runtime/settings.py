@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -18,6 +19,16 @@ from ottla.streams.runtime.assignment import TaskAssignor
 _MIB: Final = 1024 * 1024
 _CLIENT_PREFIXES: Final = ("security.", "sasl.", "ssl.", "retry.backoff.", "reconnect.backoff.", "connections.")
 """Settings with these prefixes are passed to all clients."""
+_HTTP_PREFIXES: Final = (
+    "listeners.https.",
+    "authentication.",
+    "oauthbearer.",
+    "basic.auth.",
+    "bearer.auth.",
+    "ottla.",
+    "java.",
+)
+"""Settings with these prefixes secure the port at `application.server`."""
 _PREFIXES: Final = ("producer.", "consumer.", "topic.", "client.tag.")
 _GROUP_SETTINGS: Final = (
     "session.timeout.ms",
@@ -70,7 +81,7 @@ class RuntimeSettings:
         "application.server", STRING, "", "The host:port of this instance's interactive queries.", parser=_address
     )
     state_dir: Path = field(
-        default_factory=lambda: Path(tempfile.gettempdir()) / "ottla-streams",
+        default_factory=lambda: Path(tempfile.gettempdir()) / f"ottla-streams-{os.geteuid()}",
         metadata=setting("state.dir", STRING, None, "The directory for local state.", parser=Path).metadata,
     )
     threads: int = _positive("num.stream.threads", 1, "Number of stream threads.")
@@ -116,6 +127,7 @@ class RuntimeSettings:
     topic_configs: Mapping[str, str] = field(default_factory=dict)
     producer: Mapping[str, object] = field(default_factory=dict)
     consumer: Mapping[str, object] = field(default_factory=dict)
+    http: Mapping[str, object] = field(default_factory=dict, repr=False)
 
     @property
     def max_request_bytes(self) -> int:
@@ -132,12 +144,17 @@ class RuntimeSettings:
         own: dict[str, Any] = {}
         parts: dict[str, dict[str, Any]] = {prefix: {} for prefix in _PREFIXES}
         common = {key: value for key, value in settings.items() if key.startswith(_CLIENT_PREFIXES)}
+        http = {key: value for key, value in settings.items() if key.startswith(_HTTP_PREFIXES) and key not in KEYS}
+        if http:
+            from ottla.streams.runtime.query_security import check_names
+
+            check_names(http)
         for key, value in settings.items():
             if key in _FIXED:
                 raise ValueError(f"{key} is set by Streams: remove it")
             if key not in KEYS and (prefix := next((each for each in _PREFIXES if key.startswith(each)), None)):
                 parts[prefix][key.removeprefix(prefix)] = value
-            elif key not in common:
+            elif key not in common and key not in http:
                 own[key] = value
         found = read(KEYS, own, owner="Streams")
         values = {name: value for name, value in found.items() if name in cls.__dataclass_fields__}
@@ -165,6 +182,7 @@ class RuntimeSettings:
             consumer=common | parts["consumer."],
             topic_configs=parts["topic."],
             tags=parts["client.tag."],
+            http=http,
         )
 
 

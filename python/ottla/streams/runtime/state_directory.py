@@ -6,7 +6,9 @@ Each instance on a host locks a different number. A restarted instance takes the
 from __future__ import annotations
 
 import fcntl
+import os
 import shutil
+import stat
 import threading
 import time
 import uuid
@@ -20,6 +22,18 @@ from ottla.streams.runtime.layout import TaskId
 from ottla.streams.runtime.snapshots import SUFFIX
 
 
+def _create_private(path: Path) -> None:
+    """Create a directory and its parents, or raise `OSError`.
+
+    In a directory such as /tmp, another user can create the path first, and then read the stores or supply false ones.
+    """
+    for directory in (*reversed(path.parents[:-1]), path):
+        if not os.path.lexists(directory):
+            directory.mkdir(mode=0o750, exist_ok=True)  # as in Kafka
+        if directory.parent.stat().st_mode & stat.S_IWOTH and directory.lstat().st_uid not in (0, os.geteuid()):
+            raise PermissionError(f"{directory} belongs to another user: remove it, or set another state.dir")
+
+
 class StateDirectory:
     """The directory of one instance. Thread-safe."""
 
@@ -27,7 +41,7 @@ class StateDirectory:
         """Raises OSError."""
         for number in count():
             self.path = state_dir / application_id / str(number)
-            self.path.mkdir(mode=0o750, parents=True, exist_ok=True)  # as in Kafka: /tmp is shared
+            _create_private(self.path.absolute())
             if (lock := self._try_lock(self.path / ".lock")) is not None:
                 self._lock = lock
                 break
