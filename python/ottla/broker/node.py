@@ -522,9 +522,12 @@ class Server:
         }
         opened = []
         for endpoint in parse_endpoints(self.config.text("ottla.http.listeners") or ""):
+            from ottla.broker.security.http_port import http_security
+
+            security, hosts = http_security(self.config, endpoint)
             sock = resources.enter_context(open_listener(endpoint))
             bound = _bound(endpoint, sock)
             log.info("http_opened", host=bound.host, port=bound.port)
-            nursery.start_soon(serve_pages, sock, pages)
+            nursery.start_soon(serve_pages, sock, pages, security, hosts)
             opened.append(bound)
         return opened[0] if opened else None

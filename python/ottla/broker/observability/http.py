@@ -1,19 +1,22 @@
 """The read-only pages `/metrics`, `/livez` and `/readyz`, served with one HTTP/1.1 request per connection.
 
-This uses h11 instead of `ottla._http`, whose libraries would lengthen the broker's startup.
+This uses h11 instead of `ottla._http.server`, whose libraries would lengthen the broker's startup.
 """
 
 from __future__ import annotations
 
 import socket
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Final
-
-import trio
+from typing import TYPE_CHECKING, Final
 
 from ottla.broker.observability.event_log import EventLog
+
+if TYPE_CHECKING:
+    from ottla._http.connections import Connection
+    from ottla._http.origin import AllowedHosts
+    from ottla._http.security import PortSecurity
 
 log = EventLog("http")
 
@@ -25,45 +28,55 @@ Page = Callable[[], tuple[int, str] | Awaitable[tuple[int, str]]]
 """A function that returns the status and the text of a response."""
 
 
-async def serve_pages(listening: socket.socket, pages: Mapping[str, Page]) -> None:
+async def serve_pages(
+    listening: socket.socket, pages: Mapping[str, Page], security: PortSecurity, hosts: AllowedHosts
+) -> None:
     """Serve `pages`, keyed by path, until cancelled. Then close the socket."""
-    listener = trio.SocketListener(trio.socket.from_stdlib_socket(listening))
-    await trio.serve_listeners(partial(_serve, pages), [listener])
+    from ottla._http.connections import Port
+
+    await Port(listening, security, partial(_serve, pages, security, hosts), idle_timeout_s=REQUEST_TIMEOUT_S).run()
 
 
-async def _serve(pages: Mapping[str, Page], stream: trio.SocketStream) -> None:
+async def _serve(pages: Mapping[str, Page], security: PortSecurity, hosts: AllowedHosts, peer: Connection) -> None:
     from http import HTTPStatus
 
     import h11
 
+    from ottla._http.origin import header_table, origin_problem
+
     connection = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
-    with trio.move_on_after(REQUEST_TIMEOUT_S):
-        try:
-            method, status, text = b"GET", 400, "bad request\n"
-            with suppress(h11.RemoteProtocolError):
-                while (request := connection.next_event()) is h11.NEED_DATA:
-                    connection.receive_data(await stream.receive_some(4096))
-                if not isinstance(request, h11.Request):
-                    return  # the peer closed the connection without a request
-                method = request.method
-                status, text = await _render(method, request.target.decode("latin-1"), pages)
-            body = text.encode()
-            headers = [("Content-Type", CONTENT_TYPE), ("Content-Length", str(len(body))), ("Connection", "close")]
-            head = connection.send(h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=headers))
-            await stream.send_all(head if method == b"HEAD" else head + body)
-            await stream.send_eof()
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            log.debug("peer_disconnected")
+    method, status, text = b"GET", 400, "bad request\n"
+    with ExitStack() as stack:
+        with suppress(h11.RemoteProtocolError):
+            while (request := connection.next_event()) is h11.NEED_DATA:
+                connection.receive_data(bytes(await peer.stream.receive_some(4096)))
+            if not isinstance(request, h11.Request):
+                return  # the peer closed the connection without a request
+            method, given = request.method, header_table(request.headers)
+            path = request.target.decode("latin-1").partition("?")[0]
+            if problem := await origin_problem(given, hosts, peer.local_address):
+                status, text = 403, problem + "\n"
+            elif await security.authenticate(given.get("authorization", ""), path=path, peer=peer.peer) is None:
+                status, text = 401, "the credentials are missing or wrong\n"
+            else:
+                stack.enter_context(peer.serving())
+                status, text = await _render(method, path, pages)
+        body = text.encode()
+        headers = [("Content-Type", CONTENT_TYPE), ("Content-Length", str(len(body))), ("Connection", "close")]
+        headers += [("WWW-Authenticate", challenge) for challenge in security.challenges if status == 401]
+        head = connection.send(h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=headers))
+        await peer.stream.send_all(head if method == b"HEAD" else head + body)
+    await peer.stream.aclose()
 
 
-async def _render(method: bytes, target: str, pages: Mapping[str, Page]) -> tuple[int, str]:
+async def _render(method: bytes, path: str, pages: Mapping[str, Page]) -> tuple[int, str]:
     if method not in (b"GET", b"HEAD"):
         return 405, "method not allowed\n"
-    if (page := pages.get(target.partition("?")[0])) is None:
+    if (page := pages.get(path)) is None:
         return 404, "not found\n"
     try:
         result = page()
         return result if isinstance(result, tuple) else await result
     except Exception as error:
-        log.error("page_failed", path=target, error=error)
+        log.error("page_failed", path=path, error=error)
         return 500, "internal error\n"

@@ -169,8 +169,8 @@ def test_http_endpoints_report_health_and_metrics(data_dir: Path) -> None:
         assert page(port, "/nothing")[0] == 404
         for request, status, ending in [
             (b"GET /livez?x HTTP/1.0\r\n\r\n", b"200", b"ok\n"),
-            (b"HEAD /livez HTTP/1.1\r\nHost: h\r\n\r\n", b"200", b"\r\n\r\n"),
-            (b"POST /livez HTTP/1.1\r\nHost: h\r\n\r\n", b"405", b"not allowed\n"),
+            (b"HEAD /livez HTTP/1.1\r\nHost: localhost\r\n\r\n", b"200", b"\r\n\r\n"),
+            (b"POST /livez HTTP/1.1\r\nHost: localhost\r\n\r\n", b"405", b"not allowed\n"),
             (b"nonsense\r\n\r\n", b"400", b"bad request\n"),
         ]:
             with socket.create_connection(("127.0.0.1", port), 10) as peer, peer.makefile("rb") as reader:

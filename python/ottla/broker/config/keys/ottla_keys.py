@@ -13,8 +13,15 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
         LIST,
         "",
         MEDIUM,
-        "The addresses that serve /metrics, /livez and /readyz, as NAME://host:port; empty disables them.",
+        "The addresses that serve /metrics, /livez and /readyz, as NAME://host:port; empty disables them. "
+        "A listener named HTTPS uses TLS, with the ssl.* settings.",
     ),
+    key("ottla.http.allowed.hosts", LIST, "", LOW, "More DNS names under which ottla.http.listeners are reached."),
+    key("ottla.http.max.connections", LONG, "64", LOW, "Maximum connections per HTTP listener.", valid=at_least(1)),
+    key("ottla.http.password.file", STRING, None, LOW, "A file of user=password lines; /metrics then needs a login."),
+    key("ottla.http.oauthbearer.expected.audience", LIST, "", LOW, "The audiences of the tokens for /metrics."),
+    key("ottla.http.oauthbearer.expected.issuer", STRING, None, LOW, "The issuer of the tokens for /metrics."),
+    key("ottla.http.oauthbearer.jwks.endpoint.url", STRING, None, LOW, "The keys that sign the tokens for /metrics."),
     key(
         "ottla.log.dir.tail.max.bytes",
         LONG,
