@@ -21,7 +21,7 @@ from joserfc import jwt
 from joserfc.jwk import ECKey
 from starlette.applications import Starlette
 from starlette.requests import Request
-from starlette.responses import PlainTextResponse, Response
+from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
 from ottla._config.definition import InvalidConfig
@@ -36,7 +36,9 @@ from tests.kit.waiting import wait_until
 
 
 async def _echo(request: Request) -> Response:
-    await request.body()
+    body = await request.body()
+    if request.url.path == "/token":
+        return JSONResponse({"access_token": f"{request.user}-{body.decode()}", "expires_in": 3600})
     return PlainTextResponse("x" * (64 << 20) if request.url.path == "/large" else request.user)
 
 
@@ -139,6 +141,18 @@ def test_bearer_tokens_are_validated(tmp_path: Path) -> None:
         assert get(url, login()).text == "alice"
         for wrong in (None, login(other), login(aud="other"), login(exp=1)):
             assert get(url, wrong).status_code == 401
+
+
+def test_a_client_fetches_its_token_with_the_client_credentials_grant(tmp_path: Path) -> None:
+    (file := tmp_path / "passwords").write_text("job=secret\n")
+    with served({"ottla.password.file": file}) as url:
+        grant = {"bearer.auth.issuer.endpoint.url": f"{url}/token", "bearer.auth.client.id": "job"}
+        headers = Credentials(grant | {"bearer.auth.client.secret": "secret", "bearer.auth.scope": "s"}).headers()
+        assert headers == {"Authorization": "Bearer job-grant_type=client_credentials&scope=s"}
+        with pytest.raises(PermissionError, match="401"):
+            Credentials(grant | {"bearer.auth.client.secret": "wrong"}).headers()
+    with pytest.raises(InvalidConfig, match=r"needs bearer\.auth\.client\.secret"):
+        Credentials(grant)
 
 
 def test_mutual_tls_and_renewed_certificates(tmp_path: Path) -> None:

@@ -83,7 +83,7 @@ def test_secured_workers_and_registry(servers: str, tmp_path: Path, ottla: Ottla
             wait_until(lambda: {row["connector"] for row in status().json} == {"read", "write"})
 
 
-@pytest.mark.parametrize("exactly_once", ["disabled", "enabled"])
+@pytest.mark.parametrize("exactly_once", ["disabled", pytest.param("enabled", marks=pytest.mark.soak)])
 def test_a_push_source_survives_what_it_cannot_write(servers: str, tmp_path: Path, exactly_once: str) -> None:
     topic, port, authority = f"push-{exactly_once}", free_port(), Authority(tmp_path / "certificates")
     with Admin(servers) as admin:
