@@ -13,7 +13,9 @@ from confluent_kafka.schema_registry.error import SchemaRegistryError
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.rpc.status_pb2 import Status
+from google.type import money_pb2
 from joserfc import jwt
 from joserfc.jwk import ECKey
 
@@ -63,7 +65,7 @@ def test_protobuf_with_an_import(client: SchemaRegistryClient) -> None:
     new_format = {"use.deprecated.format": False}
     written = ProtobufSerializer(Status, client, new_format)(Status(code=7), context("protobuf"))
     assert ProtobufDeserializer(Status, new_format, client)(written, context("protobuf")).code == 7
-    assert "repeated .google.protobuf.Any details = 3;" in client.get_latest_version("protobuf-value").schema.schema_str
+    assert "repeated google.protobuf.Any details = 3;" in client.get_latest_version("protobuf-value").schema.schema_str
 
 
 def test_serializers_log_in_over_https(tmp_path: Path) -> None:
@@ -101,3 +103,14 @@ def test_serializers_log_in_over_https(tmp_path: Path) -> None:
             ):
                 anonymous.get_subjects()
             assert rejected.value.http_status_code == 401
+
+
+def test_protobuf_with_a_built_in_import(client: SchemaRegistryClient) -> None:
+    file = descriptor_pb2.FileDescriptorProto(
+        name="offer.proto", syntax="proto3", dependency=[money_pb2.DESCRIPTOR.name]
+    )
+    file.message_type.add(name="Offer").field.add(name="price", number=1, type_name=".google.type.Money")
+    described = descriptor_pool.Default().AddSerializedFile(file.SerializeToString())
+    offer = message_factory.GetMessageClass(described.message_types_by_name["Offer"])
+    written = ProtobufSerializer(offer, client)(offer(price=money_pb2.Money(units=7)), context("offers"))
+    assert ProtobufDeserializer(offer, None, client)(written, context("offers")).price.units == 7

@@ -8,6 +8,7 @@ import pytest
 
 from ottla.registry.formats import FORMATS
 from ottla.registry.formats.base import SchemaError
+from ottla.registry.formats.protobuf import ProtobufSchema
 
 
 def reads(kind: str, new: object, old: object, references: dict[str, str] | None = None) -> bool:
@@ -21,6 +22,7 @@ def record(*fields: dict[str, object]) -> dict[str, object]:
 
 
 A = {"name": "a", "type": "int"}
+F = {"type": "fixed", "name": "F", "size": 1}
 
 
 @pytest.mark.parametrize(
@@ -33,6 +35,13 @@ A = {"name": "a", "type": "int"}
         (record(A), record({"name": "a", "type": "long"}), False),
         (record({"name": "a", "type": ["null", "int"]}), record(A), True),
         (record(A), record({"name": "a", "type": ["null", "int"]}), False),
+        (record() | {"name": "n.New", "aliases": ["Old"]}, record() | {"name": "n.Old"}, True),
+        (record() | {"name": "n.New", "aliases": ["Old"]}, record() | {"name": "Old"}, False),
+        (record(A) | {"type": "error"}, record(A) | {"type": "error"}, True),
+        # Avro for Java 1.12.1 raises an error: findings/avro-java-cannot-compare-a-schema-with-itself.sh.
+        (record(A | {"aliases": ["a"]}), record(A), True),
+        (record({"name": "a", "type": "F"}, {"name": "b", "type": F}), record({"name": "a", "type": F}), False),
+        (record({"name": "a", "type": "F"}, {"name": "b", "type": F, "default": "x"}), record(A | {"type": F}), True),
     ],
 )
 def test_avro(new: object, old: object, expected: bool) -> None:
@@ -84,6 +93,7 @@ def message(body: str) -> str:
     [
         ("int32 a = 1; string b = 2;", "int32 a = 1;", True),
         ("", "int32 a = 1;", True),
+        ("int32 /* ms */ timeout = 0x10;", "int32 timeout = 16;", True),
         ("int64 a = 1;", "int32 a = 1;", True),
         ("string a = 1;", "int32 a = 1;", False),
         ("repeated int32 a = 1;", "int32 a = 1;", False),
@@ -97,13 +107,55 @@ def test_protobuf(new: str, old: str, expected: bool) -> None:
 
 
 def test_a_protobuf_schema_is_the_same_as_text_and_as_descriptor() -> None:
-    from ottla.registry.formats.protobuf import ProtobufSchema
-
     text = message("repeated N n = 1; message N { map<string, E> m = 3; } enum E { A = 0; } reserved 4 to 6;")
     schema = ProtobufSchema(text + "// remark", {})
     assert ProtobufSchema(schema.serialized, {}).normalized == schema.normalized
     assert "map<string, E> m = 3;" in schema.canonical
     assert "remark" not in schema.canonical
+
+
+PROTO2 = r"""
+package a.b;
+import "google/protobuf/descriptor.proto";
+option java_package = "x\"y";
+extend google.protobuf.FieldOptions { repeated Note note = 50000; }
+message Note { optional string text = 1; repeated int32 marks = 2; }
+message M {
+  message First { message Note { optional .a.b.Note outer = 1; } optional Note inner = 1; }
+  map<string, First> firsts = 1;
+  message Second {}
+  optional bytes raw = 2 [default = "\001\"", (note) = { text: "é\n" marks: [1, 2] }, (note) = {}];
+  oneof choice { string name = 4 [json_name = "N", default = "\\"];
+    group Part = 3 { required double d = 1 [default = -inf]; } }
+  extensions 100 to max;
+  reserved 10 to 12, 20;
+  reserved "old";
+  enum E { option allow_alias = true; A = 0; B = 0 [deprecated = true]; C = -1; reserved 5 to max; }
+}
+service S { rpc M (stream .a.b.M) returns (Note) { option deprecated = true; } }
+"""
+EDITIONS = 'edition = "2023"; message M { int32 a = 1 [features.field_presence = IMPLICIT]; reserved b; }'
+BUILT_IN = """
+syntax = "proto3";
+import "google/type/money.proto";
+import "confluent/type/decimal.proto";
+message M {
+  optional google.type.Money price = 1;
+  confluent.type.Decimal rate = 2 [(confluent.field_meta) = { params: [{ key: "scale", value: "2" }] }];
+}
+"""
+
+
+@pytest.mark.parametrize("text", [PROTO2, EDITIONS, BUILT_IN], ids=["proto2", "editions", "built-in"])
+def test_the_stored_protobuf_text_compiles_to_the_same_descriptor(text: str) -> None:
+    schema = ProtobufSchema(text, {})
+    assert ProtobufSchema(schema.canonical, {}).serialized == schema.serialized
+    assert ProtobufSchema(schema.serialized, {}).canonical == schema.canonical
+
+
+def test_a_protobuf_error_names_the_line() -> None:
+    with pytest.raises(SchemaError, match=r"^3:1: Expected top-level statement"):
+        ProtobufSchema('syntax = "proto3";\nmessage A {}\nmesage B {}', {})
 
 
 @pytest.mark.parametrize(
@@ -118,14 +170,21 @@ def test_a_protobuf_schema_is_the_same_as_text_and_as_descriptor() -> None:
         ("JSON", '{"title": "\\ud800"}'),
         ("JSON", '{"type": "strin"}'),
         ("JSON", '{"$ref": "missing.json"}'),
+        ("AVRO", '{"type": "record", "name": "U", "fields": [{"name": "a-b", "type": "int"}]}'),
+        ("AVRO", '{"type": "record", "name": "U", "fields": [{"name": "a", "type": "Missing"}]}'),
+        ("AVRO", '[{"type": "fixed", "name": "F", "size": 1}, {"type": "fixed", "name": "F", "size": 2}]'),
+        ("JSON", '{"properties": 7}'),
         ("PROTOBUF", "message {"),
+        ("PROTOBUF", "// nothing"),
+        ("PROTOBUF", 'syntax = "proto3"; message A {} mesage B { int32 b = 1; }'),
+        ("PROTOBUF", 'syntax = "proto3"; import "../imports"; message M {}'),
         ("PROTOBUF", 'syntax = "proto3"; message M { Missing m = 1; }'),
         ("PROTOBUF", 'syntax = "proto3"; import "missing.proto"; message M {}'),
     ],
 )
 def test_an_invalid_schema_is_rejected(kind: str, text: str) -> None:
     with pytest.raises(SchemaError):
-        FORMATS[kind](text, {})
+        FORMATS[kind](text, {}).validate()
 
 
 def test_avro_text_is_written_as_java_writes_it() -> None:

@@ -32,7 +32,7 @@ _CHILD: Final = "import ctypes; ctypes.CDLL(None).prctl(1, 15); from ottla.cli.e
 _OF_TERMINAL: Final = (signal.SIGINT, signal.SIGHUP)
 _NEEDS: Final = {
     "console": ("httpx", "hypercorn", "jinja2", "starlette"),
-    "schema registry": ("avro", "hypercorn", "jsonschema", "proto_schema_parser", "starlette"),
+    "schema registry": ("grpc_tools", "hypercorn", "jsonschema", "starlette"),
     "connect worker": ("fastavro", "httpx", "hypercorn", "starlette"),
 }
 """The third-party modules that each service needs."""

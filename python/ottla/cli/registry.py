@@ -42,12 +42,15 @@ def registry(
     allow_host: Annotated[
         list[str] | None, typer.Option(help="A DNS name under which clients reach the registry. May be repeated.")
     ] = None,
+    advertised_url: Annotated[
+        str | None, typer.Option(help="The URL at which other registries of the same topic reach this one.")
+    ] = None,
 ) -> None:
     """Run a schema registry with Confluent's API, for Avro, JSON Schema and Protobuf.
 
     Example: ottla registry -b localhost:9092, then {"schema.registry.url": "http://localhost:8081"} in a serializer
     """
-    with needs_extra("registry", "the schema registry", "avro", "jsonschema", "proto_schema_parser"):
+    with needs_extra("registry", "the schema registry", "grpc_tools", "jsonschema"):
         from ottla.registry.server import run
     import trio
 
@@ -69,6 +72,6 @@ def registry(
     async def main() -> None:
         async with admin:
             await reach(admin.network, settings.client["bootstrap.servers"], timeout_ms=REACH_TIMEOUT_MS)
-        await run(settings, on_ready=announce)
+        await run(settings, advertised_url=advertised_url, on_ready=announce)
 
     trio.run(main)

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+CONTENT_TYPE: Final = "application/vnd.schemaregistry.v1+json"
+
 
 class RegistryError(Exception):
     """A rejected request. The first three digits of `code` are the HTTP status: 40401 is a 404."""
@@ -14,6 +18,10 @@ class RegistryError(Exception):
     @property
     def status(self) -> int:
         return self.code if self.code < 1000 else self.code // 100
+
+    @property
+    def body(self) -> dict[str, object]:
+        return {"error_code": self.code, "message": self.message}
 
 
 def subject_not_found(subject: str) -> RegistryError:

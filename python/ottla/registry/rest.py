@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import ssl
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from importlib.metadata import version as version_of
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote
@@ -18,13 +20,14 @@ from starlette.types import ASGIApp
 from ottla._http.asgi import Handler, KeepEncodedPaths, flag, routes
 from ottla.registry import changes
 from ottla.registry.changes import Change, SchemaRequest
-from ottla.registry.errors import RegistryError, invalid_schema
+from ottla.registry.contexts import ANY_CONTEXT, DEFAULT_CONTEXT, context_of, has_prefix, qualify, split
+from ottla.registry.errors import CONTENT_TYPE, RegistryError, invalid_schema
 from ottla.registry.formats import FORMATS
+from ottla.registry.forwarding import Forwarding
 from ottla.registry.records import SchemaRecord, from_json, to_json
-from ottla.registry.subjects import DEFAULT_LEVEL, Subjects, guid_of, parse_version
+from ottla.registry.subjects import Subjects, parse_version
 from ottla.registry.topic import SchemasTopic
 
-CONTENT_TYPE: Final = "application/vnd.schemaregistry.v1+json"
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 
 T = TypeVar("T")
@@ -51,8 +54,19 @@ def _page(request: Request, items: Iterable[T]) -> list[T]:
     return found[offset:] if limit < 0 else found[offset : offset + limit]
 
 
-def _subject(request: Request) -> str:
-    return unquote(request.path_params["subject"])
+def _context(request: Request) -> str:
+    """Return the context that a path such as `/contexts/.eu/subjects` names."""
+    return "." + unquote(request.path_params.get("context", DEFAULT_CONTEXT)).strip(":").removeprefix(".")
+
+
+def _scope(request: Request) -> str | None:
+    """Return the subject or context whose settings the request names; None for the default context."""
+    return qualify(unquote(request.path_params.get("subject", "")), _context(request)) or None
+
+
+def _prefix(request: Request) -> str:
+    prefix = request.query_params.get("subjectPrefix", ANY_CONTEXT)
+    return qualify(prefix.removeprefix(ANY_CONTEXT), _context(request)) if "context" in request.path_params else prefix
 
 
 async def _body(request: Request) -> object:
@@ -73,22 +87,27 @@ class Resources:
     def __init__(self, topic: SchemasTopic) -> None:
         self._topic = topic
 
+    def _subject(self, request: Request) -> str:
+        return self._state.follow_alias(_scope(request) or "")
+
+    def _subject_parameter(self, request: Request) -> str:
+        return self._state.follow_alias(qualify(request.query_params.get("subject", ""), _context(request)))
+
     @property
     def _state(self) -> Subjects:
         return self._topic.subjects
 
     def _text(self, request: Request, record: SchemaRecord) -> str:
         wanted = request.query_params.get("format", "")
-        if not wanted:
-            return record.schema
-        parsed = self._state.parsed_record(record)
-        if wanted == "serialized" and record.schema_type == "PROTOBUF":
-            return str(getattr(parsed, "serialized", ""))
-        raise invalid_schema(f"Unsupported format {wanted} for {record.schema_type}")
+        if (wanted, record.schema_type) == ("serialized", "PROTOBUF"):
+            return str(getattr(self._state.parsed_record(record), "serialized", ""))
+        if (wanted, record.schema_type) == ("resolved", "AVRO"):
+            return self._state.parsed_record(record).resolved
+        return record.schema  # as in Confluent's registry, a format that does not apply is ignored
 
     def _described(self, request: Request, record: SchemaRecord) -> dict[str, object]:
         found: dict[str, object] = {"subject": record.subject, "version": record.version, "id": record.id}
-        found |= {"guid": guid_of(record)} | _schema_type(record)
+        found |= {"guid": record.guid} | _schema_type(record)
         if record.references:
             found["references"] = [r.to_dict() for r in record.references]
         return (
@@ -105,7 +124,11 @@ class Resources:
         return json_response(list(FORMATS))
 
     async def contexts(self, request: Request) -> Response:
-        return json_response(["."])
+        return json_response(_page(request, [DEFAULT_CONTEXT, *sorted(self._state.contexts)]))
+
+    async def delete_context(self, request: Request) -> Response:
+        await self._topic.change(lambda s: changes.delete_context(s, _context(request)))
+        return Response(status_code=204)
 
     async def metadata_id(self, request: Request) -> Response:
         return json_response(
@@ -116,43 +139,41 @@ class Resources:
         return json_response({"version": version_of("ottla"), "commitId": ""})
 
     async def subjects(self, request: Request) -> Response:
-        only_deleted, prefix = (
-            flag(request, "deletedOnly"),
-            request.query_params.get("subjectPrefix", "").removeprefix(":*:"),
-        )
+        only_deleted, prefix = flag(request, "deletedOnly"), _prefix(request)
         alive = {r.subject for r in self._state.records()}
         names = sorted({r.subject for r in self._state.records(deleted=flag(request, "deleted") or only_deleted)})
-        chosen = (n for n in names if n.startswith(prefix) and not (only_deleted and n in alive))
+        chosen = (n for n in names if has_prefix(n, prefix) and not (only_deleted and n in alive))
         return json_response(_page(request, chosen))
 
     async def lookup(self, request: Request) -> Response:
         wanted = SchemaRequest.from_dict(await _body(request))
         deleted, normalize = flag(request, "deleted"), flag(request, "normalize")
-        found = changes.lookup(self._state, _subject(request), wanted, normalize=normalize, deleted=deleted)
+        found = changes.lookup(self._state, self._subject(request), wanted, normalize=normalize, deleted=deleted)
         return json_response(self._described(request, found))
 
     async def delete_subject(self, request: Request) -> Response:
-        subject, permanent = _subject(request), flag(request, "permanent")
+        subject, permanent = self._subject(request), flag(request, "permanent")
         return await self._change(lambda s: changes.delete_subject(s, subject, permanent=permanent))
 
     async def versions(self, request: Request) -> Response:
         only_deleted = flag(request, "deletedOnly")
-        found = self._state.existing(_subject(request), deleted=flag(request, "deleted") or only_deleted)
+        found = self._state.existing(self._subject(request), deleted=flag(request, "deleted") or only_deleted)
         return json_response(_page(request, (r.version for r in found if r.deleted or not only_deleted)))
 
     async def register(self, request: Request) -> Response:
-        subject, normalize = _subject(request), flag(request, "normalize")
+        subject, normalize = self._subject(request), flag(request, "normalize")
         wanted = SchemaRequest.from_dict(await _body(request))
-        record = await self._topic.change(lambda s: changes.register(s, subject, wanted, normalize=normalize))
+        # Producers send this request at every start. It needs no writer if the schema is already registered.
+        record = changes.registered(self._state, subject, wanted, normalize=normalize)
+        if record is None:
+            record = await self._topic.change(lambda s: changes.register(s, subject, wanted, normalize=normalize))
         # Omit the schema text: confluent-kafka would cache it instead of the serialized form that it needs for
         # Protobuf.
-        return json_response(
-            {"id": record.id, "version": record.version, "guid": guid_of(record)} | _schema_type(record)
-        )
+        return json_response({"id": record.id, "version": record.version, "guid": record.guid} | _schema_type(record))
 
     def _version(self, request: Request) -> SchemaRecord:
         wanted = parse_version(unquote(request.path_params["version"]))
-        return self._state.version(_subject(request), wanted, deleted=flag(request, "deleted"))
+        return self._state.version(self._subject(request), wanted, deleted=flag(request, "deleted"))
 
     async def version(self, request: Request) -> Response:
         return json_response(self._described(request, self._version(request)))
@@ -166,20 +187,20 @@ class Resources:
         return json_response(_page(request, sorted({r.id for r in found})))
 
     async def delete_version(self, request: Request) -> Response:
-        subject, permanent = _subject(request), flag(request, "permanent")
+        subject, permanent = self._subject(request), flag(request, "permanent")
         wanted = parse_version(unquote(request.path_params["version"]))
         return await self._change(lambda s: changes.delete_version(s, subject, wanted, permanent=permanent))
 
     async def schemas(self, request: Request) -> Response:
-        prefix, latest = request.query_params.get("subjectPrefix", "").removeprefix(":*:"), flag(request, "latestOnly")
-        found = [r for r in self._state.records(deleted=flag(request, "deleted")) if r.subject.startswith(prefix)]
+        prefix, latest = _prefix(request), flag(request, "latestOnly")
+        found = [r for r in self._state.records(deleted=flag(request, "deleted")) if has_prefix(r.subject, prefix)]
         if latest:
             found = list({r.subject: r for r in found}.values())
         return json_response([self._described(request, r) for r in _page(request, found)])
 
     def _with_id(self, request: Request) -> list[SchemaRecord]:
-        found = self._state.with_id(_parse_int(request.path_params["id"]))
-        subject = request.query_params.get("subject")
+        subject = self._subject_parameter(request)
+        found = self._state.with_id(_parse_int(request.path_params["id"]), subject)
         return [r for r in found if r.subject == subject] or found
 
     def _by_id(self, request: Request, record: SchemaRecord) -> dict[str, object]:
@@ -188,7 +209,9 @@ class Resources:
             for k, v in self._described(request, record).items()
             if k not in ("subject", "version", "id", "deleted")
         }
-        return found | ({"maxId": self._state.max_id} if flag(request, "fetchMaxId") else {})
+        return found | (
+            {"maxId": self._state.max_ids[context_of(record.subject)]} if flag(request, "fetchMaxId") else {}
+        )
 
     async def schema_by_id(self, request: Request) -> Response:
         return json_response(self._by_id(request, self._with_id(request)[0]))
@@ -197,14 +220,16 @@ class Resources:
         return Response(self._text(request, self._with_id(request)[0]), media_type=CONTENT_TYPE)
 
     async def schema_by_guid(self, request: Request) -> Response:
-        return json_response(self._by_id(request, self._state.with_guid(request.path_params["guid"])))
+        return json_response(self._by_id(request, self._state.with_guid(request.path_params["guid"])[0]))
 
     async def ids_of_guid(self, request: Request) -> Response:
-        return json_response([{"context": ".", "id": self._state.with_guid(request.path_params["guid"]).id}])
+        ids = sorted({(context_of(r.subject), r.id) for r in self._state.with_guid(request.path_params["guid"])})
+        return json_response([{"context": context, "id": schema_id} for context, schema_id in ids])
 
     def _using_id(self, request: Request) -> Sequence[SchemaRecord]:
-        found, subject = self._state.with_id(_parse_int(request.path_params["id"])), request.query_params.get("subject")
-        return [r for r in found if (flag(request, "deleted") or not r.deleted) and subject in (None, r.subject)]
+        subject = self._subject_parameter(request)
+        found, name = self._state.with_id(_parse_int(request.path_params["id"]), subject), split(subject)[1]
+        return [r for r in found if (flag(request, "deleted") or not r.deleted) and name in ("", split(r.subject)[1])]
 
     async def subjects_of_id(self, request: Request) -> Response:
         return json_response(_page(request, sorted({r.subject for r in self._using_id(request)})))
@@ -219,7 +244,9 @@ class Resources:
         body = await _body(request)
         try:
             wanted = SchemaRequest.from_dict(body)
-            problems = changes.test_compatibility(self._state, _subject(request), wanted, version and unquote(version))
+            problems = changes.test_compatibility(
+                self._state, self._subject(request), wanted, version and unquote(version)
+            )
         except RegistryError as error:
             if error.code != 42201 or not flag(request, "verbose"):
                 raise
@@ -232,19 +259,18 @@ class Resources:
         return json_response(await self._topic.change(decide))
 
     async def config(self, request: Request) -> Response:
-        subject = _subject(request) if "subject" in request.path_params else None
+        subject = _scope(request)
         if request.method == "PUT":
             body = await _body(request)
             return await self._change(lambda s: changes.set_config(s, subject, body))
         if request.method == "DELETE":
             return await self._change(lambda s: changes.delete_config(s, subject))
-        found = self._state.configs.get(subject)
-        if found is None and subject is not None and not flag(request, "defaultToGlobal"):
+        if subject is not None and subject not in self._state.configs and not flag(request, "defaultToGlobal"):
             raise RegistryError(40408, f"Subject '{subject}' does not have subject-level compatibility configured")
-        return json_response({"compatibilityLevel": DEFAULT_LEVEL} | self._state.configs.get(None, {}) | (found or {}))
+        return json_response(self._state.config(subject))
 
     async def mode(self, request: Request) -> Response:
-        subject = _subject(request) if "subject" in request.path_params else None
+        subject = _scope(request)
         if request.method == "PUT":
             body, force = await _body(request), flag(request, "force")
             return await self._change(lambda s: changes.set_mode(s, subject, body, force=force))
@@ -252,10 +278,10 @@ class Resources:
             return await self._change(lambda s: changes.delete_mode(s, subject))
         if subject is not None and subject not in self._state.modes and not flag(request, "defaultToGlobal"):
             raise RegistryError(40409, f"Subject '{subject}' does not have subject-level mode configured")
-        return json_response({"mode": self._state.mode(subject or "")})
+        return json_response({"mode": self._state.mode(subject)})
 
 
-def _routes(resources: Resources) -> list[Route]:
+def _routes(resources: Resources, forwarding: Forwarding) -> list[Route]:
     versions, one = "/subjects/{subject}/versions", "/subjects/{subject}/versions/{version}"
     table: dict[str, dict[str, Handler]] = {
         "/": {"GET": resources.root, "POST": resources.root},
@@ -283,13 +309,18 @@ def _routes(resources: Resources) -> list[Route]:
         "/mode": dict.fromkeys(("GET", "PUT", "DELETE"), resources.mode),
         "/mode/{subject}": dict.fromkeys(("GET", "PUT", "DELETE"), resources.mode),
     }
-
-    return routes(table)
+    table |= {
+        "/contexts/{context}" + path: methods for path, methods in table.items() if path not in ("/", "/contexts")
+    }
+    table["/contexts/{context}"] = {"DELETE": resources.delete_context}
+    return routes(
+        {path: {m: partial(forwarding, one) for m, one in methods.items()} for path, methods in table.items()}
+    )
 
 
 async def _on_registry_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, RegistryError)
-    return json_response({"error_code": error.code, "message": error.message}, error.status)
+    return json_response(error.body, error.status)
 
 
 async def _on_http_error(request: Request, error: Exception) -> Response:
@@ -303,10 +334,13 @@ async def _on_deep_nesting(request: Request, error: Exception) -> Response:
     return await _on_registry_error(request, invalid_schema("The schema is nested too deeply"))
 
 
-def application(topic: SchemasTopic) -> ASGIApp:
+def application(topic: SchemasTopic, tls: Callable[[], ssl.SSLContext | None] = lambda: None) -> ASGIApp:
+    """Build the application. `tls` returns the context for connections to another registry."""
     handlers: dict[Any, Any] = {
         RegistryError: _on_registry_error,
         HTTPException: _on_http_error,
         RecursionError: _on_deep_nesting,
     }
-    return KeepEncodedPaths(Starlette(routes=_routes(Resources(topic)), exception_handlers=handlers))
+    return KeepEncodedPaths(
+        Starlette(routes=_routes(Resources(topic), Forwarding(topic, tls)), exception_handlers=handlers)
+    )

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import signal
+import socket
 from collections.abc import Callable
 
 import trio
+from msgspec.structs import replace
 
 from ottla._http.listener import listen
 from ottla._http.server import serve
@@ -18,6 +21,7 @@ async def run(
     settings: Settings,
     *,
     timeout_ms: int = 10_000,
+    advertised_url: str | None = None,
     on_ready: Callable[[str], None],
 ) -> None:
     """Serve until SIGTERM or SIGINT. Call `on_ready` with the address after the topic has been read.
@@ -40,7 +44,7 @@ async def run(
 
         async def serve_http(task_status: trio.TaskStatus[str]) -> None:
             await serve(
-                application(schemas),
+                application(schemas, settings.credentials.context),
                 listen(settings.host, settings.port, setting="--host and --port"),
                 allowed_hosts=settings.allowed_hosts,
                 security=settings.security,
@@ -54,4 +58,11 @@ async def run(
         await nursery.start(stop_on_signal)
         nursery.start_soon(schemas.run)
         await schemas.ready.wait()
-        on_ready(await nursery.start(serve_http))
+        url: str = await nursery.start(serve_http)
+        schemas.own = replace(schemas.own, url=(advertised_url or _reachable(url)).rstrip("/"))
+        on_ready(url)
+
+
+def _reachable(url: str) -> str:
+    """Replace a wildcard address with this host's name."""
+    return re.sub(r"//(0\.0\.0\.0|\[::\]|):", f"//{socket.gethostname()}:", url)

@@ -7,9 +7,11 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ottla._config.definition import InvalidConfig
+from ottla._http.credentials import Credentials
 from ottla._http.listener import parse_listener
 from ottla._http.origin import AllowedHosts
-from ottla._http.security import NAMES, PASSWORD_FILE, PortSecurity
+from ottla._http.security import NAMES, PASSWORD_FILE, PortSecurity, tls_settings
+from ottla._http.tls import TLS_KEYS
 from ottla.client.lowlevel import ADMIN
 
 log = logging.getLogger("ottla.registry")
@@ -49,6 +51,9 @@ class Settings:
         self.security.check_exposure(self.host, service="The registry", remedy=remedy)
         names = [self.host, texts.get("host.name", ""), *allowed_hosts, *self.security.allowed_hosts]
         self.allowed_hosts = AllowedHosts(names, "the registry's --allow-host")
+        stores = tls_settings(texts) if self.security.tls else {}
+        self.credentials = Credentials({name: text for name, text in stores.items() if name in TLS_KEYS})
+        """For connections to other registries. A forwarded request carries its caller's login."""
         store = {name.removeprefix(_STORE): text for name, text in texts.items() if name.startswith(_STORE)}
         self.topic = store.get("topic", "_schemas")
         self.client = {name: text for name, text in store.items() if name in ADMIN}

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import re
-import uuid
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, Final
 
+from ottla.registry.contexts import DEFAULT_CONTEXT, context_of, qualify, scopes, split
 from ottla.registry.errors import (
     RegistryError,
     invalid_schema,
@@ -20,7 +19,16 @@ from ottla.registry.errors import (
 )
 from ottla.registry.formats import FORMATS
 from ottla.registry.formats.base import ParsedSchema, SchemaError
-from ottla.registry.records import CLEAR_SUBJECT, CONFIG, DELETE_SUBJECT, MODE, SCHEMA, SchemaRecord, SchemaReference
+from ottla.registry.records import (
+    CLEAR_SUBJECT,
+    CONFIG,
+    CONTEXT,
+    DELETE_SUBJECT,
+    MODE,
+    SCHEMA,
+    SchemaRecord,
+    SchemaReference,
+)
 
 LATEST: Final = -1
 VERSION_MAX: Final = 2**31 - 1
@@ -47,12 +55,19 @@ def _parse(schema_type: str, text: str, references: tuple[tuple[str, str], ...])
 
 @dataclass(slots=True)
 class Subjects:
-    """The versions and settings of all subjects. The subject None holds the global settings."""
+    """The versions and settings of all subjects. The subject None holds the settings of the default context."""
 
     versions: dict[str, dict[int, SchemaRecord]] = field(default_factory=dict)
     configs: dict[str | None, dict[str, Any]] = field(default_factory=dict)
     modes: dict[str | None, str] = field(default_factory=dict)
-    max_id: int = 0
+    contexts: set[str] = field(default_factory=set)
+    """All contexts but the default one."""
+    max_ids: dict[str, int] = field(default_factory=dict)
+    """The highest id in each context."""
+    _by_id: dict[tuple[str, int], set[tuple[str, int]]] = field(default_factory=dict)
+    """Subjects and versions, by context and id."""
+    _by_guid: dict[str, set[tuple[str, int]]] = field(default_factory=dict)
+    _by_text: dict[str, set[tuple[str, int]]] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
     """Messages about records that could not be parsed, for the log."""
 
@@ -68,15 +83,12 @@ class Subjects:
     def _apply(self, keytype: str, key: dict[str, Any], value: dict[str, Any] | None) -> None:
         subject = key.get("subject")
         if keytype == SCHEMA:
-            if value is None:
-                versions = self.versions.get(key["subject"], {})
-                versions.pop(key["version"], None)
-                if not versions:
-                    self.versions.pop(key["subject"], None)
-            else:
-                record = SchemaRecord.from_dict(value)
-                self.versions.setdefault(record.subject, {})[record.version] = record
-                self.max_id = max(self.max_id, record.id)
+            record = None if value is None else SchemaRecord.from_dict(value)
+            self._remove(key["subject"], key["version"])
+            if record is not None:
+                self._add(record)
+        elif keytype == CONTEXT:
+            (self.contexts.discard if value is None else self.contexts.add)(key["context"])
         elif keytype == CONFIG:
             self.configs.pop(subject, None)
             if value is not None:
@@ -91,8 +103,35 @@ class Subjects:
                 if version <= value["version"]:
                     versions[version] = replace(record, deleted=True)
         elif keytype == CLEAR_SUBJECT and value is not None:
-            for name in [n for n in self.versions if subject in (None, n)]:
-                del self.versions[name]
+            for record in list(self.records(deleted=True)):
+                if record.deleted and subject in (None, record.subject):
+                    self._remove(record.subject, record.version)
+
+    def _indexes(self, record: SchemaRecord) -> list[tuple[dict[Any, set[tuple[str, int]]], object]]:
+        by_id = (context_of(record.subject), record.id)
+        return [(self._by_id, by_id), (self._by_guid, record.guid), (self._by_text, record.schema)]
+
+    def _add(self, record: SchemaRecord) -> None:
+        context, indexes = context_of(record.subject), self._indexes(record)
+        self.max_ids[context] = max(self.max_ids.get(context, 0), record.id)
+        self.versions.setdefault(record.subject, {})[record.version] = record
+        for index, key in indexes:
+            index.setdefault(key, set()).add((record.subject, record.version))
+        if context != DEFAULT_CONTEXT:
+            self.contexts.add(context)
+
+    def _remove(self, subject: str, version: int) -> None:
+        if (record := self.versions.get(subject, {}).pop(version, None)) is None:
+            return
+        if not self.versions[subject]:
+            del self.versions[subject]
+        for index, key in self._indexes(record):
+            index[key].discard((subject, version))
+            if not index[key]:
+                del index[key]
+
+    def _indexed(self, found: Iterable[tuple[str, int]]) -> list[SchemaRecord]:
+        return [self.versions[subject][version] for subject, version in sorted(found)]
 
     # Queries
 
@@ -121,83 +160,94 @@ class Subjects:
                 return record
         raise version_not_found(version)
 
-    def with_id(self, schema_id: int) -> list[SchemaRecord]:
-        """Return all versions with this id, or raise `RegistryError`. Deleted ones count, to keep data readable."""
-        found = [r for r in self.records(deleted=True) if r.id == schema_id]
-        if not found:
-            raise schema_not_found(schema_id)
-        return found
+    def with_id(self, schema_id: int, subject: str = "") -> list[SchemaRecord]:
+        """Return all versions with this id, or raise `RegistryError`. Deleted ones count, to keep data readable.
 
-    def with_guid(self, guid: str) -> SchemaRecord:
-        for record in self.records(deleted=True):
-            if guid_of(record) == guid.lower():
-                return record
+        The id is looked up in the context of `subject`. If that is the default context and has no such id, another
+        context is used in which the subject has it: consumers do not know the context of a topic's schemas.
+        """
+        context, name = split(subject)
+        if found := self.using_id(schema_id, context):
+            return found
+        for other in sorted(self.contexts) if name and context == DEFAULT_CONTEXT else ():
+            found = self.using_id(schema_id, other)
+            if any(record.subject == qualify(name, other) for record in found):
+                return found
+        raise schema_not_found(schema_id)
+
+    def using_id(self, schema_id: int, context: str) -> list[SchemaRecord]:
+        return self._indexed(self._by_id.get((context, schema_id), ()))
+
+    def with_text(self, text: str, context: str) -> list[SchemaRecord]:
+        return [r for r in self._indexed(self._by_text.get(text, ())) if context_of(r.subject) == context]
+
+    def with_guid(self, guid: str) -> list[SchemaRecord]:
+        if found := self._indexed(self._by_guid.get(guid.lower(), ())):
+            return found
         raise schema_not_found(guid)
 
     def referring_to(self, subject: str, version: int, *, deleted: bool = False) -> list[SchemaRecord]:
         return [
-            r
-            for r in self.records(deleted=deleted)
-            if any((x.subject, x.version) == (subject, version) for x in r.references)
+            record
+            for versions in self.versions.values()
+            for record in versions.values()
+            if record.references and (deleted or not record.deleted)
+            if any(r.version == version and _target(r, record.subject) == subject for r in record.references)
         ]
 
-    def level(self, subject: str) -> str:
-        for scope in (subject, None):
-            if (found := self.configs.get(scope, {}).get("compatibilityLevel")) is not None:
-                return str(found)
-        return DEFAULT_LEVEL
+    def config(self, subject: str | None) -> dict[str, Any]:
+        """Return the settings in effect for a subject, with those that it inherits."""
+        found: dict[str, Any] = {"compatibilityLevel": DEFAULT_LEVEL}
+        for scope in reversed(scopes(subject)):
+            found |= {key: value for key, value in self.configs.get(scope, {}).items() if value is not None}
+        return found
 
-    def normalizes(self, subject: str) -> bool:
-        for scope in (subject, None):
-            if (found := self.configs.get(scope, {}).get("normalize")) is not None:
-                return bool(found)
-        return False
+    def mode(self, subject: str | None) -> str:
+        found = [self.modes[scope] for scope in scopes(subject) if scope in self.modes]
+        if "READONLY_OVERRIDE" in (*found, self.modes.get(None)):
+            return "READONLY_OVERRIDE"
+        return found[0] if found else DEFAULT_MODE
 
-    def mode(self, subject: str) -> str:
-        everywhere = self.modes.get(None, DEFAULT_MODE)
-        return everywhere if everywhere == "READONLY_OVERRIDE" else self.modes.get(subject, everywhere)
+    def follow_alias(self, subject: str) -> str:
+        """Return the subject for which this one is an alias, or else this one."""
+        alias = self.configs.get(subject, {}).get("alias")
+        return qualify(str(alias), context_of(subject)) if alias else subject
 
-    def parsed(self, schema_type: str, text: str, references: Iterable[SchemaReference]) -> ParsedSchema:
-        """Parse a schema. Raise `RegistryError` 42201 if it is invalid or has an unregistered reference."""
+    def parsed(self, subject: str, schema_type: str, text: str, references: Iterable[SchemaReference]) -> ParsedSchema:
+        """Parse a subject's schema. Raise `RegistryError` 42201 if it is invalid or has an unregistered reference."""
         if schema_type not in FORMATS:
             raise invalid_schema(f"Invalid schema type {schema_type}: the supported types are {', '.join(FORMATS)}")
         texts: dict[str, str] = {}
-        self._collect(references, texts, ())
+        self._collect(subject, references, texts, ())
         try:
             return _parse(schema_type, text, tuple(texts.items()))
         except SchemaError as error:
             raise invalid_schema(f"Invalid schema of type {schema_type}: {error}") from error
 
-    def resolve_latest(self, references: Iterable[SchemaReference]) -> tuple[SchemaReference, ...]:
+    def resolve_latest(self, subject: str, references: Iterable[SchemaReference]) -> tuple[SchemaReference, ...]:
         """Resolve "latest" (-1) to the current version, so that a stored reference never changes its meaning."""
-        return tuple(replace(r, version=self._referred(r).version) if r.version == LATEST else r for r in references)
+        return tuple(replace(r, version=self._referred(r, subject).version) for r in references)
 
-    def _referred(self, reference: SchemaReference) -> SchemaRecord:
+    def _referred(self, reference: SchemaReference, subject: str) -> SchemaRecord:
         try:
-            return self.version(reference.subject, reference.version, deleted=reference.version != LATEST)
+            return self.version(_target(reference, subject), reference.version, deleted=reference.version != LATEST)
         except RegistryError as error:
             raise invalid_schema(f"no schema reference {reference.name}: {error.message}") from error
 
-    def _collect(self, references: Iterable[SchemaReference], texts: dict[str, str], above: tuple[str, ...]) -> None:
+    def _collect(
+        self, subject: str, references: Iterable[SchemaReference], texts: dict[str, str], above: tuple[str, ...]
+    ) -> None:
         for reference in references:
             if reference.name in texts or reference.name in above:
                 continue
-            record = self._referred(reference)
-            self._collect(record.references, texts, (*above, reference.name))
+            record = self._referred(reference, subject)
+            self._collect(record.subject, record.references, texts, (*above, reference.name))
             texts[reference.name] = record.schema
 
     def parsed_record(self, record: SchemaRecord) -> ParsedSchema:
-        return self.parsed(record.schema_type, record.schema, record.references)
+        return self.parsed(record.subject, record.schema_type, record.schema, record.references)
 
 
-def guid_of(record: SchemaRecord) -> str:
-    """Return the schema's GUID: a digest of its text and references, which is the same in every registry."""
-    digest = hashlib.md5(record.schema.encode(), usedforsecurity=False)
-    for reference in record.references:
-        digest.update(
-            reference.name.encode() + reference.subject.encode() + reference.version.to_bytes(4, "big", signed=True)
-        )
-    for name in ("metadata", "ruleSet"):
-        if name in record.extra:
-            digest.update(b"\x01" + json.dumps(record.extra[name], sort_keys=True).encode())
-    return str(uuid.UUID(bytes=digest.digest()))
+def _target(reference: SchemaReference, subject: str) -> str:
+    """Return the subject that a reference names. By default, it is in the context of the referring `subject`."""
+    return qualify(reference.subject, context_of(subject))

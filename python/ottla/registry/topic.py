@@ -1,66 +1,105 @@
-"""Storage in the schemas topic: replays the topic into `Subjects` and writes changes to it."""
+"""Storage in the schemas topic: replays the topic into `Subjects`, and writes changes to it as the only writer.
+
+Several registries may share a topic. The one that takes over fences the previous writer through their common
+transactional id (KIP-98), and then announces itself in the topic. After it has read its announcement back, it has read
+every committed change, so it cannot assign an id twice.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import logging
-from collections.abc import Callable, Mapping
+import uuid
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-import anyio
+import msgspec
+import trio
 
 from ottla.client import Admin, Consumer, NewTopic, Producer, TopicPartition
-from ottla.client.lowlevel import discard_cancelled_errors
-from ottla.errors import ErrorCode, KafkaError
+from ottla.errors import ErrorCode, FencedError, KafkaError
 from ottla.registry.changes import Change, Records
 from ottla.registry.errors import RegistryError
-from ottla.registry.records import encode_key
+from ottla.registry.records import NOOP, encode_key
 from ottla.registry.subjects import Subjects
 
 log = logging.getLogger("ottla.registry")
 
 REPLICATION_FACTOR: Final = 3
-NOOP: Final[tuple[bytes, bytes | None]] = (encode_key("NOOP"), None)
-"""A barrier record. After reading it back, the registry has read all earlier writes."""
+POLL_TIMEOUT_MS: Final = 1000
+WRITER_KEY: Final = encode_key(NOOP, "ottla.writer")
+"""The key of a writer's announcement. Other registries ignore records of this type."""
+
+
+class Writer(msgspec.Struct, frozen=True, kw_only=True):
+    """The announcement of the registry that may write."""
+
+    id: str
+    """Random, and new for each process."""
+    url: str
+
+
+class NotWriterError(Exception):
+    """This registry is not the writer, or it was fenced. Nothing was written."""
 
 
 class SchemasTopic:
-    """The schemas topic. Only one registry may write to it at a time, because ids are assigned from the local state.
+    """The schemas topic. The other methods require that `run` is running and `ready` is set.
 
-    `change` requires that `run` is running and `ready` is set.
+    Attributes:
+        own: This registry, as it announces itself. The server sets the URL.
+        writer: The latest announcement, if there is one.
     """
 
     def __init__(self, servers: str | Mapping[str, str], topic: str, *, timeout_ms: int) -> None:
         self.subjects = Subjects()
-        self.ready = anyio.Event()
+        self.ready = trio.Event()
+        self.own = Writer(id=uuid.uuid4().hex, url="")
+        self.writer: Writer | None = None
+        self.timeout_s = timeout_ms / 1000
         self._servers = servers
         self._topic = topic
-        self._timeout_ms = timeout_ms
-        self._lock = anyio.Lock()
-        self._applied = anyio.Event()
+        self._partition = TopicPartition(topic, 0)
+        self._lock = trio.Lock()
+        self._applied = trio.Event()
         self._next_offset = 0
-        self._needs_barrier = True
-        """Whether there may be a write with an unknown outcome."""
-        self._producer: Producer
+        self._producer: Producer | None = None
+        self._release = trio.Event()
+        """Closes the producer."""
+        self._consumer: Consumer
+        self._nursery: trio.Nursery
+
+    @property
+    def is_writer(self) -> bool:
+        return self._producer is not None and self.writer == self.own
 
     async def run(self) -> None:
         """Create the topic if it is missing, then consume it until cancelled. Raise `KafkaError` on failure."""
         await self._make_topic()
-        partition = TopicPartition(self._topic, 0)
-        async with (
-            Producer(self._servers, client_id="ottla-registry", linger_ms=0) as self._producer,
-            Consumer(self._servers, client_id="ottla-registry", auto_offset_reset="earliest") as consumer,
-            anyio.create_task_group() as tasks,
-        ):
-            await consumer.assign([partition])
-            tasks.start_soon(self._catch_up)
+        consumer = Consumer(
+            self._servers, client_id="ottla-registry", auto_offset_reset="earliest", isolation_level="read_committed"
+        )
+        async with consumer as self._consumer, trio.open_nursery() as self._nursery:
+            await consumer.assign([self._partition])
+            end = (await consumer.end_offsets())[self._partition]
             while True:
-                for record in await consumer.poll(timeout_ms=1000):
-                    self.subjects.replay(record.key, record.value)
+                is_starting = not self.ready.is_set()
+                for record in await consumer.poll(timeout_ms=10 if is_starting else POLL_TIMEOUT_MS):
+                    self._replay(record.key, record.value)
                     self._next_offset = record.offset + 1
-                while self.subjects.warnings:
-                    log.warning(self.subjects.warnings.pop(0))
                 self._applied.set()
-                self._applied = anyio.Event()
+                self._applied = trio.Event()
+                if (consumer.position(self._partition) or 0) >= end:
+                    self.ready.set()
+
+    def _replay(self, key: bytes | None, value: bytes | None) -> None:
+        if key == WRITER_KEY:
+            self.writer = None
+            with contextlib.suppress(msgspec.DecodeError):
+                self.writer = msgspec.json.decode(value or b"", type=Writer)
+        self.subjects.replay(key, value)
+        while self.subjects.warnings:
+            log.warning(self.subjects.warnings.pop(0))
 
     async def _make_topic(self) -> None:
         async with Admin(self._servers) as admin:
@@ -83,44 +122,82 @@ class SchemasTopic:
                     f"the schemas topic {self._topic} has {len(view.partitions)} partitions: it must have one",
                 )
 
-    async def _catch_up(self) -> None:
-        while not self.ready.is_set():
-            try:
-                async with self._lock:
-                    await self._write_barrier()
-                self.ready.set()
-            except RegistryError as error:
-                log.warning("still reading %s: %s", self._topic, error.message)
+    async def catch_up(self) -> None:
+        """Wait until the changes that another writer has acknowledged are replayed. Raise `RegistryError`."""
+        with self._errors("Reading"):
+            end = (await self._consumer.end_offsets())[self._partition]
+            while (self._consumer.position(self._partition) or 0) < end:
+                await self._applied.wait()
+
+    async def take_over(self, previous: Writer | None) -> None:
+        """Become the writer, unless `previous` was replaced meanwhile. Raise `NotWriterError` or `RegistryError`."""
+        async with self._lock:
+            if self.is_writer or self.writer != previous:
+                return
+            self._release.set()
+            self._release = trio.Event()
+            self._producer = await self._nursery.start(self._hold_producer, self._release)
+            await self._write([(WRITER_KEY, msgspec.json.encode(self.own))])
+            log.info("this registry is now the writer of %s", self._topic)
+
+    async def _hold_producer(self, release: trio.Event, *, task_status: trio.TaskStatus[Producer]) -> None:
+        producer: Producer = Producer(
+            self._servers,
+            client_id="ottla-registry",
+            linger_ms=0,
+            transactional_id=f"ottla-registry-{self._topic}",
+            transaction_timeout_ms=int(self.timeout_s * 1000),
+        )
+        with trio.CancelScope() as scope:
+            async with producer:
+                task_status.started(producer)
+                await release.wait()
+                scope.cancel()  # do not flush: the outcome of the last write was already reported
+                await trio.lowlevel.checkpoint()
 
     async def change(self, decide: Callable[[Subjects], Change]) -> Any:
-        """Run `decide` on the up-to-date state, write its records and return its response, or raise `RegistryError`."""
+        """Run `decide`, write its records in one transaction, and return its response.
+
+        Raises:
+            NotWriterError: Call `take_over`, or forward the request to the writer.
+            RegistryError: The change was rejected, or the write failed.
+        """
         async with self._lock:
-            if self._needs_barrier:
-                await self._write_barrier()
+            if not self.is_writer:
+                raise NotWriterError
             change = decide(self.subjects)
             if change.records:
                 await self._write(change.records)
             return change.response
 
-    async def _write_barrier(self) -> None:
-        await self._write([NOOP])
-        self._needs_barrier = False
-
     async def _write(self, records: Records) -> None:
         """Write the records and wait until they have been replayed."""
-        self._needs_barrier = True
+        producer = self._producer
+        assert producer is not None
         try:
-            with anyio.fail_after(self._timeout_ms / 1000):
-                deliveries = [
-                    await self._producer.send(self._topic, value, key=key, partition=0) for key, value in records
-                ]
+            with self._errors("Writing to"):
+                await producer.begin_transaction()
+                deliveries = [await producer.send(self._topic, value, key=key, partition=0) for key, value in records]
                 offsets = [(await delivery.wait()).offset for delivery in deliveries]
+                await producer.commit_transaction()
                 while self._next_offset <= offsets[-1]:
                     await self._applied.wait()
-        except TimeoutError:
-            discard_cancelled_errors(self._producer)  # a later write must not fail with this write's error
-            raise RegistryError(50002, f"Write to {self._topic} timed out after {self._timeout_ms} ms") from None
+        except BaseException:
+            # The outcome may be unknown. The next takeover completes or aborts the transaction.
+            self._producer = None
+            self._release.set()
+            raise
+
+    @contextlib.contextmanager
+    def _errors(self, action: str) -> Iterator[None]:
+        try:
+            with trio.fail_after(self.timeout_s):
+                yield
+        except trio.TooSlowError:
+            raise RegistryError(50002, f"{action} {self._topic} timed out after {self.timeout_s:g} s") from None
         except KafkaError as error:
+            # The coordinator expires a transactional id that was idle for a week.
+            if isinstance(error, FencedError) or error.code is ErrorCode.INVALID_PRODUCER_ID_MAPPING:
+                raise NotWriterError from error
             code = 42209 if error.code in (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE) else 50001
-            raise RegistryError(code, f"Write to {self._topic} failed: {error}") from error
-        self._needs_barrier = False
+            raise RegistryError(code, f"{action} {self._topic} failed: {error}") from error

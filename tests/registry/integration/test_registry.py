@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from ottla.client.sync import Producer
 from ottla.testing.broker import EmbeddedBroker
 from tests.kit.console import serving
 
@@ -39,3 +41,46 @@ def test_schemas_survive_a_registry_restart(tmp_path: Path) -> None:
         with serving("registry", "-b", broker.bootstrap_servers) as url:
             assert call("GET", f"{url}/schemas/ids/1")[1]["schema"] == '"int"'
             assert call("GET", f"{url}/subjects/") == (200, ["shop/orders"])
+
+
+def register(url: str, subject: str, size: int) -> int:
+    schema = json.dumps({"type": "fixed", "name": "F", "size": size})
+    status, response = call("POST", f"{url}/subjects/{subject}/versions", {"schema": schema})
+    assert status == 200, response
+    return int(response["id"])
+
+
+def test_two_registries_never_assign_an_id_twice(tmp_path: Path) -> None:
+    with EmbeddedBroker(tmp_path / "data") as broker, serving("registry", "-b", broker.bootstrap_servers) as second:
+        with serving("registry", "-b", broker.bootstrap_servers) as first, ThreadPoolExecutor(4) as threads:
+            assert register(first, "s", 100) == 1
+            ids = list(threads.map(lambda i: register((first, second)[i % 2], f"s{i}", i), range(40)))
+            assert sorted(ids) == list(range(2, 42))
+            assert call("GET", f"{second}/schemas/ids/{register(first, 'new', 101)}")[0] == 200
+            assert call("POST", f"{second}/subjects/s/versions", {"schema": '"int"'})[0] == 409
+
+            # Another writer fences this one, and dies before it announces itself.
+            with Producer(broker.bootstrap_servers, transactional_id="ottla-registry-_schemas") as producer:
+                producer.init_transactions()
+            assert register(first, "fenced", 102) == 43
+        assert register(second, "alone", 103) == 44
+
+        assert register(second, ":.eu:s", 104) == 1
+        assert register(f"{second}/contexts/.eu", "t", 105) == 2
+        assert call("GET", f"{second}/contexts") == (200, [".", ".eu"])
+        assert call("GET", f"{second}/contexts/.eu/subjects") == (200, [":.eu:s", ":.eu:t"])
+        for path, size in (
+            ("schemas/ids/1", 100),
+            ("schemas/ids/1?subject=:.eu:", 104),
+            ("contexts/.eu/schemas/ids/1", 104),
+        ):
+            assert json.loads(call("GET", f"{second}/{path}")[1]["schema"])["size"] == size
+        assert call("PUT", f"{second}/config/other", {"alias": "s"})[0] == 200
+        assert call("GET", f"{second}/subjects/other/versions/1?format=resolved")[1]["subject"] == "s"
+
+
+def test_registries_that_cannot_reach_each_other_fence_each_other(tmp_path: Path) -> None:
+    with EmbeddedBroker(tmp_path / "data") as broker:
+        arguments = ("registry", "-b", broker.bootstrap_servers, "--advertised-url", "http://127.0.0.1:1")
+        with serving(*arguments) as first, serving(*arguments) as second:
+            assert [register((first, second)[i % 2], f"s{i}", i) for i in range(6)] == [1, 2, 3, 4, 5, 6]

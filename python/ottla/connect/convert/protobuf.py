@@ -6,9 +6,10 @@ import base64
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, timestamp_pb2
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError
 
+from ottla._schemas.protobuf_imports import with_imports
 from ottla.connect.api import DataError
 from ottla.connect.convert.logical import ms_of, plain_form, timestamp_of
 from ottla.connect.schema import TIMESTAMP, TIMESTAMP_NAME, Field, Schema, SchemaType, optional
@@ -179,8 +180,7 @@ def protobuf_writer(schema: Schema) -> tuple[str, Callable[[Any], bytes]]:
 
 def _pool(files: list[Any]) -> Any:
     pool = descriptor_pool.DescriptorPool()
-    pool.AddSerializedFile(timestamp_pb2.DESCRIPTOR.serialized_pb)
-    for file in files:
+    for file in with_imports(files):
         pool.Add(file)
     return pool
 

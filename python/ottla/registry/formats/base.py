@@ -20,5 +20,12 @@ class ParsedSchema(Protocol):
     def normalized(self) -> str:
         """Like `canonical`, but independent of any order that has no meaning."""
 
+    @property
+    def resolved(self) -> str:
+        """Like `canonical`, but with referenced types inlined if the format allows that."""
+
+    def validate(self) -> None:
+        """Raise `SchemaError` if the schema breaks a rule for new schemas. Stored schemas are exempt from these."""
+
     def cannot_read(self, writer: ParsedSchema) -> list[str]:
         """Return the reasons why this schema cannot read data written with `writer`; empty if it can."""

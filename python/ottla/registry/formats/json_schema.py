@@ -22,22 +22,25 @@ class JsonSchema:
     def __init__(self, text: str, references: Mapping[str, str]) -> None:
         self.document = _load(text)
         try:
+            documents = {name: _load(other) for name, other in references.items()} | {"": self.document}
+            resources = {name: Resource.from_contents(one, DRAFT7) for name, one in documents.items()}
+            registry: Registry[Any] = Registry().with_resources(resources.items())
+            self.root = Subschema(self.document, registry.resolver_with_root(resources[""]))
+            self.root.check_references()
+        except Unresolvable as error:
+            raise SchemaError(f"Unresolved reference {error.ref}") from error
+        except (TypeError, AttributeError) as error:  # a keyword has a value of the wrong type
+            self.validate()
+            raise SchemaError(str(error)) from error
+        self.canonical = self.resolved = to_json(self.document)
+
+    def validate(self) -> None:
+        try:
             validator_for(self.document, default=jsonschema.Draft7Validator).check_schema(self.document)
         except jsonschema.SchemaError as error:
             raise SchemaError(f"{error.json_path}: {error.message}") from error
         except RecursionError as error:
             raise SchemaError("nested too deeply") from error
-        resources = [
-            (name, Resource.from_contents(_load(t), default_specification=DRAFT7)) for name, t in references.items()
-        ]
-        own = Resource.from_contents(self.document, default_specification=DRAFT7)
-        registry: Registry[Any] = Registry().with_resources([*resources, ("", own)])
-        self.root = Subschema(self.document, registry.resolver_with_root(own))
-        try:
-            self.root.check_references()
-        except Unresolvable as error:
-            raise SchemaError(f"Unresolved reference {error.ref}") from error
-        self.canonical: str = to_json(self.document)
 
     @cached_property
     def normalized(self) -> str:
@@ -45,7 +48,12 @@ class JsonSchema:
 
     def cannot_read(self, writer: ParsedSchema) -> list[str]:
         assert isinstance(writer, JsonSchema)
-        return Comparison().differences(writer.root, self.root)
+        try:
+            return Comparison().differences(writer.root, self.root)
+        except (TypeError, AttributeError, ValueError):
+            for schema in (self, writer):  # a stored schema may be invalid
+                schema.validate()
+            raise
 
 
 def _load(text: str) -> Any:

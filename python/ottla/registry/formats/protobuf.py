@@ -1,108 +1,143 @@
-"""Protobuf schemas, as .proto text or as a serialized FileDescriptorProto in base64.
-
-`proto_schema_parser` reads and writes the text. Google's `protobuf` resolves the types and validates the schema.
-"""
+"""Protobuf schemas, as .proto text or as a serialized FileDescriptorProto in base64. `protoc` compiles them."""
 
 from __future__ import annotations
 
 import base64
-import binascii
-import importlib
 import re
-from collections.abc import Mapping
-from functools import cached_property
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from functools import cached_property, lru_cache
+from pathlib import Path
+from typing import Final
 
+import grpc_tools
 from google.protobuf.descriptor import FileDescriptor
-from google.protobuf.descriptor_pb2 import FileDescriptorProto
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError
-from proto_schema_parser import ast
-from proto_schema_parser.generator import Generator
-from proto_schema_parser.parser import Parser
 
+from ottla._schemas.protobuf_imports import META, built_in, with_imports
 from ottla.registry.formats.base import ParsedSchema, SchemaError
 from ottla.registry.formats.protobuf_comparison import differences
-from ottla.registry.formats.protobuf_text import to_descriptor, to_syntax_tree
+from ottla.registry.formats.protobuf_text import to_text
 
-FILE_NAME = "default"
+FILE_NAME: Final = "default"
+COMPILE_TIMEOUT_S: Final = 10
+ERROR_LINES_MAX: Final = 5
+_PROTOC: Final = (
+    "import sys; sys.path.append(sys.argv[1]); from grpc_tools._protoc_compiler import run_main; "
+    "sys.exit(run_main([argument.encode() for argument in sys.argv[1:]]))"
+)
+_BUILT_IN_NAME: Final = re.compile(r"\b(?:google|confluent)/[a-z_/]{1,40}\.proto")
 
 
 class ProtobufSchema:
     def __init__(self, text: str, references: Mapping[str, str]) -> None:
-        pool = DescriptorPool()
-        for name, other in references.items():
-            _add(pool, to_descriptor(_parse(other), name))
-        self._tree = _parse(text)
-        self.descriptor: FileDescriptor = _add(pool, to_descriptor(self._tree, FILE_NAME))
-        self._pool = pool
-        self.canonical: str = Generator().generate(self._tree)
+        self._files = [*_compile_all(tuple(references.items()))]
+        self._files = _imported([*self._files, _to_descriptor(text, FILE_NAME, self._files)])
+        self.descriptor: FileDescriptor = _pool(self._files).FindFileByName(FILE_NAME)
+        self.canonical = self.resolved = to_text(self._files, self.descriptor.pool)
 
     @cached_property
     def normalized(self) -> str:
-        return Generator().generate(to_syntax_tree(self._resolved()))
+        return to_text(self._files, self.descriptor.pool, normalize=True)
 
     @property
     def serialized(self) -> str:
         """The FileDescriptorProto in base64, for clients that request `format=serialized`."""
-        return base64.b64encode(self._resolved().SerializeToString(deterministic=True)).decode()
+        return base64.b64encode(self._files[-1].SerializeToString(deterministic=True)).decode()
 
-    def _resolved(self) -> FileDescriptorProto:
-        resolved = FileDescriptorProto()
-        self.descriptor.CopyToProto(resolved)
-        return resolved
+    def validate(self) -> None:
+        """Every schema that compiles may be registered."""
 
     def cannot_read(self, writer: ParsedSchema) -> list[str]:
         assert isinstance(writer, ProtobufSchema)
         return differences(writer.descriptor, self.descriptor)
 
 
-def _parse(text: str) -> ast.File:
+@lru_cache(256)
+def _compile_all(references: tuple[tuple[str, str], ...]) -> Sequence[FileDescriptorProto]:
+    files: list[FileDescriptorProto] = []
+    for name, text in references:
+        if name == FILE_NAME:
+            raise SchemaError(f'a reference may not be named "{FILE_NAME}"')
+        files.append(_to_descriptor(text, name, files))
+    return files
+
+
+def _to_descriptor(text: str, name: str, references: Sequence[FileDescriptorProto]) -> FileDescriptorProto:
+    if (given := _decode(text)) is not None:
+        # The text is what gets stored, so the compiler must accept that.
+        given.name = name
+        files = _imported([*references, given])
+        text = to_text(files, _pool(files))
+    names = sorted({*_BUILT_IN_NAME.findall(text), META} - {file.name for file in references})
+    imports = _imported([*references, *filter(None, map(built_in, names))])
     try:
-        serialized = base64.b64decode(text, validate=True)
-        return to_syntax_tree(FileDescriptorProto.FromString(serialized)) if serialized else _parse_text(text)
-    except (binascii.Error, DecodeError, ValueError):
-        return _parse_text(text)
+        file = _compile(text, imports)
+    except SchemaError as error:
+        if '"(confluent.' not in str(error) or META in text:
+            raise
+        file = _compile(f'{text}\nimport "{META}";', imports)  # Confluent's registry knows these options anyway
+    if not (file.message_type or file.enum_type or file.service or file.extension or file.dependency or file.syntax):
+        raise SchemaError("the .proto file is empty")
+    file.name = name
+    return file
 
 
-def _parse_text(text: str) -> ast.File:
+def _decode(text: str) -> FileDescriptorProto | None:
+    """Return the descriptor if `text` is one in base64."""
     try:
-        tree = Parser().parse(text)
-    except Exception as error:  # the generated parser raises arbitrary exception types
-        raise SchemaError(f"not a .proto file: {error}") from error
-    if not tree.file_elements:
-        raise SchemaError("an empty .proto file")
-    _drop_comments(tree)
-    return tree
+        return FileDescriptorProto.FromString(base64.b64decode(text, validate=True))
+    except (DecodeError, ValueError):
+        return None
 
 
-def _drop_comments(node: object) -> None:
-    """Remove the comments, which do not distinguish schemas."""
-    for name in ("file_elements", "elements"):
-        if isinstance(inner := getattr(node, name, None), list):
-            inner[:] = [e for e in inner if not isinstance(e, ast.Comment)]
-            for element in inner:
-                _drop_comments(element)
+def _compile(text: str, imports: Sequence[FileDescriptorProto]) -> FileDescriptorProto:
+    """Run `protoc` in a child process, where it can be given a timeout and where its errors can be read.
+
+    The imports are passed as descriptors, so no name from a request is used as a path.
+    """
+    with tempfile.TemporaryDirectory(prefix="ottla-protoc-") as temporary:
+        directory = Path(temporary)
+        (directory / "source").mkdir()
+        (directory / "source" / FILE_NAME).write_bytes(text.encode())
+        (directory / "imports").write_bytes(FileDescriptorSet(file=imports).SerializeToString())
+        command = [sys.executable, "-I", "-S", "-c", _PROTOC, str(Path(grpc_tools.__file__).parents[1])]
+        command += [
+            "--descriptor_set_in=imports",
+            "--descriptor_set_out=out",
+            "--retain_options",
+            "-Isource",
+            FILE_NAME,
+        ]
+        try:
+            done = subprocess.run(command, cwd=directory, capture_output=True, timeout=COMPILE_TIMEOUT_S, check=False)
+        except subprocess.TimeoutExpired:
+            raise SchemaError(f"protoc did not finish within {COMPILE_TIMEOUT_S} s") from None
+        if done.returncode:
+            lines = [
+                line for line in done.stderr.decode(errors="replace").splitlines() if "warning:" not in line.lower()
+            ]
+            errors = [line.removeprefix(f"source/{FILE_NAME}:").strip()[:500] for line in lines[:ERROR_LINES_MAX]]
+            raise SchemaError(" ".join(errors) or f"protoc exited with status {done.returncode}")
+        return FileDescriptorSet.FromString((directory / "out").read_bytes()).file[0]
 
 
-def _add(pool: DescriptorPool, proto: FileDescriptorProto) -> FileDescriptor:
-    for name in proto.dependency:
-        _add_well_known(pool, name)
+def _imported(files: Sequence[FileDescriptorProto]) -> list[FileDescriptorProto]:
     try:
-        return pool.AddSerializedFile(proto.SerializeToString())
-    except TypeError as error:
+        return with_imports(files)
+    except ValueError as error:
         raise SchemaError(str(error)) from error
 
 
-def _add_well_known(pool: DescriptorPool, name: str) -> None:
-    """Add an imported file if it is missing and is one of the well-known google/protobuf/*.proto files."""
+def _pool(files: Sequence[FileDescriptorProto]) -> DescriptorPool:
+    pool = DescriptorPool()
     try:
-        pool.FindFileByName(name)
-    except KeyError:
-        if not re.fullmatch(r"google/protobuf/(compiler/)?\w+\.proto", name):
-            raise SchemaError(f'"{name}" is imported, and not among the references') from None
-        try:
-            module = importlib.import_module(name.removesuffix(".proto").replace("/", ".") + "_pb2")
-        except ImportError as error:
-            raise SchemaError(f'"{name}" is not a well-known Protobuf file') from error
-        known = FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
-        _add(pool, known)
+        for file in files:
+            pool.AddSerializedFile(file.SerializeToString())
+    except TypeError as error:
+        raise SchemaError(str(error)) from error
+    return pool

@@ -1,279 +1,229 @@
-"""Conversion between the syntax tree of a .proto file and a Protobuf descriptor."""
+"""Writes a Protobuf descriptor as the text of a .proto file."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from google.protobuf import descriptor_pb2 as pb
-from google.protobuf.descriptor import FieldDescriptor
-from proto_schema_parser import ast
+from google.protobuf import message_factory, text_encoding, text_format
+from google.protobuf.descriptor_pb2 import FieldDescriptorProto as Field
+from google.protobuf.descriptor_pool import DescriptorPool
 
-from ottla.registry.formats.base import SchemaError
-
-Proto = pb.FieldDescriptorProto
-SCALARS: Final = {
-    name.removeprefix("TYPE_").lower(): number
-    for name, number in Proto.Type.items()
-    if name not in ("TYPE_MESSAGE", "TYPE_ENUM", "TYPE_GROUP")
+FIELD_NUMBER_MAX: Final = 2**29 - 1
+ENUM_NUMBER_MAX: Final = 2**31 - 1
+_KEYWORDS: Final = {
+    *(name.removeprefix("TYPE_").lower() for name, _ in Field.Type.items()),
+    *(
+        "map",
+        "oneof",
+        "option",
+        "optional",
+        "repeated",
+        "required",
+        "reserved",
+        "extend",
+        "extensions",
+        "export",
+        "local",
+    ),
 }
-SCALAR_NAMES: Final = {number: name for name, number in SCALARS.items()}
-CARDINALITY: Final = {
-    None: Proto.LABEL_OPTIONAL,
-    ast.FieldCardinality.OPTIONAL: Proto.LABEL_OPTIONAL,
-    ast.FieldCardinality.REQUIRED: Proto.LABEL_REQUIRED,
-    ast.FieldCardinality.REPEATED: Proto.LABEL_REPEATED,
-}
-RANGE_END: Final = FieldDescriptor.MAX_FIELD_NUMBER
+"""A field cannot begin with a type name that is one of these."""
 
 
-def to_descriptor(tree: ast.File, name: str) -> pb.FileDescriptorProto:
-    """Convert a syntax tree, or raise `SchemaError`. Type names are left for the descriptor pool to resolve."""
-    file = pb.FileDescriptorProto(name=name, syntax=tree.syntax or "proto2")
-    if tree.edition:
-        raise SchemaError("editions of Protobuf are not supported yet: use proto2 or proto3")
-    for element in tree.file_elements:
-        match element:
-            case ast.Package():
-                file.package = element.name
-            case ast.Import():
-                if element.public:
-                    file.public_dependency.append(len(file.dependency))
-                file.dependency.append(element.name)
-            case ast.Option():
-                _set_option(file.options, element)
-            case ast.Message():
-                _message(element, file.message_type.add(), file.syntax)
-            case ast.Enum():
-                _enum(element, file.enum_type.add())
-            case ast.Service():
-                _service(element, file.service.add())
-    return file
+def to_text(files: Sequence[pb.FileDescriptorProto], pool: DescriptorPool, *, normalize: bool = False) -> str:
+    """Write the last of `files`, with its custom options. Messages keep their order, because records refer to it.
+
+    Args:
+        files: The file's imports, and then the file.
+        pool: A pool with all of them.
+        normalize: Sort imports and fields, and write the full names of types.
+    """
+    return "".join(f"{line}\n" for line in _Writer(files, pool, normalize).file())
 
 
-def _set_option(options: Any, option: ast.Option) -> None:
-    """Set a built-in option. Custom options remain only in the text."""
-    field = options.DESCRIPTOR.fields_by_name.get(option.name)
-    if field is None or isinstance(option.value, ast.MessageLiteral):
-        return
-    value: Any = option.value
-    if field.enum_type is not None:
-        value = field.enum_type.values_by_name[str(getattr(value, "name", value))].number
-    setattr(options, option.name, value)
+def _block(head: str, lines: Iterable[str]) -> Iterator[str]:
+    inner = [f"  {line}" for line in lines]
+    yield from [f"{head} {{", *inner, "}"] if inner else [f"{head} {{}}"]
 
 
-def _message(message: ast.Message, out: pb.DescriptorProto, syntax: str) -> None:
-    out.name = message.name
-    explicit: list[pb.FieldDescriptorProto] = []
-    for element in message.elements:
-        match element:
-            case ast.Field():
-                field = _field(element, out.field.add())
-                if syntax == "proto3" and element.cardinality is ast.FieldCardinality.OPTIONAL:
-                    explicit.append(field)
-            case ast.MapField():
-                _map_field(element, out)
-            case ast.OneOf():
-                for member in element.elements:
-                    if isinstance(member, ast.Field):
-                        _field(member, out.field.add()).oneof_index = len(out.oneof_decl)
-                out.oneof_decl.add(name=element.name)
-            case ast.Message():
-                _message(element, out.nested_type.add(), syntax)
-            case ast.Enum():
-                _enum(element, out.enum_type.add())
-            case ast.Reserved():
-                for first, last in map(_range, element.ranges):
-                    out.reserved_range.add(start=first, end=min(last, RANGE_END) + 1)
-                out.reserved_name.extend(n.strip('"') for n in element.names)
-            case ast.ExtensionRange():
-                for first, last in map(_range, element.ranges):
-                    out.extension_range.add(start=first, end=min(last, RANGE_END) + 1)
-            case ast.Option():
-                _set_option(out.options, element)
-            case ast.Group():
-                raise SchemaError(f"groups are not supported: {message.name}.{element.name}")
-    for field in explicit:  # a proto3 `optional` gets a synthetic oneof, after the declared ones
-        field.proto3_optional = True
-        field.oneof_index = len(out.oneof_decl)
-        out.oneof_decl.add(name=f"_{field.name}")
+def _quote(text: str) -> str:
+    return f'"{text_encoding.CEscape(text, as_utf8=True)}"'
 
 
-def _range(text: str) -> tuple[int, int]:
-    first, _, last = (part.strip() for part in str(text).partition("to"))
-    return int(first), RANGE_END if last == "max" else int(last or first)
+def _range(first: int, last: int, maximum: int) -> str:
+    return str(first) if first == last else f"{first} to {'max' if last >= maximum else last}"
 
 
-def _field(field: ast.Field, out: pb.FieldDescriptorProto) -> pb.FieldDescriptorProto:
-    out.name, out.number, out.label = field.name, field.number, CARDINALITY[field.cardinality]
-    _set_type(out, field.type)
-    for option in field.options:
-        if option.name == "json_name":
-            out.json_name = str(option.value)
-        elif option.name == "default":
-            value = getattr(option.value, "name", option.value)
-            out.default_value = str(value).lower() if isinstance(value, bool) else str(value)
-        else:
-            _set_option(out.options, option)
-    return out
+def _names(scope: str, messages: Iterable[pb.DescriptorProto], others: Iterable[Any]) -> Iterator[str]:
+    yield from (f"{scope}.{other.name}" for other in others)
+    for message in messages:
+        yield (name := f"{scope}.{message.name}")
+        yield from _names(name, message.nested_type, message.enum_type)
 
 
-def _set_type(out: pb.FieldDescriptorProto, written: str) -> None:
-    if written in SCALARS:
-        out.type = SCALARS[written]
-    else:
-        out.type_name = written
+class _Writer:
+    def __init__(self, files: Sequence[pb.FileDescriptorProto], pool: DescriptorPool, normalize: bool) -> None:
+        self._file, self._pool, self._normalize = files[-1], pool, normalize
+        self._syntax = self._file.syntax or "proto2"
+        self._scopes: set[str] = set()
+        """The full names of all packages and types."""
+        for file in files:
+            package = ""
+            for part in filter(None, file.package.split(".")):
+                self._scopes.add(package := f"{package}.{part}")
+            self._scopes.update(_names(package, file.message_type, [*file.enum_type, *file.service]))
 
-
-def _map_field(field: ast.MapField, out: pb.DescriptorProto) -> None:
-    entry = out.nested_type.add(name="".join(p[:1].upper() + p[1:] for p in field.name.split("_")) + "Entry")
-    entry.options.map_entry = True
-    for name, number, written in (("key", 1, field.key_type), ("value", 2, field.value_type)):
-        _set_type(entry.field.add(name=name, number=number, label=Proto.LABEL_OPTIONAL), written)
-    out.field.add(name=field.name, number=field.number, label=Proto.LABEL_REPEATED, type_name=entry.name)
-
-
-def _enum(enum: ast.Enum, out: pb.EnumDescriptorProto) -> None:
-    out.name = enum.name
-    for element in enum.elements:
-        match element:
-            case ast.EnumValue():
-                out.value.add(name=element.name, number=element.number)
-            case ast.Option():
-                _set_option(out.options, element)
-            case ast.EnumReserved():
-                for first, last in map(_range, element.ranges):
-                    out.reserved_range.add(start=first, end=min(last, 2**31 - 1))
-                out.reserved_name.extend(n.strip('"') for n in element.names)
-
-
-def _service(service: ast.Service, out: pb.ServiceDescriptorProto) -> None:
-    out.name = service.name
-    for element in service.elements:
-        if isinstance(element, ast.Method):
-            out.method.add(
-                name=element.name,
-                input_type=element.input_type.type,
-                output_type=element.output_type.type,
-                client_streaming=element.input_type.stream,
-                server_streaming=element.output_type.stream,
-            )
-
-
-def to_syntax_tree(file: pb.FileDescriptorProto) -> ast.File:
-    """Convert a descriptor to the syntax tree of a .proto file, without custom options."""
-    tree = ast.File(syntax=file.syntax or "proto2")
-    if file.package:
-        tree.file_elements.append(ast.Package(name=file.package))
-    for i, name in enumerate(file.dependency):
-        tree.file_elements.append(ast.Import(name=name, public=i in file.public_dependency))
-    tree.file_elements += _options(file.options)
-    scope = f".{file.package}" if file.package else ""
-    tree.file_elements += [_message_tree(m, scope, file.syntax) for m in file.message_type]
-    tree.file_elements += [_enum_tree(e) for e in file.enum_type]
-    for service in file.service:
-        methods: list[Any] = [
-            ast.Method(
-                name=m.name,
-                input_type=ast.MessageType(_short(m.input_type, scope), m.client_streaming),
-                output_type=ast.MessageType(_short(m.output_type, scope), m.server_streaming),
-            )
-            for m in service.method
+    def file(self) -> Iterator[str]:
+        file = self._file
+        scope = f".{file.package}" if file.package else ""
+        edition = pb.Edition.Name(file.edition).removeprefix("EDITION_")
+        yield f'edition = "{edition}";' if self._syntax == "editions" else f'syntax = "{self._syntax}";'
+        if file.package:
+            yield f"package {file.package};"
+        kinds = dict.fromkeys(file.public_dependency, "public ") | dict.fromkeys(file.weak_dependency, "weak ")
+        imports = [f"import {kinds.get(i, '')}{_quote(name)};" for i, name in enumerate(file.dependency)]
+        groups = {field.type_name for field in file.extension if field.type == Field.TYPE_GROUP}
+        sections = [
+            sorted(imports) if self._normalize else imports,
+            self._statements(file.options),
+            *(self._message(m, scope) for m in file.message_type if f"{scope}.{m.name}" not in groups),
+            *map(self._enum, file.enum_type),
+            self._extensions(file.extension, scope, {f"{scope}.{m.name}": m for m in file.message_type}),
+            *map(self._service, file.service),
         ]
-        tree.file_elements.append(ast.Service(name=service.name, elements=methods))
-    return tree
+        for section in filter(None, map(list, sections)):
+            yield from ["", *section]
 
+    def _type(self, name: str, scope: str) -> str:
+        """Return the shortest name that denotes a type inside `scope`, by the scoping rules of `protoc`."""
+        if self._normalize or not name.startswith("."):
+            return name
+        parts, outer = name.split("."), scope.split(".")
+        for start in reversed(range(1, len(parts))):
+            scopes = (".".join(outer[:depth]) for depth in reversed(range(1, len(outer) + 1)))
+            innermost = next((one for one in scopes if f"{one}.{parts[start]}" in self._scopes), None)
+            cuts_package = 1 < start <= len(self._file.package.split("."))
+            if innermost == ".".join(parts[:start]) and not cuts_package and parts[start] not in _KEYWORDS:
+                return ".".join(parts[start:])
+        return name
 
-def _options(options: Any) -> list[ast.Option]:
-    found = []
-    for field, value in options.ListFields():
-        if field.enum_type is not None:
-            value = ast.Identifier(field.enum_type.values_by_number[value].name)
-        if field.message_type is None and not isinstance(value, (list, tuple)) and field.name != "map_entry":
-            found.append(ast.Option(name=field.name, value=value))
-    return found
+    def _options(self, options: Any) -> list[str]:
+        if not options.ByteSize():
+            return []
+        try:  # only the pool's own class knows the custom options
+            descriptor = self._pool.FindMessageTypeByName(options.DESCRIPTOR.full_name)
+        except KeyError:
+            descriptor = options.DESCRIPTOR
+        options = message_factory.GetMessageClass(descriptor).FromString(options.SerializeToString())
+        found = []
+        for field, values in options.ListFields():
+            name = f"({field.full_name})" if field.is_extension else field.name
+            for value in values if field.is_repeated else [values]:
+                text = _Text()
+                text_format.PrintFieldValue(field, value, text, as_utf8=True, as_one_line=True)
+                found.append(f"{name} = {''.join(text).strip()}")
+        return found
 
+    def _statements(self, options: Any) -> list[str]:
+        return [f"option {option};" for option in self._options(options)]
 
-def _short(type_name: str, scope: str) -> str:
-    """Return a type's name as it is written inside `scope`."""
-    return type_name.removeprefix(scope + ".") if scope else type_name.removeprefix(".")
+    def _brackets(self, options: Any, *first: str) -> str:
+        found = [*first, *self._options(options)]
+        return f" [{', '.join(found)}]" if found else ""
 
+    def _message(self, message: pb.DescriptorProto, outer: str) -> Iterator[str]:
+        return _block(f"message {message.name}", self._body(message, f"{outer}.{message.name}"))
 
-def _message_tree(message: pb.DescriptorProto, outer: str, syntax: str) -> ast.Message:
-    scope = f"{outer}.{message.name}"
-    entries = {f"{scope}.{m.name}": m for m in message.nested_type if m.options.map_entry}
-    out = ast.Message(name=message.name)
-    oneofs: dict[int, ast.OneOf] = {}
-    for field in message.field:
-        if field.type_name in entries:
-            key, value = (_type_tree(f, outer) for f in entries[field.type_name].field)
-            out.elements.append(ast.MapField(name=field.name, number=field.number, key_type=key, value_type=value))
-            continue
-        in_oneof = field.HasField("oneof_index") and not field.proto3_optional
-        tree = ast.Field(
-            name=field.name,
-            number=field.number,
-            type=_type_tree(field, outer),
-            cardinality=None if in_oneof else _cardinality(field, syntax),
-            options=list(_field_options(field)),
-        )
-        if not in_oneof:
-            out.elements.append(tree)
-        elif field.oneof_index in oneofs:
-            oneofs[field.oneof_index].elements.append(tree)
+    def _body(self, message: pb.DescriptorProto, scope: str) -> Iterator[str]:
+        yield from self._statements(message.options)
+        yield from self._reserved(message, FIELD_NUMBER_MAX, end_offset=1)
+        nested = {f"{scope}.{inner.name}": inner for inner in message.nested_type}
+        # A map or a group declares a nested type where it stands, so the types before that one are written first.
+        implicit = {name for name, inner in nested.items() if inner.options.map_entry}
+        implicit |= {f.type_name for f in [*message.field, *message.extension] if f.type == Field.TYPE_GROUP}
+        order = {name: index for index, name in enumerate(nested)}
+        pending = [name for name in reversed(nested) if name not in implicit]
+        units: dict[object, list[Field]] = {}
+        for field in sorted(message.field, key=lambda f: f.number) if self._normalize else message.field:
+            in_oneof = field.HasField("oneof_index") and not field.proto3_optional
+            units.setdefault(field.oneof_index if in_oneof else field.name, []).append(field)
+        for oneof, fields in units.items():
+            declared = max((order[f.type_name] for f in fields if f.type_name in implicit), default=-1)
+            while pending and order[pending[-1]] < declared:
+                yield from self._message(nested[pending.pop()], scope)
+            lines = [line for field in fields for line in self._field(field, scope, nested)]
+            if isinstance(oneof, int):
+                declaration = message.oneof_decl[oneof]
+                yield from _block(f"oneof {declaration.name}", [*self._statements(declaration.options), *lines])
+            else:
+                yield from lines
+        for span in message.extension_range:
+            yield f"extensions {_range(span.start, span.end - 1, FIELD_NUMBER_MAX)}{self._brackets(span.options)};"
+        for name in reversed(pending):
+            yield from self._message(nested[name], scope)
+        for enum in message.enum_type:
+            yield from self._enum(enum)
+        yield from self._extensions(message.extension, scope, nested)
+
+    def _reserved(self, owner: Any, maximum: int, *, end_offset: int) -> Iterator[str]:
+        if owner.reserved_range:
+            yield f"reserved {', '.join(_range(r.start, r.end - end_offset, maximum) for r in owner.reserved_range)};"
+        if owner.reserved_name:
+            yield f"reserved {', '.join(map(str if self._syntax == 'editions' else _quote, owner.reserved_name))};"
+
+    def _field(self, field: Field, scope: str, nested: dict[str, pb.DescriptorProto]) -> Iterator[str]:
+        inner = nested.get(field.type_name)
+        end = f" = {field.number}{self._brackets(field.options, *_pseudo_options(field))}"
+        if inner is not None and inner.options.map_entry:
+            yield f"map<{', '.join(self._field_type(part, scope) for part in inner.field)}> {field.name}{end};"
+        elif inner is not None and field.type == Field.TYPE_GROUP:
+            yield from _block(f"{self._label(field)}group {inner.name}{end}", self._body(inner, field.type_name))
         else:
-            oneofs[field.oneof_index] = ast.OneOf(name=message.oneof_decl[field.oneof_index].name, elements=[tree])
-            out.elements.append(oneofs[field.oneof_index])
-    ranges = list(_ranges((r.start, r.end - 1) for r in message.reserved_range))
-    if ranges:
-        out.elements.append(ast.Reserved(ranges=ranges))
-    if message.reserved_name:
-        out.elements.append(ast.Reserved(names=list(message.reserved_name)))
-    extensions = list(_ranges((r.start, r.end - 1) for r in message.extension_range))
-    if extensions:
-        out.elements.append(ast.ExtensionRange(ranges=extensions))
-    out.elements += _options(message.options)
-    out.elements += [_message_tree(m, scope, syntax) for m in message.nested_type if not m.options.map_entry]
-    out.elements += [_enum_tree(e) for e in message.enum_type]
-    return out
+            yield f"{self._label(field)}{self._field_type(field, scope)} {field.name}{end};"
+
+    def _field_type(self, field: Field, scope: str) -> str:
+        return self._type(field.type_name, scope) or str(Field.Type.Name(field.type)).removeprefix("TYPE_").lower()
+
+    def _label(self, field: Field) -> str:
+        if field.label != Field.LABEL_OPTIONAL:
+            return "repeated " if field.label == Field.LABEL_REPEATED else "required "
+        is_written = field.proto3_optional or (self._syntax == "proto2" and not field.HasField("oneof_index"))
+        return "optional " if is_written else ""
+
+    def _extensions(self, fields: Iterable[Field], scope: str, nested: dict[str, pb.DescriptorProto]) -> Iterator[str]:
+        for field in fields:
+            yield from _block(f"extend {field.extendee}", self._field(field, scope, nested))
+
+    def _enum(self, enum: pb.EnumDescriptorProto) -> Iterator[str]:
+        lines = [*self._statements(enum.options), *self._reserved(enum, ENUM_NUMBER_MAX, end_offset=0)]
+        lines += [f"{value.name} = {value.number}{self._brackets(value.options)};" for value in enum.value]
+        return _block(f"enum {enum.name}", lines)
+
+    def _service(self, service: pb.ServiceDescriptorProto) -> Iterator[str]:
+        lines = self._statements(service.options)
+        for method in service.method:
+            # Unlike a field's type, these can be hidden by a method of the same name, so they keep their full names.
+            request = "stream " * method.client_streaming + method.input_type
+            response = "stream " * method.server_streaming + method.output_type
+            head = f"rpc {method.name} ({request}) returns ({response})"
+            options = self._statements(method.options)
+            lines += _block(head, options) if options else [f"{head};"]
+        return _block(f"service {service.name}", lines)
 
 
-def _type_tree(field: pb.FieldDescriptorProto, scope: str) -> str:
-    return _short(field.type_name, scope) if field.type_name else SCALAR_NAMES[field.type]
+class _Text(list[str]):
+    """Collects what `text_format` writes."""
+
+    def write(self, text: str) -> None:
+        self.append(text)
 
 
-def _cardinality(field: pb.FieldDescriptorProto, syntax: str) -> ast.FieldCardinality | None:
-    if field.label == Proto.LABEL_OPTIONAL:
-        return ast.FieldCardinality.OPTIONAL if syntax != "proto3" or field.proto3_optional else None
-    repeated = field.label == Proto.LABEL_REPEATED
-    return ast.FieldCardinality.REPEATED if repeated else ast.FieldCardinality.REQUIRED
-
-
-def _field_options(field: pb.FieldDescriptorProto) -> Iterator[ast.Option]:
+def _pseudo_options(field: Field) -> Iterator[str]:
     if field.HasField("default_value"):
-        text: Any = field.default_value
-        if field.type == Proto.TYPE_BOOL:
-            text = text == "true"
-        elif field.type not in (Proto.TYPE_STRING, Proto.TYPE_BYTES):
-            text = ast.Identifier(text)
-        yield ast.Option(name="default", value=text)
+        value = field.default_value  # already escaped if it is bytes
+        quoted = {Field.TYPE_STRING: _quote(value), Field.TYPE_BYTES: f'"{value}"'}
+        yield f"default = {quoted.get(field.type, value)}"
     first, *rest = field.name.split("_")
-    if field.json_name and field.json_name != first + "".join(p[:1].upper() + p[1:] for p in rest):
-        yield ast.Option(name="json_name", value=field.json_name)
-    yield from _options(field.options)
-
-
-def _ranges(ranges: Iterable[tuple[int, int]]) -> Iterator[str]:
-    for first, last in ranges:
-        yield str(first) if first == last else f"{first} to {'max' if last >= RANGE_END else last}"
-
-
-def _enum_tree(enum: pb.EnumDescriptorProto) -> ast.Enum:
-    out = ast.Enum(name=enum.name, elements=list(_options(enum.options)))
-    out.elements += [ast.EnumValue(name=v.name, number=v.number) for v in enum.value]
-    ranges = list(_ranges((r.start, r.end) for r in enum.reserved_range))
-    if ranges:
-        out.elements.append(ast.EnumReserved(ranges=ranges))
-    if enum.reserved_name:
-        out.elements.append(ast.EnumReserved(names=list(enum.reserved_name)))
-    return out
+    if field.json_name not in ("", first + "".join(part[:1].upper() + part[1:] for part in rest)):
+        yield f"json_name = {_quote(field.json_name)}"
