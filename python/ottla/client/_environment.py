@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
@@ -47,14 +47,29 @@ def default_security(servers: Collection[tuple[str, int]]) -> Security | None:
     """
     if embedded_plaintext.issuperset(servers):
         return None
-    found = {name: value for name, value in _read_config().items() if name in SECURITY}
-    if not found:
+    if not (settings := default_security_settings()):
         return None
-    from ottla.client._configuration import translate
     from ottla.client._network.security import security_of
 
     with _naming_the_file():
-        return security_of(cast("SecuritySettings", translate(found, SECURITY)))
+        return security_of(settings)
+
+
+def default_security_settings() -> SecuritySettings:
+    """Return the TLS and SASL keywords of the file `OTTLA_CLIENT_CONFIG`. Raises as `default_security` does."""
+    properties = _read_config()
+    with _naming_the_file():
+        return security_settings(properties)
+
+
+def security_settings(properties: Mapping[str, str]) -> SecuritySettings:
+    """Translate the TLS and SASL settings among Kafka properties into keywords. May raise `ValueError`."""
+    found = {name: value for name, value in properties.items() if name in SECURITY}
+    if not found:
+        return {}
+    from ottla.client._configuration import translate
+
+    return cast("SecuritySettings", translate(found, SECURITY))
 
 
 @contextmanager

@@ -319,11 +319,11 @@ async def open_connection(
         return Connection(Wire(client_id=client_id), (host, port))
 
     async def connect(address: str) -> Connection:
-        if security is None or security.context is None:
+        if security is None or security.tls is None:
             return (await asyncio.get_running_loop().create_connection(factory, address, port))[1]
         from ottla.client._network.tls import connect_tls
 
-        return await connect_tls(factory, address, host, port, security.context)
+        return await connect_tls(factory, address, host, port, security.tls.current())
 
     connection: Connection | None = None
     try:
@@ -348,7 +348,7 @@ async def open_connection(
 
 async def _explain(host: str, port: int, lost: ConnectionLost, security: Security | None) -> None:
     """Raise a specific error if the failed first request is due to the protocol or the client certificate."""
-    if security is not None and security.context is not None:
+    if security is not None and security.tls is not None:
         if "certificate" in str(lost).lower() or "unknown ca" in str(lost).lower():
             text = f"{host}:{port} does not accept the client's certificate (ssl_certificate_location): {lost}"
             raise KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, text) from lost

@@ -7,24 +7,58 @@ import secrets
 import ssl
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, cast, get_args
+from typing import Any, Final, cast, get_args
 
 from ottla._auth import sasl
 from ottla._auth.tls import client_context
 from ottla._protocol.versions import ApiKey
-from ottla.client._network.thread import in_daemon_thread
+from ottla.client._network.thread import in_daemon_thread, log
 from ottla.client._network.token_source import TokenSource
 from ottla.client._security_settings import GetToken, Mechanism, Protocol, SecuritySettings
+
+_FILE_SETTINGS: Final = ("ssl_ca_location", "ssl_certificate_location", "ssl_key_location")
+
+
+class ReloadingContext:
+    """A TLS context that is rebuilt when one of its files has changed, so that renewed certificates take effect."""
+
+    def __init__(self, settings: SecuritySettings) -> None:
+        """Read the files. Raises as `security_of` does."""
+        given = cast("Mapping[str, Any]", settings)
+        # The application may change its working directory later.
+        self._paths = {name: os.path.abspath(given[name]) for name in _FILE_SETTINGS if given.get(name)}
+        self._settings = cast("SecuritySettings", {**given, **self._paths})
+        self._versions = self._file_versions()
+        self._context = _context(settings)
+
+    def current(self) -> ssl.SSLContext:
+        """Return the context for a new connection. If a changed file is unusable, warn and keep the old context."""
+        if (versions := self._file_versions()) != self._versions:
+            self._versions = versions
+            try:
+                self._context = _context(self._settings)
+            except (ValueError, OSError) as error:
+                log.warning("keeping the previous TLS certificates, because the changed files are unusable: %s", error)
+        return self._context
+
+    def _file_versions(self) -> dict[str, tuple[int, ...]]:
+        versions: dict[str, tuple[int, ...]] = {}
+        for path in self._paths.values():
+            with suppress(OSError):  # `_context` reports it
+                found = os.stat(path)
+                versions[path] = (found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns)
+        return versions
 
 
 @dataclass(frozen=True, slots=True)
 class Security:
     """The TLS and SASL configuration of a connection. The default is neither."""
 
-    context: ssl.SSLContext | None = None
+    tls: ReloadingContext | None = None
     mechanism: str | None = None
     begin: Callable[[str], Awaitable[sasl.Exchange]] | None = field(default=None, repr=False)
     """Begins an exchange of that mechanism with a host."""
@@ -62,13 +96,13 @@ def security_of(settings: SecuritySettings) -> Security:
         unused = [name for name in settings if name.startswith(prefix)]
         if unused and not is_used:
             raise ValueError(f"{unused[0]} has no effect with security_protocol={protocol!r}: do you mean {other}?")
-    context = _context(settings) if has_tls else None
+    tls = ReloadingContext(settings) if has_tls else None
     mechanism = settings.get("sasl_mechanism") if has_sasl else None
     if has_sasl and mechanism not in get_args(Mechanism):
         raise ValueError(f"sasl_mechanism={mechanism!r}: it is one of {', '.join(get_args(Mechanism))}")
     tokens = TokenSource(_token_source(settings)) if mechanism == "OAUTHBEARER" else None
     return Security(
-        context=context,
+        tls=tls,
         mechanism=mechanism,
         begin=_exchange_factory(mechanism, settings, tokens) if mechanism else None,
         tokens=tokens,
