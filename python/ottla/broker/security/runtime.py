@@ -55,7 +55,6 @@ _AUDITED: Final = frozenset(
         ApiKey.ALTER_SHARE_GROUP_OFFSETS,
         ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
         ApiKey.CREATE_ACLS,
-        ApiKey.CREATE_DELEGATION_TOKEN,
         ApiKey.CREATE_PARTITIONS,
         ApiKey.CREATE_TOPICS,
         ApiKey.DELETE_ACLS,
@@ -64,16 +63,14 @@ _AUDITED: Final = frozenset(
         ApiKey.DELETE_SHARE_GROUP_OFFSETS,
         ApiKey.DELETE_TOPICS,
         ApiKey.ELECT_LEADERS,
-        ApiKey.EXPIRE_DELEGATION_TOKEN,
         ApiKey.INCREMENTAL_ALTER_CONFIGS,
         ApiKey.OFFSET_DELETE,
         ApiKey.REMOVE_RAFT_VOTER,
-        ApiKey.RENEW_DELEGATION_TOKEN,
         ApiKey.UNREGISTER_BROKER,
         ApiKey.UPDATE_FEATURES,
     }
 )
-"""Administrative requests. The audit log records the principal that sent them."""
+"""Administrative requests. The audit log records the principal that sent them. `TokenApi` logs its own."""
 _NAME_FIELD: Final = re.compile(
     r"(\w+_)?names?(_filter)?|principal(_filter)?|topic|feature|(group|broker|voter|topic)_id"
 )
@@ -176,7 +173,9 @@ class AclView:
                 api=authorization.api.name,
                 **logged,
             )
-        if authorization.api in _AUDITED and (verdict is None or verdict.request is not None):
+        # An empty or invalid request passes its rule without any permission, and must not reach the unlimited log.
+        is_allowed = authorization.is_change_allowed and (verdict is None or verdict.request is not None)
+        if authorization.api in _AUDITED and is_allowed:
             names = ",".join(dict.fromkeys(_names(request if verdict is None else verdict.request)))[:_NAMES_CHARS_MAX]
             log.audit(
                 "administered",

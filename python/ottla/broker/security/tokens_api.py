@@ -24,9 +24,12 @@ from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.held_records import DelegationTokenRecord
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.core.tokens import hmac_of
 from ottla.broker.security.runtime import AccessControl
 from ottla.errors import ErrorCode, KafkaError
+
+log = EventLog("authorizer")
 
 
 @dataclass(slots=True)
@@ -38,6 +41,17 @@ class TokenApi:
     def _allows(self, context: RequestContext, operation: Operation, kind: ResourceType, name: str) -> bool:
         connection = context.connection
         return self.access.allows(connection.principal, connection.peer[0], operation, kind, name)
+
+    def _audit(self, context: RequestContext, error: ErrorCode, names: str = "") -> None:
+        """Log the outcome of a change. No ACL guards these APIs, so only a success escapes the rate limit."""
+        if self.access.authorizer is None:
+            return
+        requester = context.requester()
+        fields = {"principal": requester.principal, "host": requester.host, "api": requester.api.name}
+        if error is ErrorCode.NONE:
+            log.audit("administered", **fields, names=names)
+        else:
+            log.info("denied", **fields, reason=error.name)
 
     async def _decide(self, context: RequestContext, kind: str, request: Any) -> Any:
         """Forward a request to the controller, in the `TokenRequest` field named `kind`. May raise `KafkaError`."""
@@ -59,9 +73,11 @@ class TokenApi:
         else:
             try:
                 response: CreateDelegationTokenResponse = await self._decide(context, "create", request)
+                self._audit(context, response.error_code, f"{owner},{response.token_id}")
                 return response
             except KafkaError as failure:
                 error = failure.code
+        self._audit(context, error)
         kind, name = split_principal(owner)
         requester_kind, requester_name = split_principal(requester)
         return CreateDelegationTokenResponse(
@@ -75,17 +91,19 @@ class TokenApi:
     async def handle_renew_delegation_token(
         self, context: RequestContext, request: RenewDelegationTokenRequest
     ) -> RenewDelegationTokenResponse:
-        if not _may_use_token_apis(context):
-            return RenewDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
-        response: RenewDelegationTokenResponse = await self._decide(context, "renew", request)
+        response = RenewDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
+        if _may_use_token_apis(context):
+            response = await self._decide(context, "renew", request)
+        self._audit(context, response.error_code)
         return response
 
     async def handle_expire_delegation_token(
         self, context: RequestContext, request: ExpireDelegationTokenRequest
     ) -> ExpireDelegationTokenResponse:
-        if not _may_use_token_apis(context):
-            return ExpireDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
-        response: ExpireDelegationTokenResponse = await self._decide(context, "expire", request)
+        response = ExpireDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
+        if _may_use_token_apis(context):
+            response = await self._decide(context, "expire", request)
+        self._audit(context, response.error_code)
         return response
 
     async def handle_describe_delegation_token(

@@ -52,6 +52,7 @@ class AuthorizationContext(Struct, kw_only=True):
         topic_name: Returns the name for a topic id, or None if there is no such topic.
         exists: Returns whether a topic of that name exists.
         denials: The operations denied so far.
+        is_change_allowed: Whether any operation other than describing has been allowed so far.
     """
 
     api: ApiKey
@@ -64,6 +65,7 @@ class AuthorizationContext(Struct, kw_only=True):
     creates_topics: bool = False
     """Whether automatic topic creation is enabled."""
     denials: list[Denial] = field(default_factory=list)
+    is_change_allowed: bool = False
 
     def allows(self, operation: Operation, kind: ResourceType, name: str, *, is_requested: bool = True) -> bool:
         """Return whether the client may perform an operation on a resource.
@@ -75,6 +77,8 @@ class AuthorizationContext(Struct, kw_only=True):
         decision = self.authorizer.decide(self.principal, self.host, operation, kind, name)
         if is_requested and not decision.is_allowed:
             self.denials.append(Denial(operation, kind, name, decision))
+        if decision.is_allowed and operation not in (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS):
+            self.is_change_allowed = True
         return decision.is_allowed
 
     def operations(self, kind: ResourceType, name: str) -> int:
