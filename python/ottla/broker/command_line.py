@@ -37,7 +37,7 @@ OPTIONS: Final[Mapping[str, Option]] = {
     "roles": Option(("--roles",), str, "broker, controller or broker,controller (process.roles)."),
     "controller_port": Option(("--controller-port",), int, "Port of this node's controller listener."),
     "quorum_voters": Option(("--quorum-voters",), str, "All controllers of the cluster.", "ID@HOST:PORT,..."),
-    "secure": Option(("--secure",), bool, "Enable TLS, an admin user and ACLs, and print the client settings."),
+    "secure": Option(("--secure",), bool, "Enable TLS, an admin user and ACLs, and write a file of client settings."),
 }
 """The options, by their keyword in `settings_of`. `ottla.cli.serve` builds its Typer command from this table."""
 

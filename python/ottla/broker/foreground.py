@@ -195,12 +195,13 @@ def _run(settings: Mapping[str, str]) -> int:
 
 
 def _show_client_file(path: Path, ready: Ready, advertised: str) -> None:
-    """Write the advertised (or else the bound) address to the client file of `--secure`, and print the file."""
-    from ottla.broker.security.secured import LISTENER, write_address
+    """Write the advertised (or else the bound) address to the client file of `--secure`, and print its path."""
+    from ottla.broker.security.secured import LISTENER, address_of, client_instructions, write_address
 
     bound = ready.listeners[LISTENER]
     listener = next((one for one in parse_endpoints(advertised) if one.name == LISTENER and one.port), bound)
-    print(f"Clients need these settings, which are in {path}:\n\n{write_address(path, listener)}", flush=True)
+    write_address(path, address_of(listener))
+    print(client_instructions(path), flush=True)
 
 
 def _exit_immediately(status: int) -> NoReturn:

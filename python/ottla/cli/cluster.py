@@ -46,6 +46,9 @@ def up(
         int, typer.Option("--port", "-p", help="The first of consecutive broker ports. 0 picks free ones.")
     ] = 9092,
     data_dir: Annotated[Path, typer.Option("--data-dir", "-d", help="The data directory.")] = Path("./ottla-cluster"),
+    secure: Annotated[
+        bool, typer.Option("--secure", help="Enable TLS on all links, an admin user and ACLs, and write a client file.")
+    ] = False,
 ) -> None:
     """Start a cluster on this machine, show it live, and kill or start its brokers at a prompt.
 
@@ -53,7 +56,7 @@ def up(
     """
     from ottla.cli.cluster_up import run as run_cluster
 
-    run_cluster(brokers=brokers, port=port, data_dir=data_dir)
+    run_cluster(brokers=brokers, port=port, data_dir=data_dir, secure=secure)
 
 
 @app.command("log-dirs")

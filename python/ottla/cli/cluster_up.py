@@ -19,8 +19,13 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from ottla._config.properties import decode_properties, parse_properties
+from ottla.broker.config import InvalidConfig
+from ottla.broker.storage.data_dirs import SECURITY
 from ottla.cli.cluster_view import ClusterState, fetch_state
 from ottla.client import Admin
+from ottla.client._environment import security_settings
+from ottla.client._security_settings import SecuritySettings
 from ottla.errors import KafkaError
 from ottla.testing.broker import BrokerFailed
 from ottla.testing.cluster import LocalCluster
@@ -88,10 +93,11 @@ def _signal(pid: int, number: signal.Signals) -> None:
     os.kill(pid, number)
 
 
-def run(*, brokers: int, port: int, data_dir: Path) -> None:
+def run(*, brokers: int, port: int, data_dir: Path, secure: bool = False) -> None:
     """Start a cluster, display it and execute commands until `quit` or Ctrl-C."""
     data_dir.mkdir(parents=True, exist_ok=True)
     cluster = LocalCluster(data_dir, brokers=brokers, port=port)
+    client_file = _secure(cluster, data_dir) if secure else None
     console = Console()
     console.print(f"starting {brokers} brokers in {data_dir} ...")
     try:
@@ -101,7 +107,10 @@ def run(*, brokers: int, port: int, data_dir: Path) -> None:
             hint = " Choose other ports with --port." if "already in use" in str(error) else ""
             raise OSError(f"{str(error).strip()}{hint}") from error
         console.print(f"bootstrap servers: {cluster.bootstrap_servers}")
-        trio.run(_serve, cluster, console)
+        security: SecuritySettings = {"security_protocol": "PLAINTEXT"}
+        if client_file is not None:
+            security = _publish(client_file, cluster)
+        trio.run(_serve, cluster, console, security)
     except* KeyboardInterrupt:
         console.print()
     finally:
@@ -109,7 +118,29 @@ def run(*, brokers: int, port: int, data_dir: Path) -> None:
         cluster.end()
 
 
-async def _serve(cluster: LocalCluster, console: Console) -> None:
+def _secure(cluster: LocalCluster, data_dir: Path) -> Path:
+    """Enable security on all nodes, and return the path of the client file."""
+    from ottla.broker.security.secured import CLIENT_PROPERTIES, secure_nodes
+
+    try:
+        secured = secure_nodes(data_dir, {node_id: node.settings for node_id, node in cluster.nodes.items()})
+    except InvalidConfig as error:
+        raise OSError(str(error)) from error
+    for node_id, settings in secured.items():
+        cluster.nodes[node_id].settings = settings
+    return data_dir.absolute() / SECURITY / CLIENT_PROPERTIES
+
+
+def _publish(client_file: Path, cluster: LocalCluster) -> SecuritySettings:
+    """Write the brokers' addresses to the client file, print its path, and return its TLS and SASL settings."""
+    from ottla.broker.security.secured import client_instructions, write_address
+
+    write_address(client_file, cluster.bootstrap_servers)
+    print(client_instructions(client_file), flush=True)
+    return security_settings(parse_properties(decode_properties(client_file.read_bytes())))
+
+
+async def _serve(cluster: LocalCluster, console: Console, security: SecuritySettings) -> None:
     state = ClusterState()
     async with trio.open_nursery() as nursery:
         prompt = Prompt(cluster, nursery.cancel_scope.cancel)
@@ -117,12 +148,12 @@ async def _serve(cluster: LocalCluster, console: Console) -> None:
         async def watch() -> None:
             nonlocal state
             while True:
-                state = await _poll(cluster) or state
+                state = await _poll(cluster, security) or state
                 await trio.sleep(POLL_INTERVAL_S)
 
         nursery.start_soon(watch)
         if not sys.stdin.isatty() or not console.is_terminal:
-            await _execute_lines(cluster, prompt, console)
+            await _execute_lines(cluster, prompt, console, security)
             return
         with _keys(), Live(console=console, auto_refresh=False) as live:
             nursery.start_soon(_read_keys, prompt)
@@ -132,22 +163,22 @@ async def _serve(cluster: LocalCluster, console: Console) -> None:
                 await trio.sleep(0.1)
 
 
-async def _execute_lines(cluster: LocalCluster, prompt: Prompt, console: Console) -> None:
+async def _execute_lines(cluster: LocalCluster, prompt: Prompt, console: Console, security: SecuritySettings) -> None:
     """Execute commands from a pipe, one per line. The cluster keeps running after the end of input."""
-    console.print(_table(cluster, await _poll(cluster) or ClusterState()))
+    console.print(_table(cluster, await _poll(cluster, security) or ClusterState()))
     while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
         await prompt.execute(line)
         console.print(prompt.message)
-        console.print(_table(cluster, await _poll(cluster) or ClusterState()))
+        console.print(_table(cluster, await _poll(cluster, security) or ClusterState()))
     await trio.sleep_forever()
 
 
-async def _poll(cluster: LocalCluster) -> ClusterState | None:
+async def _poll(cluster: LocalCluster, security: SecuritySettings) -> ClusterState | None:
     """Fetch the cluster state from the first broker that responds, or return None."""
     for node in cluster.nodes.values():
         if node.is_running:
             with contextlib.suppress(KafkaError, OSError, BaseExceptionGroup), trio.move_on_after(POLL_TIMEOUT_S):
-                async with Admin(node.bootstrap_servers, security_protocol="PLAINTEXT") as admin:
+                async with Admin(node.bootstrap_servers, **security) as admin:
                     return await fetch_state(admin)
     return None
 

@@ -29,6 +29,7 @@ COMMANDS: Final = {
     "acls": "List, add and remove ACLs.",
     "can": "Check whether a user is authorized, and by which ACL.",
     "users": "Create and delete users who log in with a password.",
+    "certs": "Create and renew a CA and certificates for nodes and clients.",
     "quotas": "List, set and remove client quotas.",
     "cluster": "Show brokers and log directories.",
     "connect": "Run and manage connectors: Kafka Connect without a JVM.",

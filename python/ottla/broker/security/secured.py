@@ -1,33 +1,23 @@
-"""`ottla serve --secure`: TLS, SASL and authorization without configuration.
+"""`ottla serve --secure` and `ottla cluster up --secure`: TLS, SASL and authorization without configuration.
 
-The first log directory holds a private certificate authority and the administrator's password, readable only by their
-owner. Both are created once. The broker's certificate is reissued at every startup, so it does not expire unnoticed.
-Clients use the generated `client.properties`.
+The folder `security` holds a private certificate authority and the administrator's password. Both are created once.
+The brokers' certificates are reissued at every startup, so they do not expire unnoticed. Clients use the generated
+`client.properties`. Other users of the host have no access to the data directories.
 """
 
 from __future__ import annotations
 
-import datetime
-import ipaddress
 import os
 import secrets
+import shlex
 import socket
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    NoEncryption,
-    PrivateFormat,
-    load_pem_private_key,
-)
-from cryptography.x509.oid import NameOID
-
+from ottla._auth.authority import CA_FILE, NODE, Authority, CertificateError, Kind
 from ottla._auth.jaas import PLAIN_MODULE
+from ottla._common.private_files import check_owner, make_private, write_private
 from ottla._config.properties import InvalidProperties, decode_properties, parse_properties
 from ottla.broker.config import InvalidConfig
 from ottla.broker.config.endpoints import Endpoint, parse_endpoints
@@ -36,20 +26,25 @@ from ottla.broker.storage.data_dirs import SECURITY
 
 ADMIN: Final = "admin"
 LISTENER: Final = "SASL_SSL"
-_AUTHORITY: Final = "ca.pem"
-_AUTHORITY_KEY: Final = "ca-key.pem"
-_SERVER: Final = "server.pem"
-_CLIENT: Final = "client.properties"
-_AUTHORITY_DAYS: Final = 3650
-_SERVER_DAYS: Final = 730
+INTERNAL: Final = "INTERNAL"
+"""The listener on which the brokers of a cluster connect to each other, with mutual TLS."""
+CLIENT_PROPERTIES: Final = "client.properties"
+_USERS: Final = "users.properties"
+_PLAIN_USERS: Final = f"listener.name.{LISTENER.lower()}.plain.sasl.jaas.config"
+_CERTIFICATE_DAYS: Final = 730
+_SETTINGS: Final = {
+    "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
+    "ssl.keystore.type": "PEM",
+    AUTHORIZER: STANDARD_AUTHORIZER,
+}
 
 
 def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
-    """Return the settings with security enabled, and the path of `client.properties`. Blocking.
+    """Return a single broker's settings with security enabled, and the path of `client.properties`. Blocking.
 
     Raises:
-        InvalidConfig: The settings conflict with `--secure`.
-        OSError: The files cannot be read or written.
+        InvalidConfig: The settings conflict with `--secure`, or a file in `security` is corrupt.
+        OSError: The files cannot be read or written, or belong to another user.
     """
     for key in (AUTHORIZER, "ssl.keystore.location", "sasl.enabled.mechanisms"):
         if key in settings:
@@ -57,146 +52,140 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
     if "," in settings.get("controller.quorum.voters", "") or settings.get("process.roles") in ("broker", "controller"):
         raise InvalidConfig(
             "--secure is for a single broker: the nodes of a cluster need one certificate authority in common. "
-            "docs/security.md shows their settings."
+            "Create it with `ottla certs` (see docs/security.md), or try `ottla cluster up --secure` on one host."
         )
-    directory = Path((settings.get("log.dirs") or settings["log.dir"]).split(",")[0].strip()) / SECURITY
-    directory.mkdir(parents=True, exist_ok=True)
-    directory = directory.absolute()
     listeners = parse_endpoints(settings.get("listeners", ""))
     if [listener.name for listener in listeners] not in (["PLAINTEXT"], [LISTENER]):
         raise InvalidConfig("--secure is for a broker with one listener.")
     (listener,) = listeners
-    is_first_start = not (directory / _CLIENT).exists()
-    password = _password(directory)
+    names = [*(settings.get("log.dirs") or settings["log.dir"]).split(","), settings.get("metadata.log.dir", "")]
+    directory = _prepare([Path(name.strip()) for name in names if name.strip()])
+    is_first_start = not (directory / CLIENT_PROPERTIES).exists()
+    users = _plain_users(directory)
     # Only the first startup writes the address before binding. Later, another broker may be using this directory.
     if is_first_start and listener.port:
-        write_address(directory / _CLIENT, listener)
+        write_address(directory / CLIENT_PROPERTIES, address_of(listener))
     hosts = {listener.host, *(e.host for e in parse_endpoints(settings.get("advertised.listeners", "")))}
-    _make_certificates(directory, hosts)
-    login = f'{PLAIN_MODULE} required user_{ADMIN}="{password}";'
-    secured = dict(settings) | {
+    secured = {
+        **settings,
+        **_SETTINGS,
         "listeners": str(Endpoint(name=LISTENER, host=listener.host, port=listener.port)),
         "security.inter.broker.protocol": LISTENER,
-        "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
-        f"listener.name.{LISTENER.lower()}.plain.sasl.jaas.config": login,
-        "ssl.keystore.type": "PEM",
-        "ssl.keystore.location": str(directory / _SERVER),
-        AUTHORIZER: STANDARD_AUTHORIZER,
+        _PLAIN_USERS: users,
+        "ssl.keystore.location": _issue(directory, "server.pem", "server", "Ottla", hosts),
         "super.users": f"User:{ADMIN}",
     }
     if "advertised.listeners" in settings:
         secured["advertised.listeners"] = settings["advertised.listeners"].replace("PLAINTEXT://", f"{LISTENER}://")
-    return secured, directory / _CLIENT
+    return secured, directory / CLIENT_PROPERTIES
 
 
-def write_address(path: Path, listener: Endpoint) -> str:
-    """Set `bootstrap.servers` in `client.properties` and return the file's text. Blocking. May raise OSError."""
-    host = "localhost" if listener.host in ("", "0.0.0.0", "::") else listener.host
-    address = str(Endpoint(name=LISTENER, host=host, port=listener.port)).removeprefix(f"{LISTENER}://")
-    text = decode_properties(path.read_bytes())
-    if parse_properties(text).get("bootstrap.servers") != address:
-        others = [line for line in text.splitlines() if not line.lstrip().startswith("bootstrap.servers")]
-        text = "".join(f"{line}\n" for line in (f"bootstrap.servers={address}", *others))
-        _write(path, text.encode())
-    return text
+def secure_nodes(data_dir: Path, nodes: Mapping[int, Mapping[str, str]]) -> dict[int, dict[str, str]]:
+    """Return the settings of a local cluster's nodes with security enabled. Blocking.
 
+    Clients use SASL_SSL in place of the PLAINTEXT listener. Brokers and controllers use mutual TLS among themselves.
+    The settings hold no secret, so they may be passed on a command line, which every user of the host can read.
 
-def _password(directory: Path) -> str:
-    """Return the administrator's password from `client.properties`. Create the file if it is missing."""
-    path = directory / _CLIENT
-    if path.exists():
-        try:
-            line = parse_properties(decode_properties(path.read_bytes())).get("sasl.jaas.config", "")
-        except InvalidProperties as error:
-            raise InvalidConfig(f"{path}: {error}") from error
-        _, _, password = line.partition('password="')
-        if password.endswith('";'):
-            return password.removesuffix('";')
-        raise InvalidConfig(f"{path} has no password: remove the file to generate a new one.")
-    password = secrets.token_urlsafe(24)
-    lines = {
-        "security.protocol": LISTENER,
-        "sasl.mechanism": "PLAIN",
+    Args:
+        data_dir: The parent of the nodes' data directories. It gets the folder `security`.
+        nodes: The settings of each node, by node id.
+
+    Raises:
+        InvalidConfig: A file in `security` is corrupt.
+        OSError: The files cannot be read or written, or belong to another user.
+    """
+    directory = _prepare([data_dir])
+    write_private(directory / _USERS, f"plain={_plain_users(directory)}\n".encode())
+    shared = {
+        **_SETTINGS,
+        "listener.security.protocol.map": f"{LISTENER}:{LISTENER},{INTERNAL}:SSL,CONTROLLER:SSL",
+        "inter.broker.listener.name": INTERNAL,
+        f"listener.name.{INTERNAL.lower()}.ssl.client.auth": "required",
+        "listener.name.controller.ssl.client.auth": "required",
         "ssl.truststore.type": "PEM",
-        "ssl.truststore.location": str(directory / _AUTHORITY),
-        "sasl.jaas.config": f'{PLAIN_MODULE} required username="{ADMIN}" password="{password}";',
+        "ssl.truststore.location": str(directory / CA_FILE),
+        "config.providers": "file",
+        _PLAIN_USERS: f"${{file:{directory / _USERS}:plain}}",
+        "super.users": f"User:{ADMIN};User:CN={NODE}",
     }
-    _write(path, "".join(f"{key}={value}\n" for key, value in lines.items()).encode())
-    return password
+    return {
+        node_id: {
+            **settings,
+            **shared,
+            "listeners": settings["listeners"].replace("PLAINTEXT://", f"{LISTENER}://") + f",{INTERNAL}://127.0.0.1:0",
+            "ssl.keystore.location": _issue(directory, f"node-{node_id}.pem", "node", NODE, ()),
+        }
+        for node_id, settings in nodes.items()
+    }
 
 
-def _write(path: Path, data: bytes) -> None:
-    """Atomically write a file that only its owner can read."""
-    made = path.with_name(f"{path.name}.new")
-    made.unlink(missing_ok=True)  # a file or link that is already there would keep its permissions
-    descriptor = os.open(made, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    made.replace(path)
+def address_of(listener: Endpoint) -> str:
+    """Return the `host:port` at which a client on this host reaches a listener."""
+    host = "localhost" if listener.host in ("", "0.0.0.0", "::") else listener.host
+    return str(Endpoint(name=LISTENER, host=host, port=listener.port)).removeprefix(f"{LISTENER}://")
 
 
-def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+def write_address(path: Path, servers: str) -> None:
+    """Set `bootstrap.servers` in `client.properties`. Blocking. May raise OSError."""
+    text = decode_properties(path.read_bytes())
+    if parse_properties(text).get("bootstrap.servers") != servers:
+        others = [line for line in text.splitlines() if not line.lstrip().startswith("bootstrap.servers")]
+        write_private(path, "".join(f"{line}\n" for line in (f"bootstrap.servers={servers}", *others)).encode())
 
 
-def _make_certificates(directory: Path, hosts: Iterable[str]) -> None:
-    """Create the certificate authority unless it exists, and issue a certificate for the broker's host names."""
-    authority, authority_key = directory / _AUTHORITY, directory / _AUTHORITY_KEY
-    if not authority.exists() or not authority_key.exists():
-        key = ec.generate_private_key(ec.SECP256R1())
-        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Ottla's own authority")])
-        made = _certificate(name, name, key.public_key(), _AUTHORITY_DAYS)
-        made = made.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        # Since Python 3.13, `ssl` requires the key usage and the key identifiers.
-        made = made.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        usage = x509.KeyUsage(
-            False,
-            False,
-            False,
-            False,
-            False,
-            key_cert_sign=True,
-            crl_sign=True,
-            encipher_only=False,
-            decipher_only=False,
-        )
-        made = made.add_extension(usage, critical=True)
-        _write(authority_key, _pem(key))
-        _write(authority, made.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM))
-    signer = load_pem_private_key(authority_key.read_bytes(), None)
-    assert isinstance(signer, ec.EllipticCurvePrivateKey)
-    issuer = x509.load_pem_x509_certificate(authority.read_bytes())
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Ottla")])
-    made = _certificate(name, issuer.subject, key.public_key(), _SERVER_DAYS)
-    names = [
-        _alternative(host) for host in sorted({"localhost", "127.0.0.1", "::1", socket.gethostname(), *hosts} - {""})
-    ]
-    made = made.add_extension(x509.SubjectAlternativeName(names), critical=False)
-    made = made.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-    made = made.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
-    _write(directory / _SERVER, _pem(key) + made.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM))
-
-
-def _alternative(host: str) -> x509.GeneralName:
-    try:
-        return x509.IPAddress(ipaddress.ip_address(host))
-    except ValueError:
-        return x509.DNSName(host)
-
-
-def _certificate(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, days: int
-) -> x509.CertificateBuilder:
-    now = datetime.datetime.now(datetime.UTC)
+def client_instructions(path: Path) -> str:
+    """Return the startup message that names `client.properties`. It leaves out the password, since output is logged."""
     return (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .issuer_name(issuer)
-        .public_key(key)
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(hours=1))
-        .not_valid_after(now + datetime.timedelta(days=days))
+        f"The client settings and the password of the user {ADMIN} are in {path}. To use them:\n"
+        f"  export OTTLA_CLIENT_CONFIG={shlex.quote(str(path))}"
     )
+
+
+def _prepare(data_dirs: list[Path]) -> Path:
+    """Close the data directories to other users, and return the first one's `security` folder."""
+    if not data_dirs:
+        raise InvalidConfig("log.dirs names no directory.")
+    directory = data_dirs[0].absolute() / SECURITY
+    make_private(data_dirs[0])
+    make_private(directory)
+    for entry in directory.iterdir():  # other users may have had write access until now
+        check_owner(entry)
+    for path in data_dirs[1:]:
+        try:
+            make_private(path)
+        except OSError as error:
+            if isinstance(error, PermissionError) and os.access(path, os.W_OK):
+                raise  # any other failure makes the broker take the directory offline
+    return directory
+
+
+def _plain_users(directory: Path) -> str:
+    """Return the JAAS entry with the administrator's password. Create `client.properties` if it is missing."""
+    path = directory / CLIENT_PROPERTIES
+    if not path.exists():
+        lines = {
+            "security.protocol": LISTENER,
+            "sasl.mechanism": "PLAIN",
+            "ssl.truststore.type": "PEM",
+            "ssl.truststore.location": str(directory / CA_FILE),
+            "sasl.jaas.config": f'{PLAIN_MODULE} required username="{ADMIN}" password="{secrets.token_urlsafe(24)}";',
+        }
+        write_private(path, "".join(f"{key}={value}\n" for key, value in lines.items()).encode())
+    try:
+        line = parse_properties(decode_properties(path.read_bytes())).get("sasl.jaas.config", "")
+    except InvalidProperties as error:
+        raise InvalidConfig(f"{path}: {error}") from error
+    _, _, password = line.partition('password="')
+    if not password.endswith('";'):
+        raise InvalidConfig(f"{path} has no password: remove the file to generate a new one.")
+    return f'{PLAIN_MODULE} required user_{ADMIN}="{password}'
+
+
+def _issue(directory: Path, file_name: str, kind: Kind, name: str, hosts: Iterable[str]) -> str:
+    """Issue a certificate for this host and `hosts`, and return its path. Create the authority if it is missing."""
+    names = sorted({"localhost", "127.0.0.1", "::1", socket.gethostname(), *hosts} - {""})
+    try:
+        authority = Authority(directory) if (directory / CA_FILE).exists() else Authority.create(directory)
+        return str(authority.issue(file_name, kind, name, hosts=names, days=_CERTIFICATE_DAYS).path)
+    except CertificateError as error:
+        raise InvalidConfig(str(error)) from error
