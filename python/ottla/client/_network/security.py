@@ -7,7 +7,6 @@ import secrets
 import ssl
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import Any, Final, cast, get_args
 
 from ottla._auth import sasl
 from ottla._auth.tls import client_context
+from ottla._common.files import file_versions
 from ottla._protocol.versions import ApiKey
 from ottla.client._network.thread import in_daemon_thread, log
 from ottla.client._network.token_source import TokenSource
@@ -30,28 +30,20 @@ class ReloadingContext:
         """Read the files. Raises as `security_of` does."""
         given = cast("Mapping[str, Any]", settings)
         # The application may change its working directory later.
-        self._paths = {name: os.path.abspath(given[name]) for name in _FILE_SETTINGS if given.get(name)}
-        self._settings = cast("SecuritySettings", {**given, **self._paths})
-        self._versions = self._file_versions()
+        paths = {name: os.path.abspath(given[name]) for name in _FILE_SETTINGS if given.get(name)}
+        self._paths, self._settings = tuple(paths.values()), cast("SecuritySettings", {**given, **paths})
+        self._versions = file_versions(*self._paths)
         self._context = _context(settings)
 
     def current(self) -> ssl.SSLContext:
         """Return the context for a new connection. If a changed file is unusable, warn and keep the old context."""
-        if (versions := self._file_versions()) != self._versions:
+        if (versions := file_versions(*self._paths)) != self._versions:
             self._versions = versions
             try:
                 self._context = _context(self._settings)
             except (ValueError, OSError) as error:
                 log.warning("keeping the previous TLS certificates, because the changed files are unusable: %s", error)
         return self._context
-
-    def _file_versions(self) -> dict[str, tuple[int, ...]]:
-        versions: dict[str, tuple[int, ...]] = {}
-        for path in self._paths.values():
-            with suppress(OSError):  # `_context` reports it
-                found = os.stat(path)
-                versions[path] = (found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns)
-        return versions
 
 
 @dataclass(frozen=True, slots=True)
