@@ -125,7 +125,7 @@ def test_a_million_partitions_make_a_page_of_a_hundred_links() -> None:
     offline: Any = SimpleNamespace(snapshot=snapshot)  # these pages must not query a broker
 
     async def get(path: str) -> str:
-        transport = httpx.ASGITransport(application(Site(offline, offline, Options())))
+        transport = httpx.ASGITransport(application(Site(offline, offline, Options()), Options()))
         async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
             return (await client.get(path)).raise_for_status().text
 

@@ -1,10 +1,12 @@
-"""Access tokens for OAUTHBEARER, obtained with the client credentials grant (RFC 6749, section 4.4)."""
+"""Access tokens for OAUTHBEARER: the token request, and the client credentials grant (RFC 6749, section 4.4)."""
 
 from __future__ import annotations
 
+import ssl
 import threading
 import time
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 from urllib.parse import quote_plus
 
 from ottla._http.client import request
@@ -38,23 +40,35 @@ class ClientCredentials:
         """
         with self._lock:
             if time.monotonic() >= self._refresh_at_s:
-                self._token, lifetime_s = self._fetch()
-                self._refresh_at_s = time.monotonic() + REFRESH_AFTER * lifetime_s
+                response = request_token(self._url, self._form, auth=self._auth)
+                self._token = response["access_token"]
+                self._refresh_at_s = time.monotonic() + REFRESH_AFTER * response["expires_in"]
             return self._token
 
-    def _fetch(self) -> tuple[str, float]:
-        url, headers = self._url, {"Accept": "application/json"}
-        try:
-            response = request("POST", url, timeout_s=TIMEOUT_S, data=self._form, auth=self._auth, headers=headers)
-        except OSError as error:
-            raise KafkaError(ErrorCode.NETWORK_EXCEPTION, f"cannot request a token from {url}: {error}") from None
-        if not response.is_success:
-            text = f"{url} returned no token: {response.status_code} {response.reason_phrase} {response.text[:500]}"
-            is_retriable = response.status_code >= 500 or response.status_code in (408, 429)
-            code = ErrorCode.NETWORK_EXCEPTION if is_retriable else ErrorCode.SASL_AUTHENTICATION_FAILED
-            raise KafkaError(code, text.strip())
-        try:
-            body = response.json()
-            return str(body["access_token"]), float(body.get("expires_in", 0))
-        except (ValueError, KeyError, TypeError) as error:
-            raise KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, f"the response of {url} has no token") from error
+
+def request_token(
+    url: str, form: Mapping[str, str], *, auth: tuple[str, str] | None, context: ssl.SSLContext | None = None
+) -> dict[str, Any]:
+    """Send a grant to a token endpoint. Blocking.
+
+    Returns:
+        The response's fields. `access_token` is a string, and `expires_in` a number of seconds, or 0 if it is missing.
+
+    Raises:
+        KafkaError: The endpoint is unreachable (retriable), or returned no token.
+    """
+    headers = {"Accept": "application/json"}
+    try:
+        response = request("POST", url, timeout_s=TIMEOUT_S, context=context, data=form, auth=auth, headers=headers)
+    except OSError as error:
+        raise KafkaError(ErrorCode.NETWORK_EXCEPTION, f"cannot request a token from {url}: {error}") from None
+    if not response.is_success:
+        text = f"{url} returned no token: {response.status_code} {response.reason_phrase} {response.text[:500]}"
+        is_retriable = response.status_code >= 500 or response.status_code in (408, 429)
+        code = ErrorCode.NETWORK_EXCEPTION if is_retriable else ErrorCode.SASL_AUTHENTICATION_FAILED
+        raise KafkaError(code, text.strip())
+    try:
+        body = response.json()
+        return {**body, "access_token": str(body["access_token"]), "expires_in": float(body.get("expires_in", 0))}
+    except (ValueError, KeyError, TypeError) as error:
+        raise KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, f"the response of {url} has no token") from error

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import gc
-import sys
-from ipaddress import ip_address
+import os
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -29,10 +29,21 @@ def console(
     registry: Annotated[
         str | None, typer.Option(help="The address of a schema registry, http://localhost:8081.")
     ] = None,
+    login: Annotated[
+        bool, typer.Option("--login", help="Require the name and password of a user of the cluster.")
+    ] = False,
+    config: Annotated[
+        Path | None,
+        typer.Option(exists=True, dir_okay=False, help="A properties file for HTTPS, OIDC and the services' logins."),
+    ] = None,
+    insecure: Annotated[
+        bool, typer.Option("--insecure", help="Allow a non-loopback address without a login or without HTTPS.")
+    ] = False,
 ) -> None:
     """Show a cluster in the browser: topics, messages, groups with their lag, connectors.
 
-    The console has no login: every visitor has the permissions of the console's own connection.
+    With --login, each user has the permissions that the cluster's ACLs give them. Without a login, every visitor has
+    those of the console's own connection.
 
     Example: ottla console -b localhost:9092, then open http://localhost:8080
     """
@@ -43,18 +54,32 @@ def console(
     gc.disable()  # imports create no garbage, and collection costs 5% of the startup time
     with needs_extra("console", "the console"):
         from ottla.console.server import run
-        from ottla.console.site import Options
+        from ottla.console.settings import CONNECT_URL, REGISTRY_URL, settings_of
     gc.freeze()
     gc.enable()
     import trio
 
-    if not ip_address(listener.getsockname()[0]).is_loopback:
-        print("ottla: the console has no login, and other machines can reach it", file=sys.stderr)
+    from ottla._config.properties import decode_properties, parse_properties
+    from ottla._config.providers import fill_in
+    from ottla.client._environment import default_security_settings
+
+    cluster = default_security_settings()
+    try:
+        given = fill_in(parse_properties(decode_properties(config.read_bytes())), os.environ) if config else {}
+        hosts = ",".join(filter(None, (given.get("ottla.allowed.hosts"), host, *(allow_host or ()))))
+        chosen = {CONNECT_URL: connect, REGISTRY_URL: registry, "ottla.insecure": "true" if insecure else None}
+        settings = settings_of(
+            given | {name: value for name, value in chosen.items() if value} | {"ottla.allowed.hosts": hosts},
+            address=listener.getsockname()[0],
+            read_only=read_only,
+            has_passwords=login,
+            cluster=cluster,
+        )
+    except ValueError as error:
+        listener.close()
+        raise typer.BadParameter(str(error)) from error
 
     def announce(address: str) -> None:
         print(f"console listening on {address}", flush=True)
 
-    options = Options(
-        read_only=read_only, connect=connect, registry=registry, allowed_hosts=[host, *(allow_host or ())]
-    )
-    trio.run(lambda: run(bootstrap_server, options, listener=listener, on_ready=announce))
+    trio.run(lambda: run(bootstrap_server, settings, listener=listener, on_ready=announce))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from starlette.datastructures import Headers
+from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
@@ -32,6 +32,8 @@ class Guard:
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
                 message["headers"] = [*message["headers"], *_HEADERS]
+                # A download or a redirect must not outlive its session in a cache.
+                MutableHeaders(scope=message).setdefault("cache-control", "no-store")
             await send(message)
 
         rejection = self._rejection(scope["method"], Headers(scope=scope)) if scope["type"] == "http" else None

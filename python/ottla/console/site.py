@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from itertools import islice
 from pathlib import Path
+from types import CodeType
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, unquote, urlencode
 
@@ -20,17 +21,21 @@ import jinja2
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
-from ottla.client import Admin
+from ottla._protocol.messages.describe_cluster import DescribeClusterRequest
+from ottla._protocol.versions import ApiKey
+from ottla.client import AclOperation, Admin, SecuritySettings
 from ottla.console import drawing, formatting, health, markup
 from ottla.console.filters import BadInput
+from ottla.console.services import Services
 from ottla.console.snapshot import ClusterSnapshot
 from ottla.console.watch import Watcher, now_ms
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
-    import httpx
+    from jinja2.bccache import Bucket
 
 STATIC: Final = Path(__file__).with_name("static")
+CLIENT_ID: Final = "ottla-console"
 PAGE_TIMEOUT_S: Final = 10.0
 CHANGE_TIMEOUT_S: Final = 60.0
 REQUESTS_MAX: Final = 4
@@ -57,6 +62,7 @@ class Options:
     connect: str | None = None
     registry: str | None = None
     allowed_hosts: Sequence[str] = ()
+    services: Services = field(default_factory=Services)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,11 +75,62 @@ class Rows:
     pages: int
 
 
+@dataclass(slots=True, kw_only=True)
+class User:
+    """A logged-in user: the client settings with their credentials, and their last known operations on the cluster."""
+
+    name: str
+    security: SecuritySettings = field(repr=False)
+    operations: frozenset[AclOperation] = frozenset()
+
+
+async def cluster_operations(admin: Admin) -> frozenset[AclOperation]:
+    """Return the operations on the cluster that the client is authorized for (KIP-700). May raise `KafkaError`."""
+    request = DescribeClusterRequest(include_cluster_authorized_operations=True)
+    response = await admin.network.send_any(ApiKey.DESCRIBE_CLUSTER, request)
+    if response.error_code is not ErrorCode.NONE:
+        raise KafkaError(response.error_code, response.error_message)
+    return frozenset(operation for operation in AclOperation if response.cluster_authorized_operations >> operation & 1)
+
+
+class _CompiledTemplates(jinja2.BytecodeCache):
+    """Shares the templates' code between sites, whose environments have different globals."""
+
+    def __init__(self) -> None:
+        self._code: dict[str, CodeType | None] = {}
+
+    def load_bytecode(self, bucket: Bucket) -> None:
+        bucket.code = self._code.get(bucket.key)
+
+    def dump_bytecode(self, bucket: Bucket) -> None:
+        self._code[bucket.key] = bucket.code
+
+
+_COMPILED: Final = _CompiledTemplates()
+
+
+def template_environment() -> jinja2.Environment:
+    """Create an environment for the console's templates, without any data of a cluster."""
+    environment = jinja2.Environment(
+        loader=jinja2.PackageLoader("ottla.console", "templates"),
+        bytecode_cache=_COMPILED,
+        autoescape=True,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        auto_reload=False,
+    )
+    environment.globals["assets"] = max(int(path.stat().st_mtime) for path in STATIC.iterdir())
+    return environment
+
+
 @dataclass(frozen=True)
 class Site:
+    """The console as one principal sees it: a logged-in `user`, or else the console's own connection."""
+
     admin: Admin
     watcher: Watcher
     options: Options
+    user: User | None = None
     _request_slots: anyio.Semaphore = field(default_factory=lambda: anyio.Semaphore(REQUESTS_MAX))
 
     @property
@@ -82,14 +139,12 @@ class Site:
 
     @cached_property
     def templates(self) -> jinja2.Environment:
-        loader = jinja2.PackageLoader("ottla.console", "templates")
-        made = jinja2.Environment(
-            loader=loader, autoescape=True, trim_blocks=True, lstrip_blocks=True, auto_reload=False
-        )
+        made = template_environment()
         made.globals |= {
             "options": self.options,
             "snapshot": self.snapshot,
-            "assets": max(int(path.stat().st_mtime) for path in STATIC.iterdir()),
+            "user": self.user,
+            "may": lambda name: self.may(AclOperation[name.upper()]),
         }
         for function in (
             formatting.size,
@@ -138,7 +193,7 @@ class Site:
                 f"No response arrived within {limit_s:.0f} s." + " The change may still happen." * is_change,
             )
         except KafkaError as error:
-            status, message = 404 if error.code in _MISSING else 503 if error.retriable else 400, str(error)
+            status, message = _status_of(error), str(error)
         except (PageError, BadInput) as error:
             status, message = error.status if isinstance(error, PageError) else 400, str(error)
         else:
@@ -151,21 +206,24 @@ class Site:
             return self.done(request, message, status=status)
         return self.page(request, "error.html", status=status, failure=message, code=status)
 
+    def may(self, operation: AclOperation) -> bool:
+        """Return whether the user had an operation on the cluster at the last check. True without a login."""
+        return self.user is None or operation in self.user.operations
+
+    async def require(self, operation: AclOperation, action: str) -> None:
+        """Ask a broker whether the user has an operation on the cluster, and raise `PageError` if not."""
+        if self.user is not None:
+            async with self.request_slot():
+                self.user.operations = await cluster_operations(self.admin)
+        if not self.may(operation):
+            name = operation.name.title().replace("_", "")
+            raise PageError(403, f"{action} needs {name} on the cluster. Ask an administrator for that ACL.")
+
     def request_slot(self) -> anyio.Semaphore:
         """Return the semaphore for broker requests. Raise `PageError` if the cluster is known to be down."""
         if self.snapshot.trouble is not None:
             raise PageError(503, "The cluster does not respond.")
         return self._request_slots
-
-    @cached_property
-    def _http(self) -> httpx.AsyncClient:  # noqa: TID251
-        import httpx  # deferred: the import takes 0.1 s, and the first page does not need it
-
-        from ottla._http.client import async_client
-
-        # Servers close idle connections after as little as 5 s, and a request that races with the close fails.
-        limits = httpx.Limits(max_connections=100, keepalive_expiry=1)
-        return async_client(timeout=None, limits=limits)
 
     async def rest(self, base: str | None, path: str, method: str = "GET", body: Any = None) -> Any:
         """Return the JSON response of a Connect worker, a registry or an application, or raise `PageError`."""
@@ -175,9 +233,11 @@ class Site:
             raise PageError(404, "The console was not given the address of this service. See ottla console --help.")
         name = base.rpartition("@")[2]  # without credentials
         try:
-            response = await self._http.request(method, base.rstrip("/") + path, json=body)
+            response = await self.options.services.request(base, method, path, body)
+            if response.status_code == 401:
+                raise PageError(502, f"{name} rejects the console's login. Set its credentials in the --config file.")
             found = response.json() if response.content else None
-        except (httpx.HTTPError, httpx.InvalidURL) as error:
+        except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
             raise PageError(503, f"{name} does not respond: {str(error) or type(error).__name__}.") from error
         except ValueError as error:
             raise PageError(502, f"{name} does not respond to {path} with JSON.") from error
@@ -187,6 +247,12 @@ class Site:
                 max(response.status_code, 400), str(message or f"{name} responded with status {response.status_code}.")
             )
         return found
+
+
+def _status_of(error: KafkaError) -> int:
+    if error.code.name.endswith("AUTHORIZATION_FAILED"):
+        return 403
+    return 404 if error.code in _MISSING else 503 if error.retriable else 400
 
 
 def segment(name: str) -> str:

@@ -40,6 +40,8 @@ TIMESTAMPS_PER_GROUP: Final = 4
 TIMESTAMPS_IN_DETAIL: Final = 50
 LAST_WRITES_PER_ROUND: Final = 500
 TRANSACTIONS_PER_ROUND: Final = 20
+CLUSTER_STEPS: Final = ("the quorum", "reassignments", "log directories")
+"""The steps of a round that need Describe on the cluster."""
 
 
 def now_ms() -> int:
@@ -69,6 +71,8 @@ class Watcher:
         self._admin, self._network = admin, admin.network
         self._topics, self._groups = topics, groups
         self.snapshot = ClusterSnapshot(servers)
+        self.skipped: Collection[str] = ()
+        """The names of the steps that a round leaves out."""
         self._rounds = 0
         self._stable: dict[TopicPartition, int] = {}
         """The last stable offsets of the previous round."""
@@ -103,6 +107,8 @@ class Watcher:
             ("reassignments", self._poll_reassignments),
             ("log directories", self._poll_log_dirs),
         ):
+            if name in self.skipped:
+                continue
             try:
                 await step()
             except KafkaError as error:

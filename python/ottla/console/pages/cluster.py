@@ -1,9 +1,9 @@
-"""Pages for the overview, brokers (with quorum and disks), transactions, security and the name search."""
+"""Pages for the overview, brokers (with quorum and disks), transactions and the name search."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -12,7 +12,6 @@ from ottla.client import ResourceType
 from ottla.console import health
 from ottla.console.site import Handler, PageError, Site, integer, matching, paged
 from ottla.console.watch import now_ms
-from ottla.errors import KafkaError
 
 SHOWN: Final = 6
 
@@ -59,24 +58,6 @@ async def transactions(site: Site, request: Request) -> Response:
     return site.page(request, "transactions.html", rows=paged(request, rows), findings=health.worst_first(found))
 
 
-async def security(site: Site, request: Request) -> Response:
-    """Show ACLs, users and quotas. Each list may be disabled or unauthorized independently."""
-    access = site.admin.access
-    found: dict[str, Any] = {}
-    refused = {}
-    async with site.request_slot():
-        for name in ("acls", "users", "quotas"):
-            try:
-                found[name] = await getattr(access, name)()
-            except KafkaError as error:
-                if error.retriable:
-                    raise
-                found[name], refused[name] = {}, str(error)
-    text = request.query_params.get("q", "").lower()
-    acls = [acl for acl in found["acls"] if text in f"{acl.principal} {acl.name} {acl.operation.name}".lower()]
-    return site.page(request, "security.html", rows=paged(request, acls), refused=refused, **found)
-
-
 async def find(site: Site, request: Request) -> Response:
     topics, groups = (
         sorted(matching(request, names), key=len)[:SHOWN] for names in (site.snapshot.topics, site.snapshot.groups)
@@ -89,6 +70,5 @@ ROUTES: Final[Mapping[str, Handler]] = {
     "GET /brokers": brokers,
     "GET /brokers/{name}": broker,
     "GET /transactions": transactions,
-    "GET /security": security,
     "GET /find": find,
 }

@@ -6,12 +6,14 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 import anyio
 from starlette.requests import Request
 from starlette.responses import Response
 
+from ottla.client import AclOperation
 from ottla.console.formatting import counted
 from ottla.console.messages import search
 from ottla.console.pages.messages import ranges_of
@@ -202,7 +204,19 @@ async def form(site: Site, request: Request) -> Response:
     )
 
 
-ROUTES: Final[Mapping[str, Handler]] = {
+async def _authorized(handler: Handler, site: Site, request: Request) -> Response:
+    """Run a handler if the user's ACLs cover it. The worker sees only the console's own login.
+
+    A connector runs with the worker's permissions. A user with Alter on the cluster can grant any ACL anyway.
+    """
+    if site.options.connect is not None:
+        if request.method == "POST":
+            await site.require(AclOperation.ALTER, "Changing connectors")
+        await site.require(AclOperation.DESCRIBE_CONFIGS, "Viewing connectors")
+    return await handler(site, request)
+
+
+_HANDLERS: Final[Mapping[str, Handler]] = {
     "GET /connectors": connectors,
     "GET /connectors/{name}": connector,
     "GET /connectors/{name}/settings": form,
@@ -214,3 +228,4 @@ ROUTES: Final[Mapping[str, Handler]] = {
     "GET /plugins/{name}": form,
     "POST /plugins/{name}": form,
 }
+ROUTES: Final[Mapping[str, Handler]] = {route: partial(_authorized, handler) for route, handler in _HANDLERS.items()}

@@ -13,13 +13,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ottla._common.topic_partition import TopicPartition
-from ottla.client import EARLIEST, LATEST, ConsumerRecord
+from ottla.client import EARLIEST, LATEST, ConsumerRecord, SecuritySettings
 from ottla.client.lowlevel import list_offsets
 from ottla.console.filters import BadInput, parse_filter, parse_time
 from ottla.console.markup import text_of
 from ottla.console.messages import search
 from ottla.console.pages.topics import topic_named
-from ottla.console.site import Handler, PageError, Site, integer, is_poll, name_of, pairs
+from ottla.console.site import CLIENT_ID, Handler, PageError, Site, integer, is_poll, name_of, pairs
 from ottla.console.snapshot import TopicState
 from ottla.console.watch import now_ms
 
@@ -168,7 +168,8 @@ async def produce(site: Site, request: Request) -> Response:
 async def _send(site: Site, request: Request, value: bytes | None, **fields: Any) -> Response:
     from ottla.client import Producer
 
-    async with site.request_slot(), Producer(site.snapshot.servers, client_id="ottla-console") as producer:
+    security: SecuritySettings = {} if site.user is None else site.user.security
+    async with site.request_slot(), Producer(site.snapshot.servers, client_id=CLIENT_ID, **security) as producer:
         written = await producer.send_and_wait(name_of(request), value, **fields)
     return site.done(request, f"Written to {written.topic}-{written.partition} at offset {written.offset}.")
 

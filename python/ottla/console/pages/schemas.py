@@ -11,19 +11,36 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ottla.console.site import Handler, Site, integer, matching, name_of, paged, segment
+from ottla.client import AclOperation
+from ottla.console.site import Handler, PageError, Site, integer, matching, name_of, paged, segment
 
 DIFF_LINES_MAX: Final = 5000
+
+
+async def _visible(site: Site, names: list[str]) -> list[str]:
+    """Return the subjects that the user's ACLs cover. The registry sees only the console's own login.
+
+    `TOPIC-key` and `TOPIC-value` need Describe on the topic. DescribeConfigs on the cluster covers all subjects.
+    """
+    if site.may(AclOperation.DESCRIBE_CONFIGS):
+        await site.require(AclOperation.DESCRIBE_CONFIGS, "Viewing all subjects")
+        return names
+    async with site.request_slot():
+        await site.watcher.poll_metadata()
+    topics = site.snapshot.topics
+    return [name for name in names if name.endswith(("-key", "-value")) and name.rpartition("-")[0] in topics]
 
 
 async def subjects(site: Site, request: Request) -> Response:
     if site.options.registry is None:
         return site.page(request, "schemas.html")
-    names = sorted(matching(request, await site.rest(site.options.registry, "/subjects")))
+    names = await _visible(site, sorted(matching(request, await site.rest(site.options.registry, "/subjects"))))
     return site.page(request, "schemas.html", rows=paged(request, names))
 
 
 async def subject(site: Site, request: Request) -> Response:
+    if not await _visible(site, [name_of(request)]):
+        raise PageError(403, "Viewing a subject needs Describe on its topic, or DescribeConfigs on the cluster.")
     registry, name = site.options.registry, segment(name_of(request))
     path = f"/subjects/{name}/versions"
     versions = await site.rest(registry, path)

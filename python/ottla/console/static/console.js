@@ -81,6 +81,7 @@ function showToast() {
     toast.remove(); // the next page shows it
     return location.assign(toast.dataset.go);
   }
+  if (isGood) one("dialog[open] [data-reset]")?.reset(); // a password does not stay in the page
   if (isGood) one("dialog[open]")?.close();
   place.hidePopover(); // showing it again raises it above an open dialog
   place.showPopover();
@@ -153,14 +154,14 @@ let afterG = false;
 on("keydown", (event) => {
   const { key, target } = event, wasAfterG = afterG;
   afterG = false;
-  if (key === "k" && (event.ctrlKey || event.metaKey)) one("#jump").showModal();
+  if (key === "k" && (event.ctrlKey || event.metaKey)) one("#jump")?.showModal();
   else if (target.closest("#jump") && (key === "ArrowDown" || key === "ArrowUp")) step("#jump :is(input, a)", key === "ArrowDown" ? 1 : -1);
   else if (target.matches("#jump input") && key === "Enter") one("#places a")?.click();
   else if (target.closest("input, textarea, select, dialog") || event.ctrlKey || event.metaKey || event.altKey) return;
   else if (wasAfterG) one(`[data-key="${CSS.escape(key)}"]`)?.click();
   else if (key === "g") afterG = true;
   else if (key === "/" && one("main [type=search]")) one("main [type=search]").select();
-  else if (key === "/" || key === "?") one("#jump").showModal();
+  else if (key === "/" || key === "?") one("#jump")?.showModal();
   else if (key === "j" || key === "k") step("td:first-child > a:first-child, .message summary", key === "j" ? 1 : -1);
   else return;
   event.preventDefault();

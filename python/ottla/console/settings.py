@@ -1,0 +1,140 @@
+"""The console's configuration file: HTTPS, the identity provider, and its logins to Connect and the registry."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, cast
+from urllib.parse import urlsplit
+
+from msgspec import Struct
+
+from ottla._config.definition import PASSWORD, STRING, ConfigKey, InvalidConfig, by_name
+from ottla._config.providers import PROVIDERS
+from ottla._config.reader import did_you_mean, read
+from ottla._http import credentials, security
+from ottla._http.origin import is_loopback
+from ottla._http.tls import TLS_KEYS, Tls
+from ottla.client import Admin, SecuritySettings
+from ottla.console.login import LoginOptions
+from ottla.console.services import Services
+from ottla.console.site import Options
+
+CONNECT_URL: Final = "connect.url"
+REGISTRY_URL: Final = "schema.registry.url"
+KEYS: Final = by_name(
+    (
+        ConfigKey(CONNECT_URL, STRING),
+        ConfigKey(REGISTRY_URL, STRING),
+        ConfigKey("public.url", STRING),
+        ConfigKey("oidc.issuer", STRING),
+        ConfigKey("oidc.client.id", STRING),
+        ConfigKey("oidc.client.secret", PASSWORD),
+        ConfigKey("oidc.scope", STRING),
+    )
+)
+_NAMES: Final = frozenset(
+    (
+        *KEYS,
+        *security.NAMES,
+        *(f"listeners.https.{name}" for name in TLS_KEYS),
+        *(f"oidc.{name}" for name in TLS_KEYS),
+        *(f"{prefix}{name}" for prefix in ("connect.", "schema.registry.") for name in credentials.NAMES),
+    )
+)
+_STORE_TYPES: Final = ("ssl.keystore.type", "ssl.truststore.type")
+"""Accepted without effect, because the type of a store is detected."""
+
+
+class Settings(Struct, frozen=True, kw_only=True):
+    """The console's configuration. `login` is None if all visitors share the console's own connection."""
+
+    options: Options
+    port: security.PortSecurity
+    login: LoginOptions | None
+
+
+def settings_of(
+    given: Mapping[str, str], *, address: str, read_only: bool, has_passwords: bool, cluster: SecuritySettings
+) -> Settings:
+    """Validate the settings, and read the files that they name. Blocking.
+
+    Args:
+        given: The settings of the file and of the command's options.
+        address: The IP address that the console listens on.
+        read_only: Whether to reject all changes.
+        has_passwords: Whether users log in with a password of the cluster.
+        cluster: The console's TLS and SASL settings for the cluster.
+
+    Raises:
+        InvalidConfig: A setting is invalid, or other hosts could use the console without a protected login.
+    """
+    for name in given:
+        if name not in _NAMES and not name.startswith(PROVIDERS) and not name.endswith(_STORE_TYPES):
+            raise InvalidConfig(f"The console has no setting {name!r}{did_you_mean(name, _NAMES)}")
+    values = read(KEYS, given)
+    for name in (CONNECT_URL, REGISTRY_URL, "public.url"):
+        if not values.get(name, "http://").startswith(("http://", "https://")):
+            raise InvalidConfig(f"{name} must begin with http:// or https://")
+    port = security.PortSecurity(given)
+    login = _login(given, values, has_passwords, cluster) if has_passwords or _below(given, "oidc.") else None
+    public_url = values.get("public.url", "")
+    if login is None:
+        remedy = "pass --login, or --insecure to give every visitor the permissions of the console's own connection."
+        port.check_exposure(address, service="The console", remedy=remedy)
+    elif not (is_loopback(address) or port.tls or public_url.startswith("https:") or _is_insecure(given)):
+        raise InvalidConfig(
+            f"The console does not accept logins on {address} without HTTPS: set ssl.keystore.location, "
+            "or public.url=https://... behind a proxy, or pass --insecure."
+        )
+    logins = {
+        values[name]: credentials.Credentials(own)
+        for name in (CONNECT_URL, REGISTRY_URL)
+        if name in values and (own := _below(given, name.removesuffix("url"))).keys() - {"url"}
+    }
+    options = Options(
+        read_only=read_only,
+        connect=values.get(CONNECT_URL),
+        registry=values.get(REGISTRY_URL),
+        allowed_hosts=(*port.allowed_hosts, urlsplit(public_url).hostname or ""),
+        services=Services(logins),
+    )
+    return Settings(options=options, port=port, login=login)
+
+
+def _below(given: Mapping[str, str], prefix: str) -> dict[str, str]:
+    return {name.removeprefix(prefix): value for name, value in given.items() if name.startswith(prefix)}
+
+
+def _is_insecure(given: Mapping[str, str]) -> bool:
+    return bool(read(security.KEYS, given).get(security.INSECURE))
+
+
+def _login(
+    given: Mapping[str, str], values: Mapping[str, Any], has_passwords: bool, cluster: SecuritySettings
+) -> LoginOptions:
+    protocol = cluster.get("security_protocol") or "PLAINTEXT"
+    if not protocol.startswith("SASL"):
+        raise InvalidConfig(
+            f"The console cannot log users in to a cluster that it reaches by {protocol}. "
+            "Set OTTLA_CLIENT_CONFIG to a file with security.protocol=SASL_SSL and the cluster's trust store."
+        )
+    shared = cast("SecuritySettings", {name: value for name, value in cluster.items() if not name.startswith("sasl_")})
+    Admin("localhost:9092", **{**shared, "sasl_mechanism": "OAUTHBEARER", "sasl_token": ""})  # checks the TLS files
+    # PLAIN sends the password itself, so without TLS it must be the operator's choice.
+    has_plain = protocol == "SASL_SSL" or cluster.get("sasl_mechanism") == "PLAIN"
+    mechanisms = ("SCRAM-SHA-512", "SCRAM-SHA-256", *["PLAIN"] * has_plain) if has_passwords else ()
+    provider = None
+    if oidc := _below(given, "oidc."):
+        from ottla.console.oidc import Provider, is_protected
+
+        if not is_protected(values.get("oidc.issuer", "")) or not values.get("oidc.client.id"):
+            raise InvalidConfig("An OIDC login needs oidc.client.id, and an oidc.issuer that begins with https://")
+        provider = Provider(
+            values["oidc.issuer"],
+            client_id=values["oidc.client.id"],
+            client_secret=values.get("oidc.client.secret"),
+            scope=values.get("oidc.scope", "openid"),
+            context=None if oidc.keys().isdisjoint(TLS_KEYS) else Tls(oidc, is_server=False).context,
+        )
+    public_url = values.get("public.url", "").rstrip("/") or None
+    return LoginOptions(security=shared, mechanisms=mechanisms, provider=provider, public_url=public_url)
