@@ -1,4 +1,4 @@
-"""The console's configuration file: HTTPS, the identity provider, and its logins to Connect and the registry."""
+"""The console's configuration file: HTTPS, the identity provider, and its logins to other services."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from msgspec import Struct
 
-from ottla._config.definition import PASSWORD, STRING, ConfigKey, InvalidConfig, by_name
+from ottla._config.definition import LIST, PASSWORD, STRING, ConfigKey, InvalidConfig, by_name
 from ottla._config.providers import PROVIDERS
 from ottla._config.reader import did_you_mean, read
 from ottla._http import credentials, security
@@ -25,6 +25,7 @@ KEYS: Final = by_name(
     (
         ConfigKey(CONNECT_URL, STRING),
         ConfigKey(REGISTRY_URL, STRING),
+        ConfigKey("streams.urls", LIST),
         ConfigKey("public.url", STRING),
         ConfigKey("oidc.issuer", STRING),
         ConfigKey("oidc.client.id", STRING),
@@ -38,7 +39,7 @@ _NAMES: Final = frozenset(
         *security.NAMES,
         *(f"listeners.https.{name}" for name in TLS_KEYS),
         *(f"oidc.{name}" for name in TLS_KEYS),
-        *(f"{prefix}{name}" for prefix in ("connect.", "schema.registry.") for name in credentials.NAMES),
+        *(f"{prefix}{name}" for prefix in ("connect.", "schema.registry.", "streams.") for name in credentials.NAMES),
     )
 )
 _STORE_TYPES: Final = ("ssl.keystore.type", "ssl.truststore.type")
@@ -72,8 +73,10 @@ def settings_of(
         if name not in _NAMES and not name.startswith(PROVIDERS) and not name.endswith(_STORE_TYPES):
             raise InvalidConfig(f"The console has no setting {name!r}{did_you_mean(name, _NAMES)}")
     values = read(KEYS, given)
-    for name in (CONNECT_URL, REGISTRY_URL, "public.url"):
-        if not values.get(name, "http://").startswith(("http://", "https://")):
+    instances = [url.rstrip("/") for url in values.get("streams.urls", ())]
+    urls = [(name, values[name]) for name in (CONNECT_URL, REGISTRY_URL, "public.url") if name in values]
+    for name, url in (*urls, *(("streams.urls", url) for url in instances)):
+        if not url.startswith(("http://", "https://")):
             raise InvalidConfig(f"{name} must begin with http:// or https://")
     port = security.PortSecurity(given)
     login = _login(given, values, has_passwords, cluster) if has_passwords or _below(given, "oidc.") else None
@@ -91,11 +94,14 @@ def settings_of(
         for name in (CONNECT_URL, REGISTRY_URL)
         if name in values and (own := _below(given, name.removesuffix("url"))).keys() - {"url"}
     }
+    # Any member of a group can name an address, so only the operator's list receives credentials.
+    logins |= dict.fromkeys(instances, credentials.Credentials(_below(given, "streams.")))
     options = Options(
         read_only=read_only,
         connect=values.get(CONNECT_URL),
         registry=values.get(REGISTRY_URL),
         allowed_hosts=(*port.allowed_hosts, urlsplit(public_url).hostname or ""),
+        streams={urlsplit(url).netloc: url for url in instances},
         services=Services(logins),
     )
     return Settings(options=options, port=port, login=login)
@@ -119,7 +125,8 @@ def _login(
             "Set OTTLA_CLIENT_CONFIG to a file with security.protocol=SASL_SSL and the cluster's trust store."
         )
     shared = cast("SecuritySettings", {name: value for name, value in cluster.items() if not name.startswith("sasl_")})
-    Admin("localhost:9092", **{**shared, "sasl_mechanism": "OAUTHBEARER", "sasl_token": ""})  # checks the TLS files
+    unused: SecuritySettings = {**shared, "sasl_mechanism": "OAUTHBEARER", "sasl_token": ""}
+    Admin("localhost:9092", **unused)  # reports unusable TLS files now, and not at the first login
     # PLAIN sends the password itself, so without TLS it must be the operator's choice.
     has_plain = protocol == "SASL_SSL" or cluster.get("sasl_mechanism") == "PLAIN"
     mechanisms = ("SCRAM-SHA-512", "SCRAM-SHA-256", *["PLAIN"] * has_plain) if has_passwords else ()

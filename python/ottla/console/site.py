@@ -62,6 +62,8 @@ class Options:
     connect: str | None = None
     registry: str | None = None
     allowed_hosts: Sequence[str] = ()
+    streams: Mapping[str, str] = field(default_factory=dict)
+    """The URLs of Streams instances that have HTTPS or a login, by their `application.server`."""
     services: Services = field(default_factory=Services)
 
 

@@ -18,6 +18,7 @@ from urllib.parse import parse_qsl
 
 import httpx
 import pytest
+import trio
 from joserfc import jwt
 from joserfc.jwk import ECKey, KeySet
 
@@ -30,6 +31,7 @@ from ottla.client._environment import security_settings
 from ottla.client.sync import Admin, Producer
 from ottla.console.oidc import Provider
 from ottla.console.pages import cluster, connectors, groups, messages, schemas, security, streams, topics
+from ottla.console.settings import settings_of
 from ottla.errors import KafkaError
 from ottla.testing.broker import BrokerProcess
 from tests.kit.console import serving
@@ -234,6 +236,15 @@ def test_connect_and_the_registry_are_no_way_around_acls(site: Site) -> None:
         assert "PUT /connectors/one/pause" in Services.requests
         assert re.findall('href="/schemas/([^"]+)', send(ann, "/schemas").text) == ["open-value"]
         assert len(re.findall('href="/schemas/([^"]+)', send(ops, "/schemas").text)) == 3
+
+
+def test_only_listed_streams_instances_get_the_consoles_login(site: Site) -> None:
+    address = site.services.removeprefix("http://")
+    for listed, status in ((site.services, 200), ("http://app.test:7070", 401)):
+        given = {"streams.urls": listed, "streams.basic.auth.user.info": "console:secret"}
+        options = settings_of(given, address="127.0.0.1", read_only=False, has_passwords=False, cluster={}).options
+        assert (address in options.streams) == (status == 200)
+        assert trio.run(options.services.request, site.services, "GET", "/status", None).status_code == status
 
 
 def test_a_new_password_replaces_all_old_ones_and_a_deletion_is_exact(site: Site) -> None:

@@ -55,7 +55,7 @@ async def application(site: Site, request: Request) -> Response:
 
     async def query(address: str) -> None:
         with anyio.move_on_after(STATUS_TIMEOUT_S), suppress(PageError, LookupError, TypeError, ValueError):
-            status = await site.rest(f"http://{address}", "/status")
+            status = await site.rest(site.options.streams.get(address, f"http://{address}"), "/status")
             if status["application_id"] == name:
                 found.on_status(address, status)
                 unresponsive.discard(address)
