@@ -10,6 +10,7 @@ import re
 import signal
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import httpx
@@ -18,14 +19,21 @@ from playwright.sync_api import Locator, Page, expect
 
 from bench.servers import ApacheKafka, free_port
 from examples.word_count import topology
+from ottla._auth.authority import Authority
+from ottla._auth.tls import client_context
+from ottla._config.properties import format_properties, parse_properties
+from ottla.broker.security.secured import secure_nodes
 from ottla.client import NewTopic, OffsetAndMetadata, TopicPartition
+from ottla.client._environment import security_settings
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.streams import Streams
 from ottla.testing.broker import BrokerProcess
+from ottla.testing.cluster import LocalCluster
 from tests.compat.batteries import TOOLS
 from tests.kit.browser import chromium
-from tests.kit.connect_worker import TEXT, distributed
+from tests.kit.connect_worker import TEXT, distributed, lines_of
 from tests.kit.console import SCRIPT, SETTINGS, fill, hang_transaction, serving
+from tests.kit.operating import PATIENT, may_be_repeated
 from tests.kit.waiting import wait_until
 
 PATIENCE_MS = 90_000
@@ -38,7 +46,9 @@ def page() -> Iterator[Page]:
     problems: list[str] = []
     expect.set_options(timeout=PATIENCE_MS)
     with chromium() as browser:
-        page = browser.new_page(viewport={"width": 400, "height": 800}, reduced_motion="reduce")
+        page = browser.new_page(
+            viewport={"width": 400, "height": 800}, reduced_motion="reduce", ignore_https_errors=True
+        )
         page.set_default_timeout(PATIENCE_MS)
         page.on("pageerror", lambda error: problems.append(str(error)))
         page.on("console", lambda said: problems.append(said.text) if "Content Security" in said.text else None)
@@ -266,3 +276,110 @@ def check_streams(page: Page, url: str, servers: str, directory: Path) -> None:
             shows(page, r"1_0 (Restoring|Running) \d+ of \d+", within="#tasks")
         finally:
             seen.set()
+
+
+@pytest.fixture
+def secured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[str, str]]:
+    """A cluster, a worker, a registry and the console, with TLS and logins. Yields the URL and admin's password."""
+    cluster = LocalCluster(tmp_path / "cluster", brokers=2, settings=PATIENT)
+    nodes = secure_nodes(tmp_path / "cluster", {node_id: node.settings for node_id, node in cluster.nodes.items()})
+    for node_id, settings in nodes.items():
+        cluster.nodes[node_id].settings = settings
+    authority, servers = Authority(tmp_path / "cluster" / "security"), cluster.bootstrap_servers
+    key_store = str(authority.issue("web.pem", "server", "web", hosts=["127.0.0.1"], days=1).path)
+    kafka = parse_properties((authority.directory / "client.properties").read_text())
+    (users := tmp_path / "users").write_text("console=secret\n")
+    port = {"listeners.https.ssl.keystore.location": key_store, "ottla.password.file": str(users)}
+    login = {"basic.auth.user.info": "console:secret", "ssl.truststore.location": str(authority.ca_path)}
+
+    def below(prefix: str, settings: dict[str, str]) -> dict[str, str]:
+        return {prefix + name: value for name, value in settings.items()}
+
+    def file_of(name: str, settings: dict[str, str]) -> str:
+        (tmp_path / name).write_text(format_properties(settings))
+        return str(tmp_path / name)
+
+    with cluster, ExitStack() as stack:
+        with Admin(servers, **security_settings(kafka)) as admin, may_be_repeated():
+            admin.topics.create([NewTopic(name=n, partitions=1, replication_factor=2) for n in ("lines", "payroll")])
+        monkeypatch.setenv("OTTLA_CLIENT_CONFIG", file_of("no-login", {n: kafka[n] for n in kafka if "sasl" not in n}))
+        config = file_of("registry", port | below("kafkastore.", kafka))
+        registry = stack.enter_context(serving("registry", "-b", servers, "--config", config))
+        for subject in ("lines-value", "payroll-value"):
+            address, schema = f"{registry}/subjects/{subject}/versions", {"schema": '"string"'}
+            with httpx.Client(verify=client_context(authority.ca_path), timeout=90) as client:
+                assert client.post(address, json=schema).status_code == 401
+                client.post(address, json=schema, auth=("console", "secret")).raise_for_status()
+        settings = port | kafka | below("consumer.", kafka) | {"listeners": "https://127.0.0.1:0"}
+        settings |= {"ottla.allowed.paths": str(tmp_path / "files")}
+        (tmp_path / "files").mkdir()
+        worker = stack.enter_context(distributed(servers, tmp_path / "worker", **settings))
+        settings = below("connect.", login | {"url": worker.rest.address})
+        settings |= below("schema.registry.", login | {"url": registry}) | {"ssl.keystore.location": key_store}
+        url = stack.enter_context(
+            serving("console", "-b", servers, "--login", "--config", file_of("console", settings))
+        )
+        yield url, str(security_settings(kafka)["sasl_password"])
+
+
+def log_in(page: Page, user: str, password: str) -> None:
+    """Log in. Like a person, try again if a busy host lets the login time out."""
+    shows(page, "Log in to Ottla")
+    field(page, "user").fill(user)
+    field(page, "password").fill(password)
+
+    def attempt() -> bool:
+        with page.expect_response(lambda response: response.request.method == "POST") as outcome:
+            press(page, "Log in")
+        return outcome.value.ok
+
+    wait_until(attempt, timeout_s=120, pause_s=1)
+    expect(page.locator("#user")).to_have_text(user)
+
+
+def submit(page: Page, opener: str, button: str, values: dict[str, str], *, then: str) -> None:
+    press(page, opener)
+    for name, value in values.items():
+        page.locator(f'dialog[open] [name="{name}"]').fill(value)
+    shows(page)
+    press(page, button, then=then)
+
+
+def test_a_secured_platform_shows_each_user_what_the_acls_allow(
+    page: Page, secured: tuple[str, str], tmp_path: Path
+) -> None:
+    (url, password), file = secured, tmp_path / "files" / "archive.txt"
+    assert url.startswith("https://")
+    page.goto(f"{url}/security")
+    log_in(page, "admin", password)
+    assert page.evaluate("document.cookie") == ""
+    submit(page, "Set a password", "Save the password", {"user": "ann", "password": "tweety"}, then="ann logs in by")
+    expect(field(page, "password")).to_have_value("")
+    for topic in ("lines", "payroll"):
+        submit(page, "New ACL", "Add", {"user": "ann", "name": topic}, then=f"User:ann READ on TOPIC {topic}")
+    submit(page, "Set a quota", "Save the quota", {"user": "*", "limit": "5000000"}, then="is now 5000000")
+    shows(page, "User:ann Allow read topic lines", "ann SCRAM-SHA-512", r"\(default\) producer_byte_rate 5,000,000")
+    press(page, "Remove producer_byte_rate", then="Removed producer_byte_rate")
+    press(page, "Remove the ACL that allows User:ann READ on TOPIC payroll", then="Removed the ACL")
+    expect(page.locator("#acls")).not_to_contain_text("payroll")
+    shows(page, "No quotas are listed")
+
+    visit(page, f"{url}/schemas", "lines-value.*payroll-value")
+    visit(page, f"{url}/plugins/FileStreamSink", "Essentials")
+    field(page, "name").fill("archive")
+    field(page, "_more").fill(f"topics=lines\nfile={file}")
+    press(page, "Create", then="Created archive")
+    visit(page, f"{url}/topics/lines/messages", "lines")
+    submit(page, "Produce", "Send", {"value": "to be"}, then="at offset 0")
+    wait_until(lambda: lines_of(file)[:1] == ["to be"])
+
+    press(page, "Log out")
+    log_in(page, "ann", "tweety")
+    for path in ("topics", "schemas"):
+        visit(page, f"{url}/{path}", "lines")
+        expect(page.locator("main")).not_to_contain_text("payroll")
+    visit(page, f"{url}/connectors", "Viewing connectors needs DescribeConfigs on the cluster")
+    visit(page, f"{url}/topics/lines/messages", "to be")
+    submit(page, "Produce", "Send", {"value": "or not"}, then="uthoriz")
+    page.context.clear_cookies()
+    shows(page, "Log in to Ottla")
