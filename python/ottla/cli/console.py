@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import os
 from pathlib import Path
 from typing import Annotated
 
@@ -11,6 +10,7 @@ import typer
 
 from ottla._common.extras import needs_extra
 from ottla._http.listener import listen
+from ottla.cli.http_options import read_settings
 from ottla.cli.options import BOOTSTRAP_DEFAULT, Bootstrap
 
 app = typer.Typer(add_completion=False)
@@ -59,13 +59,10 @@ def console(
     gc.enable()
     import trio
 
-    from ottla._config.properties import decode_properties, parse_properties
-    from ottla._config.providers import fill_in
     from ottla.client._environment import default_security_settings
 
-    cluster = default_security_settings()
+    given, cluster = read_settings(config), default_security_settings()
     try:
-        given = fill_in(parse_properties(decode_properties(config.read_bytes())), os.environ) if config else {}
         hosts = ",".join(filter(None, (given.get("ottla.allowed.hosts"), host, *(allow_host or ()))))
         chosen = {CONNECT_URL: connect, REGISTRY_URL: registry, "ottla.insecure": "true" if insecure else None}
         settings = settings_of(
