@@ -281,7 +281,8 @@ def check_streams(page: Page, url: str, servers: str, directory: Path) -> None:
 @pytest.fixture
 def secured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[str, str]]:
     """A cluster, a worker, a registry and the console, with TLS and logins. Yields the URL and admin's password."""
-    cluster = LocalCluster(tmp_path / "cluster", brokers=2, settings=PATIENT)
+    offsets = {"offsets.topic.replication.factor": "2", "offsets.topic.num.partitions": "1"}
+    cluster = LocalCluster(tmp_path / "cluster", brokers=2, settings=PATIENT | offsets)
     nodes = secure_nodes(tmp_path / "cluster", {node_id: node.settings for node_id, node in cluster.nodes.items()})
     for node_id, settings in nodes.items():
         cluster.nodes[node_id].settings = settings
@@ -380,6 +381,6 @@ def test_a_secured_platform_shows_each_user_what_the_acls_allow(
         expect(page.locator("main")).not_to_contain_text("payroll")
     visit(page, f"{url}/connectors", "Viewing connectors needs DescribeConfigs on the cluster")
     visit(page, f"{url}/topics/lines/messages", "to be")
-    submit(page, "Produce", "Send", {"value": "or not"}, then="uthoriz")
+    submit(page, "Produce", "Send", {"value": "or not"}, then="Producing needs Write on the topic lines")
     page.context.clear_cookies()
     shows(page, "Log in to Ottla")

@@ -29,7 +29,7 @@ from ottla.console.filters import BadInput
 from ottla.console.services import Services
 from ottla.console.snapshot import ClusterSnapshot
 from ottla.console.watch import Watcher, now_ms
-from ottla.errors import ErrorCode, KafkaError
+from ottla.errors import AuthorizationError, ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from jinja2.bccache import Bucket
@@ -252,7 +252,7 @@ class Site:
 
 
 def _status_of(error: KafkaError) -> int:
-    if error.code.name.endswith("AUTHORIZATION_FAILED"):
+    if isinstance(error, AuthorizationError):
         return 403
     return 404 if error.code in _MISSING else 503 if error.retriable else 400
 

@@ -22,6 +22,7 @@ from ottla.console.pages.topics import topic_named
 from ottla.console.site import CLIENT_ID, Handler, PageError, Site, integer, is_poll, name_of, pairs
 from ottla.console.snapshot import TopicState
 from ottla.console.watch import now_ms
+from ottla.errors import AuthorizationError
 
 SHOWN: Final = 50
 DOWNLOADED: Final = 10_000
@@ -170,7 +171,10 @@ async def _send(site: Site, request: Request, value: bytes | None, **fields: Any
 
     security: SecuritySettings = {} if site.user is None else site.user.security
     async with site.request_slot(), Producer(site.snapshot.servers, client_id=CLIENT_ID, **security) as producer:
-        written = await producer.send_and_wait(name_of(request), value, **fields)
+        try:
+            written = await producer.send_and_wait(name_of(request), value, **fields)
+        except AuthorizationError as error:
+            raise PageError(403, f"Producing needs Write on the topic {name_of(request)} ({error}).") from error
     return site.done(request, f"Written to {written.topic}-{written.partition} at offset {written.offset}.")
 
 

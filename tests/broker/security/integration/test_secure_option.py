@@ -72,6 +72,7 @@ def served_certificate(address: str, ca: Path) -> object:
         return encrypted.getpeercert(binary_form=True)
 
 
+@pytest.mark.slow
 def test_a_secure_cluster_works_before_and_after_a_renewal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     data, output = tmp_path / "cluster", tmp_path / "output"
     ca, client_file = data / "security" / "ca.pem", data / "security" / "client.properties"
