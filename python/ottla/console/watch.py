@@ -193,7 +193,7 @@ class Watcher:
         self._explained_ms = stuck
         snapshot.transactions = {p: known for p, known in snapshot.transactions.items() if p in stuck}
         for partition in sorted(stuck, key=stuck.__getitem__)[: None if self._is_thorough else TRANSACTIONS_PER_ROUND]:
-            stuck[partition] = now_ms()
+            stuck[partition] = time.monotonic_ns() // 1_000_000
             if (found := await self._open_transaction(partition, before[partition], ends[partition])) is not None:
                 snapshot.transactions[partition] = found
 
@@ -233,7 +233,7 @@ class Watcher:
         requested_ms = self._requested_ms = {name: self._requested_ms.get(name, 0) for name in snapshot.groups}
         deadline_s, failure = anyio.current_time() + GROUPS_FOR_S, None
         for name in sorted(requested_ms, key=requested_ms.__getitem__):
-            requested_ms[name] = now_ms()
+            requested_ms[name] = time.monotonic_ns() // 1_000_000
             try:
                 await self.poll_group(name, timestamps_max=TIMESTAMPS_PER_GROUP)
             except KafkaError as error:

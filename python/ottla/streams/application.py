@@ -93,6 +93,7 @@ class Streams:
         self._notifying = threading.Lock()
         self._paused = threading.Event()
         self._threads: list[StreamThread] = []
+        self._closing: list[StreamThread] = []
         self._environment: Environment | None = None
         self._global: GlobalThread | None = None
         self._close_server: Callable[[], None] = lambda: None
@@ -209,13 +210,15 @@ class Streams:
 
         Returns:
             Whether all stream threads ended in time. When called from a stream thread, such as in a listener, it
-            returns `False` at once and the shutdown continues in the background.
+            returns `False` at once. After `False`, the shutdown continues in the background. If processed records
+            could not be committed, the final state is "ERROR", and `error` has the reason.
         """
         with self._changing():
             if self._state == "CREATED":
                 self._set_state("NOT_RUNNING")
             if self._state in ("REBALANCING", "RUNNING"):
                 self._set_state("PENDING_SHUTDOWN")
+                self._closing = [thread for thread in self._threads if not thread.is_stopping]
         for thread in self._threads:
             thread.stop()
         if any(thread.is_current for thread in self._threads):  # a thread cannot join itself
@@ -230,8 +233,13 @@ class Streams:
         with self._changing():
             if ended and self._environment is not None:
                 self._environment.close()
-            if self._state == "PENDING_SHUTDOWN":
-                self._set_state("NOT_RUNNING")
+            if self._state == "PENDING_SHUTDOWN" and not ended:
+                threading.Thread(target=self.close, daemon=True).start()
+            elif self._state == "PENDING_SHUTDOWN":
+                for thread in self._closing:
+                    if self.error is None and thread.commit_error is not None:
+                        self.error = StreamsError(f"{thread.name} could not commit at shutdown: {thread.commit_error}")
+                self._set_state("NOT_RUNNING" if self.error is None else "ERROR")
             elif self._state == "PENDING_ERROR":
                 self._set_state("ERROR")
         return ended
@@ -242,7 +250,8 @@ class Streams:
         Signals are handled only if this is called in the main thread. Errors at startup are as for `start`.
 
         Raises:
-            StreamsError: An error stopped the instance. `__cause__` is that error.
+            StreamsError: An error stopped the instance, and `__cause__` is that error. Also if the shutdown did not
+                commit, or did not complete within 60 seconds.
         """
         stopped = threading.Event()
 
@@ -310,6 +319,14 @@ class Streams:
                 f"the application failed: {self.error}", node=getattr(self.error, "node", None)
             ) from self.error
 
+    def _raise_unless_clean(self, ended: bool) -> None:
+        self._raise_error()
+        if not ended:
+            raise StreamsError(
+                f"the application did not stop within {CLOSE_TIMEOUT_S:g} s, because a function or a broker is not "
+                "responding. Records after the last commit will be processed again."
+            )
+
     def __enter__(self) -> Self:
         self.start()
         return self
@@ -317,9 +334,9 @@ class Streams:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.close()
+        ended = self.close()
         if kind is None:
-            self._raise_error()
+            self._raise_unless_clean(ended)
 
     async def __aenter__(self) -> Self:
         await anyio.to_thread.run_sync(self.start)
@@ -329,9 +346,9 @@ class Streams:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         with anyio.CancelScope(shield=True):
-            await anyio.to_thread.run_sync(self.close)
+            ended = await anyio.to_thread.run_sync(self.close)
         if kind is None:
-            self._raise_error()
+            self._raise_unless_clean(ended)
 
     # ---- while it runs ----
 

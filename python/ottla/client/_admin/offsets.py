@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -203,6 +204,7 @@ class OffsetsClient:
         generation_id: int = -1,
         member_id: str = "",
         group_instance_id: str | None = None,
+        topic_ids: Mapping[str, uuid.UUID] | None = None,
     ) -> None:
         """Commit offsets in a single attempt (OffsetCommit).
 
@@ -212,6 +214,8 @@ class OffsetsClient:
             generation_id: The member's generation or epoch.
             member_id: The committing member. Without one, the group must be empty.
             group_instance_id: The id of a static member (KIP-345).
+            topic_ids: The id of each topic. A broker that supports OffsetCommit 10 then rejects the offsets of a
+                deleted or recreated topic with `UNKNOWN_TOPIC_ID`.
 
         Raises:
             KafkaError: `errors` has the error of each rejected partition.
@@ -226,18 +230,21 @@ class OffsetsClient:
                     committed_metadata=offset.metadata,
                 )
             )
+        ids = topic_ids or {}
         request = OffsetCommitRequest(
             group_id=group_id,
             generation_id_or_member_epoch=generation_id,
             member_id=member_id,
             group_instance_id=group_instance_id,
-            topics=tuple(OffsetCommitRequestTopic(name=t, partitions=tuple(ps)) for t, ps in by_topic.items()),
+            topics=tuple(OffsetCommitRequestTopic(name=t, topic_id=ids.get(t), partitions=tuple(ps)) for t, ps in by_topic.items()),
         )
         node_id = await self._network.coordinator(group_id)
+        version_max = OFFSET_COMMIT_VERSION_MAX + (bool(ids) and by_topic.keys() <= ids.keys())
         response: OffsetCommitResponse = await self._network.send(
-            node_id, ApiKey.OFFSET_COMMIT, request, version_max=OFFSET_COMMIT_VERSION_MAX
+            node_id, ApiKey.OFFSET_COMMIT, request, version_max=version_max
         )
-        rows = {TopicPartition(t.name, p.partition_index): p for t in response.topics for p in t.partitions}
+        names: dict[uuid.UUID | None, str] = {topic_id: name for name, topic_id in ids.items()}
+        rows = {TopicPartition(t.name or names.get(t.topic_id, ""), p.partition_index): p for t in response.topics for p in t.partitions}
         if any(row.error_code.retriable for row in rows.values()):
             self._network.invalidate_coordinator(group_id)
         check_each(rows, f"OffsetCommit of group {group_id!r} for")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping
 from contextlib import AbstractContextManager
 
@@ -64,19 +65,32 @@ class ConsumerBase(Client):
 
     # assignment and positions
 
-    async def subscribe(self, topics: str | Collection[str]) -> None:
+    async def subscribe(
+        self, topics: str | Collection[str] | None = None, *, pattern: str | re.Pattern[str] | None = None
+    ) -> None:
         """Subscribe to topics, whose partitions the group divides among its members.
 
         Replaces the previous subscription, and takes effect in the next `poll`.
 
+        Args:
+            topics: Topic names.
+            pattern: Instead of names, a Python regular expression that must match a topic's whole name. Internal topics
+                never match. New topics are found every `metadata_max_age_ms`, in both group protocols.
+
         Raises:
-            ValueError: The consumer has no `group_id`.
+            ValueError: The consumer has no `group_id`, the pattern is invalid, or both or neither argument is given.
         """
         if self._options.group_id is None:
             raise ValueError("subscribe needs a group_id; use assign to read without a group")
-        reader, names = self._open_reader, sorted(set(topic_names(topics)))
+        if (topics is None) == (pattern is None):
+            raise ValueError("subscribe needs either topics or pattern=")
+        try:
+            compiled = None if pattern is None else re.compile(pattern)
+        except re.error as error:
+            raise ValueError(f"pattern={pattern!r} is not a regular expression: {error}") from error
+        reader, names = self._open_reader, [] if topics is None else sorted(set(topic_names(topics)))
         with self._lock:
-            reader.subscribe(names)
+            reader.subscribe(names, compiled)
 
     async def assign(self, partitions: Collection[TopicPartition]) -> None:
         """Read these partitions without group management. Partitions that stay assigned keep their positions.
@@ -136,6 +150,7 @@ class ConsumerBase(Client):
             ValueError: The offset is negative or exceeds 63 bits.
         """
         self._subscription.seek(partition, checked_offset(offset))
+        self._subscription.state(partition).topic_id = None  # the offset refers to the topic that exists now
 
     async def seek_to_time(self, timestamp_ms: int, partitions: Collection[TopicPartition] | None = None) -> None:
         """Seek to the first record at or after a timestamp, or to the end if all are older (KIP-79).

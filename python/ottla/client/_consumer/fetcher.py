@@ -1,7 +1,7 @@
 """A consumer's fetches: one request per broker at a time, for all partitions whose buffer is empty.
 
 Before reading from a new leader, the position is validated, because an unclean election may have truncated the log
-(KIP-320).
+(KIP-320). Fetches identify topics by id (KIP-516), so that a position is never applied to a recreated topic.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 FETCH_VERSION_MAX = 12
 """The last version that identifies topics by name."""
+FETCH_VERSION_BY_ID = 13
 HELD_WAIT_MS = 20
 """Maximum fetch wait at a broker whose other partitions are held back and may need a fetch at any time."""
 PREFERRED_REPLICA_MS = 300_000
@@ -78,6 +79,7 @@ class Fetcher:
         Such brokers are skipped unless `include_buffered` is set.
         """
         view = self._network.view
+        self._check_topic_ids()
         buffered: set[int | None] = set()
         held: set[int | None] = set()
         for at, state in self._subscription.partitions.items():
@@ -88,7 +90,8 @@ class Fetcher:
         unvalidated: dict[int, list[TopicPartition]] = {}
         for partition in self._subscription.fetchable():
             leader = self._network.view.leader(partition)
-            if leader is None:
+            deleted_id = self._subscription.partitions[partition].deleted_topic_id
+            if leader is None or (deleted_id is not None and deleted_id == view.topic_id(partition.topic)):
                 self._on_stale_metadata()
                 continue
             leader_epoch = self._network.view.leader_epoch(partition)
@@ -107,6 +110,21 @@ class Fetcher:
                 wait_ms = 0 if node_id in buffered else HELD_WAIT_MS if node_id in held else self._options.max_wait_ms
                 self._tasks.start_soon(self._fetch, node_id, partitions, min(wait_ms, self._options.max_wait_ms))
 
+    def _check_topic_ids(self) -> None:
+        """Reset the positions in topics that were recreated."""
+        reset = self._options.reset
+        for at, state in list(self._subscription.partitions.items()):
+            if (topic_id := self._network.view.topic_id(at.topic)) in (None, state.topic_id, state.deleted_topic_id):
+                continue
+            if state.topic_id is not None:
+                text = "%s was deleted and recreated (new topic id %s): resetting offset %s by auto_offset_reset=%s"
+                log.warning(text, at, topic_id, state.position, reset.value)
+                self._preferred.pop(at, None)
+                self._subscription.on_recreated(at, reset)
+                self._on_stale_metadata()
+            elif state.paused and state.position is not None:
+                self._on_stale_metadata()  # no fetch will confirm the id
+
     def _node(self, partition: TopicPartition, leader: int) -> int:
         """Return the node to fetch from."""
         node_id, until_s = self._preferred.get(partition, (leader, 0.0))
@@ -118,11 +136,15 @@ class Fetcher:
     async def _fetch(self, node_id: int, partitions: list[TopicPartition], wait_ms: int) -> None:
         options = self._options
         session = self._sessions.setdefault(node_id, FetchSession())
+        view, states = self._network.view, self._subscription.partitions
+        ids = {at.topic: view.topic_id(at.topic) for at in partitions}
+        ids |= {at.topic: topic_id for at in partitions if at in states and (topic_id := states[at].topic_id)}
         wanted = {
-            at: FetchPosition(self._subscription.partitions[at].fetch_offset, self._network.view.leader_epoch(at))
+            at: FetchPosition(states[at].fetch_offset, view.leader_epoch(at), ids[at.topic])
             for at in partitions
-            if at in self._subscription.partitions
+            if at in states
         }
+        version_max = FETCH_VERSION_MAX if None in ids.values() else FETCH_VERSION_BY_ID
         if any(at in session.known and self._subscription.partitions[at].high_watermark < 0 for at in wanted):
             # A partition was reassigned. Reset the session, because an incremental fetch omits an unchanged high
             # watermark.
@@ -141,7 +163,7 @@ class Fetcher:
         try:
             limit_ms = options.max_wait_ms + self._network.request_timeout_ms
             response = await self._network.send(
-                node_id, ApiKey.FETCH, request, version_max=FETCH_VERSION_MAX, timeout_ms=limit_ms
+                node_id, ApiKey.FETCH, request, version_max=version_max, timeout_ms=limit_ms
             )
             session.on_response(response)
             has_response = True
@@ -170,15 +192,20 @@ class Fetcher:
             self.trouble = KafkaError(response.error_code, f"Fetch: {response.error_code.name}")
             if not self.trouble.retriable:
                 raise self.trouble
+        names = {position.topic_id: at.topic for at, position in wanted.items()}
         for topic in response.responses:
             for data in topic.partitions:
-                partition = TopicPartition(topic.topic, data.partition_index)
+                partition = TopicPartition(topic.topic or names.get(topic.topic_id, ""), data.partition_index)
                 if partition not in wanted or not self._subscription.awaits(partition, wanted[partition].offset):
+                    continue
+                state, topic_id = self._subscription.partitions[partition], wanted[partition].topic_id
+                if topic_id is not None and topic_id == state.deleted_topic_id:
                     continue
                 has_records |= bool(data.records)
                 if data.error_code is not ErrorCode.NONE:
                     self._on_rejected(partition, data.error_code)
                     continue
+                state.topic_id = topic_id
                 if data.preferred_read_replica >= 0:
                     until_s = time.monotonic() + PREFERRED_REPLICA_MS / 1000
                     self._preferred[partition] = data.preferred_read_replica, until_s

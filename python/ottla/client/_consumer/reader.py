@@ -9,6 +9,8 @@ Application threads call the synchronous methods under the client thread's lock.
 from __future__ import annotations
 
 import asyncio
+import re
+import uuid
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -76,6 +78,8 @@ class Reader:
         self.auto_commit: bool = options.enable_auto_commit and options.group_id is not None
         self._topics: list[str] | None = None
         """The subscription, or `None` with manual assignment."""
+        self._pattern: re.Pattern[str] | None = None
+        """If set, `_topics` are the topics that matched it at the last metadata refresh."""
         self._member: Member | None = None
         self._losses = 0
         """The value of `Member.losses` when the current assignment was received."""
@@ -93,8 +97,10 @@ class Reader:
 
     # from the application
 
-    def subscribe(self, topics: list[str]) -> None:
-        self._topics, self._metadata_due_ms = topics, 0
+    def subscribe(self, topics: list[str], pattern: re.Pattern[str] | None = None) -> None:
+        if pattern is not None:
+            topics = [topic for topic in self._topics or () if pattern.fullmatch(topic)]
+        self._topics, self._pattern, self._metadata_due_ms = topics, pattern, 0
         self._is_active, self.wants_poll = False, True
         if self._member is not None:
             self._member.subscribe(topics)
@@ -220,10 +226,23 @@ class Reader:
 
     async def _refresh_metadata(self) -> None:
         view = self._network.view
-        topics = {p.topic for p in self._subscription.partitions} | set(self._topics or ())
+        states, pattern = self._subscription.partitions, self._pattern
+        topics = {p.topic for p in states} | set(self._topics or ())
+        unconfirmed = [(at, s, s.position) for at, s in states.items() if s.topic_id is None and s.position is not None]
         self._metadata_due_ms = now_ms() + max(self._options.metadata_max_age_ms, RETRY_BACKOFF_MS)
-        await self._network.refresh(topics, auto_create=self._options.allow_auto_create_topics)
+        if pattern is None:
+            await self._network.refresh(topics, auto_create=self._options.allow_auto_create_topics)
+        else:
+            await self._network.refresh(None)
+            topics = {t.name for t in view.topics.values() if not t.is_internal and pattern.fullmatch(t.name)}
+            if pattern is self._pattern and sorted(topics) != self._topics:
+                self._topics, self.wants_poll = sorted(topics), True
+                if self._member is not None:
+                    self._member.subscribe(self._topics)
         self._refreshed_ms = now_ms()
+        for at, state, position in unconfirmed:
+            if state.topic_id is None and state.position == position and state.paused:
+                state.topic_id = view.topic_id(at.topic)
         counts = {t: view.partition_count(t) for t in topics}
         if self._member is not None and any(self._counts.get(t, count) != count for t, count in counts.items()):
             self._member.on_partitions_changed()
@@ -306,7 +325,9 @@ class Reader:
         resets = subscription.to_reset()
         for at, reset in resets.items():
             if reset is OffsetReset.NONE:
-                text = f"{at} has no committed offset: seek, or set auto_offset_reset"
+                was_recreated = subscription.partitions[at].deleted_topic_id is not None
+                reason = "was deleted and recreated" if was_recreated else "has no committed offset"
+                text = f"{at} {reason}: seek, or set auto_offset_reset"
                 raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, text)
         timestamps = {p: EARLIEST if r is OffsetReset.EARLIEST else LATEST for p, r in resets.items()}
         listed, failed = await self.offsets.list_offsets_once(timestamps, read_committed=fetch.read_committed)
@@ -319,11 +340,13 @@ class Reader:
     @on_client_thread
     async def commit(self, offsets: Offsets) -> None:
         """Commit offsets, or raise `KafkaError`. Commits reach the coordinator in call order."""
+        states = self._subscription.partitions
+        topic_ids = {at.topic: topic_id for at in offsets if at in states and (topic_id := states[at].topic_id)}
 
         async def once() -> None:
             epoch = self.identity()[0]
             try:
-                await self._commit_once(offsets)
+                await self._commit_once(offsets, topic_ids)
             except KafkaError as error:
                 # The epoch has just advanced: a heartbeat fetches the new one.
                 if error.code is not ErrorCode.STALE_MEMBER_EPOCH or self._member is None:
@@ -331,24 +354,36 @@ class Reader:
                 await self._member.catch_up(epoch)
                 if self.identity()[0] in (0, epoch):
                     raise
-                await self._commit_once(offsets)
+                await self._commit_once(offsets, topic_ids)
 
         async with self._committing:
             if offsets:
                 await self._network.retrying(once)
                 self._subscription.on_committed(offsets)
 
-    async def _commit_once(self, offsets: Offsets) -> None:
+    async def _commit_once(self, offsets: Offsets, topic_ids: Mapping[str, uuid.UUID]) -> None:
         assert self._options.group_id is not None
         self.check_membership()
         generation_id, member_id, instance_id = self.identity()
-        await self.offsets.commit(
-            self._options.group_id,
-            offsets,
-            generation_id=generation_id,
-            member_id=member_id,
-            group_instance_id=instance_id,
-        )
+        try:
+            await self.offsets.commit(
+                self._options.group_id,
+                offsets,
+                generation_id=generation_id,
+                member_id=member_id,
+                group_instance_id=instance_id,
+                topic_ids=topic_ids,
+            )
+        except KafkaError as error:
+            if error.code is not ErrorCode.UNKNOWN_TOPIC_ID:
+                raise
+            # Either the topic is gone, and its offsets mean nothing, or the coordinator does not know it yet.
+            self._on_stale_metadata()
+            await self._network.refresh(topic_ids)
+            deleted = {topic for topic in topic_ids if self._network.view.topic_id(topic) != topic_ids[topic]}
+            if any(not isinstance(at, TopicPartition) or at.topic not in deleted for at in error.errors):
+                raise
+            log.warning("%s did not commit offsets of deleted topics: %s", self._network.client_id, sorted(deleted))
 
     def commit_soon(self, offsets: Offsets) -> None:
         if offsets:

@@ -41,6 +41,8 @@ class TaskContext:
     stream_time: int = NO_TIMESTAMP
     now_ms: int
     """The wall-clock time. The runtime keeps it current."""
+    set_back_ms: int = 0
+    """The total time by which the wall clock has gone back."""
 
     collector: RecordCollector
     background: Background | None
@@ -54,6 +56,20 @@ class TaskContext:
     dropped: Counter[tuple[str, str]] = field(default_factory=Counter)
     """The number of dropped records, by (node, reason)."""
     commit_requested: bool = False
+
+    @property
+    def monotonic_ms(self) -> int:
+        """A clock for deadlines: it follows `now_ms`, but never goes back."""
+        return self.now_ms + self.set_back_ms
+
+    def set_wall_clock(self, now_ms: int) -> None:
+        """Update `now_ms`. If the clock has gone back, wall-clock punctuations keep their remaining delays."""
+        if (back_ms := self.now_ms - now_ms) > 0:
+            self.set_back_ms += back_ms
+            if (schedules := self.schedules.get("wall-clock")) is not None:
+                for schedule in [schedules.pop() for _ in range(len(schedules))]:
+                    schedules.push(schedule._replace(time=schedule.time - back_ms))
+        self.now_ms = now_ms
 
     def store(self, name: str, node: str) -> Any:
         """Raises StreamsError if the store is neither global nor connected to the node."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import Any, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from ottla.streams.config import StreamsConfig
 from ottla.streams.core.heap import Heap
@@ -16,6 +16,16 @@ from ottla.streams.records import NO_TIMESTAMP, InputRecord, Record, SourceRecor
 
 Queued: TypeAlias = tuple[Any, Any, int, SourceRecord]
 """Key, value, timestamp and source of a deserialized record. Timestamp -1 marks a placeholder for skipped records."""
+
+
+class Deadline(NamedTuple):
+    """The end of a time slice. It has passed once `clock()` exceeds `time`."""
+
+    clock: Callable[[], float]
+    time: float
+
+
+NO_DEADLINE: Final = Deadline(float, 0.0)
 
 
 class RecordQueue:
@@ -72,12 +82,13 @@ class RecordQueue:
             self._read_head()
         return head
 
-    def take_run(self, limit: int, before: int) -> Iterator[Queued]:
+    def take_run(self, limit: int, before: int, deadline: Deadline) -> Iterator[Queued]:
         """Take up to `limit` records: the first one, and the next ones while their timestamps are below `before`."""
         raw, read_key, read_value = self._raw, self._key, self._value
+        clock, until = deadline
         if self._extractor is not None:
             yield self.take()
-            while (limit := limit - 1) and self._head is not None and self._head[2] < before:
+            while (limit := limit - 1) and self._head is not None and self._head[2] < before and clock() <= until:
                 yield self.take()
             return
         head, self._head = self._head, None
@@ -87,7 +98,7 @@ class RecordQueue:
         for _ in range(min(limit - 1, len(raw))):
             source = raw.popleft()
             key, value, timestamp = source.key, source.value, source.timestamp
-            if not 0 <= timestamp < before:
+            if not 0 <= timestamp < before or clock() > until:
                 raw.appendleft(source)
                 break
             try:

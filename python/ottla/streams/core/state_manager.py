@@ -14,7 +14,7 @@ from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
 from ottla.streams.node_specs import ProcessorSpec
 from ottla.streams.records import Headers, SourceRecord
 from ottla.streams.stores.builders import StoreSetup
-from ottla.streams.stores.cache import CacheBudget
+from ottla.streams.stores.cache import Cache, CacheBudget
 from ottla.streams.stores.engine import Engines
 from ottla.streams.stores.memory import MemoryEngines
 from ottla.streams.stores.typed import ChangeLog, StateStore
@@ -30,6 +30,7 @@ class StateManager:
         self.stores: dict[str, Any] = {}
         self.changelogs: dict[str, str] = {}
         """Changelog topic -> store."""
+        self.caches: list[Cache] = []
         self.budget = budget or CacheBudget(context.config.cache_max_bytes)
         self._topology, self._context, self._engines = topology, context, engines or MemoryEngines()
 
@@ -50,7 +51,10 @@ class StateManager:
             self.changelogs[topic] = name
         budget = self.budget if builder.caching and config.cache_max_bytes and not is_global else None
         engines = MemoryEngines() if builder.in_memory and not is_global else self._engines
-        return builder.build(StoreSetup(config, self._context, log, budget, engines))
+        store = builder.build(StoreSetup(config, self._context, log, budget, engines))
+        if (cache := getattr(store, "_cache", None)) is not None:
+            self.caches.append(cache)
+        return store
 
     def _changelog(self, topic: str) -> ChangeLog:
         context = self._context

@@ -21,7 +21,7 @@ from ottla.streams.core.error_handling import (
     location,
     should_fail,
 )
-from ottla.streams.core.partition_group import PartitionGroup, Queued, RecordQueue
+from ottla.streams.core.partition_group import NO_DEADLINE, Deadline, PartitionGroup, Queued, RecordQueue
 from ottla.streams.core.processor_topology import build_nodes
 from ottla.streams.core.punctuation import Punctuator, punctuate
 from ottla.streams.core.sink import SinkNode
@@ -122,7 +122,7 @@ class Task:
     # ---- processing ----
 
     def is_processable(self) -> bool:
-        return self.inputs.is_processable(self.context.now_ms)
+        return self.inputs.is_processable(self.context.monotonic_ms)
 
     def process(self) -> None:
         """Process the record with the lowest timestamp. Raises StreamsError, which names the node that failed."""
@@ -133,17 +133,20 @@ class Task:
             ready.push(queue)
         self._forward(queue.node, (record,))
 
-    def process_many(self, limit: int) -> int:
-        """Process up to `limit` records while the task is processable. Returns their number."""
+    def process_many(self, limit: int, deadline: Deadline = NO_DEADLINE) -> int:
+        """Process up to `limit` records while the task is processable, until the deadline. Returns their number."""
         inputs, context, ready, left = self.inputs, self.context, self.inputs.ready, limit
-        while left > 0 and inputs.is_processable(context.now_ms):
+        while left > 0 and inputs.is_processable(context.monotonic_ms):
             queue = ready.pop()
             other, buffered = ready.peek(), len(queue)
             if other is not None or not self._forward_columns(queue, left):
-                self._forward(queue.node, queue.take_run(left, MAX_TIME if other is None else other.head_timestamp()))
+                before = MAX_TIME if other is None else other.head_timestamp()
+                self._forward(queue.node, queue.take_run(left, before, deadline))
             left -= max(1, buffered - len(queue))
             if queue:
                 ready.push(queue)
+            if deadline.clock() > deadline.time:
+                break
         return limit - left
 
     def _forward(self, node: Node, records: Iterable[Queued]) -> None:

@@ -113,7 +113,7 @@ class SessionAggregate(TableNode):
 
     def _emit_closed(self, close_time: int, headers: Headers) -> None:
         clock = self._clock
-        if not clock.is_due(close_time, self.context.now_ms):
+        if not clock.is_due(close_time, self.context.monotonic_ms):
             return
         first, last = max(0, clock.closed_until), close_time - 1
         if last >= 0 and first <= last:

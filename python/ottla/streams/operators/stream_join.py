@@ -127,9 +127,9 @@ class StreamJoin(Node):
         close = clock.earliest + ahead + grace
         if self._exact and close > MAX_TIME:
             close -= _WRAP  # in Kafka the sum overflows, so it scans although the store is empty
-        if close >= clock.stream_time or self.context.now_ms < clock.next_ms:
+        if close >= clock.stream_time or self.context.monotonic_ms < clock.next_ms:
             return
-        clock.next_ms = self.context.now_ms + self._interval_ms
+        clock.next_ms = self.context.monotonic_ms + self._interval_ms
         clock.earliest = MAX_TIME
         left_open = right_open = False
         for timestamp, is_left, key, waiting in unmatched.all(

@@ -145,7 +145,7 @@ class WindowAggregate(_WindowAggregate):
 
     def _emit_closed(self, close_time: int, headers: Headers) -> None:
         clock = self._clock
-        if not clock.is_due(close_time, self.context.now_ms):
+        if not clock.is_due(close_time, self.context.monotonic_ms):
             return
         size = self._windows.size_ms
         last = close_time - size
@@ -284,6 +284,6 @@ class SlidingAggregate(_WindowAggregate):
 
     def _emit_closed(self, close_time: int, headers: Headers) -> None:
         clock = self._clock
-        if clock.is_due(close_time, self.context.now_ms) and (last := close_time - self._difference - 1) >= 0:
+        if clock.is_due(close_time, self.context.monotonic_ms) and (last := close_time - self._difference - 1) >= 0:
             first = 0 if clock.closed_until == NO_TIMESTAMP else max(0, clock.closed_until - self._difference)
             self._emit(first, last, close_time, headers)

@@ -33,6 +33,7 @@ from ottla.client.lowlevel import Tasks, now_ms
 from ottla.errors import ErrorCode, KafkaError
 from ottla.streams.records import SourceRecord
 from ottla.streams.runtime.bridge import Bridge
+from ottla.streams.runtime.offset_metadata import changelog_marker
 from ottla.streams.runtime.settings import RuntimeSettings
 
 R = TypeVar("R")
@@ -74,6 +75,8 @@ class Changelog(NamedTuple):
     end: int
     topic_id: str
     delete_retention_ms: int
+    marker: tuple[str, int] = ("", 0)
+    """The result of `changelog_marker`."""
 
 
 class ThreadClient:
@@ -233,11 +236,12 @@ class ThreadClient:
         Their ends are high watermarks, since committed records may follow an open transaction.
         """
         bounds = await self.bounds(partitions, stable=False)
-        topics: dict[str, tuple[str, int]] = {}
+        topics: dict[str, tuple[str, int, tuple[str, int]]] = {}
         for topic in await self.topics.describe({partition.topic for partition in partitions}) if partitions else ():
             if topic.name not in self._retention_ms:
                 self._retention_ms[topic.name] = await self._delete_retention_ms(topic.name)
-            topics[topic.name] = str(topic.topic_id), self._retention_ms[topic.name]
+            marker = changelog_marker(self.network.view.cluster_id, topic.name, topic.topic_id)
+            topics[topic.name] = str(topic.topic_id), self._retention_ms[topic.name], marker
         return {partition: Changelog(*bounds[partition], *topics[partition.topic]) for partition in partitions}
 
     async def _delete_retention_ms(self, topic: str) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import uuid
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
@@ -88,6 +89,8 @@ class Environment:
         self.assigned: Assigned | None = None
         """The tasks of all members, as of the last rebalance."""
         self.thread_count = settings.threads
+        self.topic_ids: dict[str, uuid.UUID | None] = {}
+        """The ids that the input topics and the internal topics had when this instance first used them."""
         self._prototypes: dict[str, Any] = {}
         self._preparing = threading.Lock()
         self._is_prepared = False
@@ -114,6 +117,8 @@ class Environment:
         counts: dict[str, int] = call(client.partition_counts)
         layout = plan_layout(self.topology, self.config, counts)
         for name, plan in sorted(layout.internal.items()):
+            if name not in counts and name in self.topic_ids:
+                continue  # an empty replacement would hide the loss: `watch_topics` stops the instance
             if name not in counts:
                 configs = {"message.timestamp.type": "CreateTime"} | dict(plan.configs)
                 topic = NewTopic(
@@ -128,6 +133,10 @@ class Environment:
                     f"topic {name} has {counts[name]} partitions, but the application needs {plan.partitions}: "
                     f"`ottla streams reset` deletes it"
                 )
+        matched = {topic for topics in layout.matched.values() for topic in topics}
+        for name in {*layout.topics, *layout.internal, *self.topology.global_topics} - matched:
+            if name in client.network.view.topics:
+                self.topic_ids.setdefault(name, client.network.view.topic_id(name))
         self.layout = layout
 
     def stores(self, task: TaskId) -> list[str]:

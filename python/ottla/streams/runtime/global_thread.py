@@ -106,7 +106,7 @@ class GlobalThread:
     def _read(self, bridge: Bridge, ends: dict[TopicPartition, int]) -> None:
         task = self._task
         for partition, records in self._client.poll(bridge, self._environment.settings.poll_ms, set()).inputs.items():
-            task.context.now_ms = wall_ms()
+            task.context.set_wall_clock(wall_ms())
             task.inputs.add(partition.topic, records)
             while task.inputs.ready:
                 task.process()

@@ -8,6 +8,8 @@ from __future__ import annotations
 import base64
 import binascii
 import struct
+import uuid
+import zlib
 from collections.abc import Mapping
 from typing import Final
 
@@ -19,6 +21,14 @@ _SIZE: Final = struct.Struct(">i")
 _TIME: Final = struct.Struct(">q")
 _TEXT_MAX: Final = 4_000
 """Brokers accept 4096 bytes by default (`offset.metadata.max.bytes`)."""
+
+
+def changelog_marker(cluster_id: str | None, topic: str, topic_id: uuid.UUID | None) -> tuple[str, int]:
+    """A named number that is committed with the clocks. It identifies the changelog that has the committed state.
+
+    The name covers the cluster, because a copy of the topic and the offsets in another cluster has another topic id.
+    """
+    return f"/{zlib.crc32(f'{cluster_id}/{topic}'.encode()):08x}", 0 if topic_id is None else topic_id.int % 2**63
 
 
 def encode_times(topic: str, times: Mapping[str, int]) -> str:

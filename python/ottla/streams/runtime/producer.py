@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, suppress
 from typing import Any
 
 from ottla.client import Deliveries, OffsetAndMetadata, Producer, TopicPartition
-from ottla.client.lowlevel import block
+from ottla.client.lowlevel import block, now_ms
 from ottla.errors import KafkaError
 from ottla.streams.core.collector import OutputRow
 from ottla.streams.runtime.bridge import Bridge
@@ -30,6 +30,12 @@ class StreamsProducer:
         self._producer: Producer[Any, Any] = Producer(config | dict(settings.producer))
         self._settings, self._bridge = settings, bridge
         self._is_initialized = self._in_transaction = False
+        self._began_ms = 0
+
+    @property
+    def transaction_age_ms(self) -> int:
+        """How long the current transaction has been open, or 0 if there is none."""
+        return now_ms() - self._began_ms if self._in_transaction else 0
 
     def open(self) -> AbstractContextManager[object]:
         return self._bridge.enter(self._producer)
@@ -43,7 +49,7 @@ class StreamsProducer:
     def _begin(self) -> None:
         if self._settings.exactly_once and not self._in_transaction:
             self._bridge.call(self._producer.begin_transaction)
-            self._in_transaction = True
+            self._in_transaction, self._began_ms = True, now_ms()
 
     def send(self, rows: list[OutputRow]) -> Deliveries:
         self._begin()

@@ -174,6 +174,7 @@ class RuntimeSettings:
             values.setdefault("commit_interval_ms", 100)
             parts["consumer."]["isolation.level"] = "read_committed"
             timeout_ms = parts["producer."].get("transaction.timeout.ms", values.get("transaction_timeout_ms", 10_000))
+            values["transaction_timeout_ms"] = int(timeout_ms)
             if values["commit_interval_ms"] >= int(timeout_ms):
                 raise ValueError(f"commit.interval.ms must be less than transaction.timeout.ms ({timeout_ms})")
         return cls(

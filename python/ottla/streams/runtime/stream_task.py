@@ -11,6 +11,7 @@ from typing import Final
 
 from ottla._common.topic_partition import TopicPartition
 from ottla.client import Deliveries, OffsetAndMetadata
+from ottla.client.lowlevel import now_ms
 from ottla.streams.core.collector import RECORD_OVERHEAD_BYTES
 from ottla.streams.core.task import Task
 from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
@@ -33,6 +34,7 @@ logger = logging.getLogger("ottla.streams")
 
 
 def wall_ms() -> int:
+    """The time for timestamps and punctuators. It may go back, so deadlines use `now_ms`."""
     return int(time.time() * 1000)
 
 
@@ -56,10 +58,8 @@ class StreamTask:
         self.committed: dict[TopicPartition, int] = {}
         self.sent: list[Deliveries] = []
         """The deliveries of the records that the task has sent since its last checkpoint."""
-        self.slice_records = 1
-        """The number of records to process in one time slice."""
-        self.checkpoint_ms = self._began_ms = wall_ms()
-        self._current_ms = self._began_ms
+        self.checkpoint_ms = self._began_ms = now_ms()
+        self._current_ms = wall_ms()
         """The stores reflect all deletes that were written before this time."""
         self._times: dict[str, int] = {}
         self._restored_records = 0
@@ -99,6 +99,7 @@ class StreamTask:
         """For each changelog, the offset after the last record that the stores reflect."""
         self.ends = {p: self.positions[p] if p in self.inputs else found.end for p, found in changelogs.items()}
         """The offsets to restore to. For an input that is also a changelog, the committed offset once it is known."""
+        self._changelog_ids = {p: found.marker for p, found in changelogs.items() if p not in self.inputs}
 
     def _open_database(self, directory: Path, changelogs: Mapping[TopicPartition, Changelog], node: str | None) -> None:
         """Open the local file if it is usable, or else a snapshot, or else an empty database."""
@@ -156,7 +157,7 @@ class StreamTask:
         """Become the active task, which will start from the committed offsets."""
         self.is_standby = False
         self.ends = {partition: found.end for partition, found in changelogs.items()}
-        self._began_ms, self._restored_records = wall_ms(), 0
+        self._began_ms, self._restored_records = now_ms(), 0
         for partition in self.inputs:
             if (offset := committed.get(partition)) is not None:
                 self.committed[partition] = offset.offset
@@ -194,13 +195,13 @@ class StreamTask:
             task=str(self.task_id),
             restored_records=self._restored_records,
             remaining_records=sum(max(0, self.ends[p] - position) for p, position in self.positions.items()),
-            elapsed_ms=wall_ms() - self._began_ms,
+            elapsed_ms=now_ms() - self._began_ms,
         )
 
     def run(self) -> None:
         """Initialize the processors and start processing. Raises StreamsError."""
         self.checkpoint()
-        self.task.context.now_ms = wall_ms()
+        self.task.context.set_wall_clock(wall_ms())
         self.task.open()
         self.task.restore_times(self._times)
         self.is_running = True
@@ -233,6 +234,7 @@ class StreamTask:
         only a punctuation produced output.
         """
         queues, times = self.task.inputs.queues, self.task.times()
+        times |= dict(self._changelog_ids.values())
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         for partition in self.inputs:
             queue = queues.get(partition.topic)
@@ -250,9 +252,9 @@ class StreamTask:
             self.positions |= {p: offset for p, offset in self.committed.items() if p in self.positions}
             self.ends = dict(self.positions)
             self.sent.clear()
-        self.checkpoint_ms = wall_ms()
+        self.checkpoint_ms = now_ms()
         if not self.restoration().remaining_records:
-            self._current_ms = self.checkpoint_ms
+            self._current_ms = wall_ms()
         if (database := self._database) is not None:
             positions = {p.topic: position for p, position in self.positions.items() if self._is_on_disk(p.topic)}
             database.put_metadata({_CURRENT: self._current_ms})

@@ -5,18 +5,20 @@ Source: Kafka's TaskManager and StoreChangelogReader.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from ottla.client import TopicPartition
+from ottla.client import OffsetAndMetadata, TopicPartition
+from ottla.client.lowlevel import now_ms
 from ottla.errors import KafkaError
 from ottla.streams.errors import StreamsError
 from ottla.streams.runtime.assignment import Share
-from ottla.streams.runtime.client import Polled, ThreadClient
+from ottla.streams.runtime.client import Changelog, Polled, ThreadClient
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.layout import TaskId
-from ottla.streams.runtime.stream_task import StreamTask, wall_ms
+from ottla.streams.runtime.offset_metadata import decode_times
+from ottla.streams.runtime.stream_task import StreamTask
 from ottla.streams.stores.cache import CacheBudget
 
 LIMITS_MS: Final = 2_000
@@ -62,10 +64,12 @@ class TaskManager:
         following = [t for t in (*share.standby, *share.warmup) if t in known and t not in self.tasks]
         self._warming = set(share.warmup) & known.keys()
         committed = self._call(self._client.committed, [p for task_id in starting for p in known[task_id]])
+        committed |= self._call(self._client.committed, [p for task_id in following for p in known[task_id]], False)
         partitions = {task_id: environment.changelogs(task_id) for task_id in [*starting, *following]}
         found = self._call(self._client.changelogs, [p for each in partitions.values() for p in each])
         for task_id, own in partitions.items():
             changelogs = {partition: found[partition] for partition in own}
+            self._check_changelogs(task_id, changelogs, committed)
             if task_id in starting:
                 for partition in changelogs.keys() & known[task_id]:
                     # An input that is also a changelog is restored only up to its committed offset.
@@ -85,6 +89,25 @@ class TaskManager:
             else:
                 environment.on_standby("started", self.tasks[task_id].restoration())
         self._run_restored()
+
+    def _check_changelogs(
+        self,
+        task_id: TaskId,
+        changelogs: Mapping[TopicPartition, Changelog],
+        committed: Mapping[TopicPartition, OffsetAndMetadata],
+    ) -> None:
+        """Raise StreamsError if the committed offsets belong to state that was logged to a deleted changelog."""
+        for source in committed.keys() & self._environment.layout.inputs[task_id]:
+            markers = decode_times(source.topic, committed[source].metadata)
+            for partition, found in changelogs.items():
+                name, number = found.marker
+                if markers.get(name, number) != number:
+                    raise StreamsError(
+                        f"changelog topic {partition.topic} was deleted after task {task_id} committed its offsets, so "
+                        f"its state cannot be restored. The files in {self._environment.state.path} are unchanged. "
+                        f"`ottla streams reset {self._environment.settings.application_id}` rebuilds the state from "
+                        "the input."
+                    )
 
     def _partition_count(self, topic: str) -> int:
         """Return a topic's partition count, even if the topic is newer than the layout or must be auto-created."""
@@ -140,9 +163,9 @@ class TaskManager:
 
     def _raise_limits(self) -> bool:
         """Let standbys read source topics up to the offsets that the active tasks have committed."""
-        if wall_ms() < self._limits_at_ms:
+        if now_ms() < self._limits_at_ms:
             return False
-        self._limits_at_ms = wall_ms() + LIMITS_MS
+        self._limits_at_ms = now_ms() + LIMITS_MS
         readers = {p: task for task in self.tasks.values() if task.is_standby for p in task.inputs if p in task.ends}
         if readers:
             for partition, offset in (

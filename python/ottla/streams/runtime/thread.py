@@ -17,7 +17,10 @@ from functools import partial
 from typing import Final, Literal, TypeAlias
 
 from ottla.client import TopicPartition
+from ottla.client.lowlevel import now_ms
 from ottla.errors import ErrorCode, KafkaError
+from ottla.streams.core.flush_limit import FlushLimit
+from ottla.streams.core.partition_group import Deadline
 from ottla.streams.errors import StreamsError, TaskCorruptedError
 from ottla.streams.queries import Query, Row
 from ottla.streams.runtime.assignment import MemberState, Share
@@ -30,11 +33,12 @@ from ottla.streams.runtime.producer import StreamsProducer
 from ottla.streams.runtime.stream_task import IDLE_CHECKPOINT_MS, StreamTask, wall_ms
 from ottla.streams.runtime.streams_group import StreamsGroup
 from ottla.streams.runtime.task_manager import TaskManager
+from ottla.streams.runtime.topic_watch import watch_topics
 
 State: TypeAlias = Literal["created", "rebalancing", "restoring", "running", "stopped", "failed"]
 
 SLICE_MS: Final = 20
-"""The target length of a task's time slice."""
+"""A task's time slice ends with the first record that completes after this time."""
 SLICE_RECORDS_MAX: Final = 16_384
 WORK_MS: Final = 100
 """The maximum time spent processing between two polls."""
@@ -67,6 +71,10 @@ def _is_corruption(error: BaseException | None) -> bool:
     return error is not None and (isinstance(error, TaskCorruptedError) or _is_corruption(error.__cause__))
 
 
+def _dirty_entries(tasks: list[StreamTask]) -> int:
+    return sum(cache.dirty_entries for task in tasks for cache in task.task.state.caches)
+
+
 class StreamThread:
     def __init__(
         self,
@@ -83,6 +91,8 @@ class StreamThread:
         self.is_stopping = False
         self.stops_application = False
         """Set if an error in this thread is to shut down all instances."""
+        self.commit_error: KafkaError | None = None
+        """Why processed records could not be committed during the shutdown, if that happened."""
         self._environment, self._settings = environment, settings
         self._on_state, self._on_error = on_state, on_error
         self._number = number
@@ -101,8 +111,14 @@ class StreamThread:
         """Whether the open tasks match the assignment."""
         self._is_interruptible = False
         self._is_reported = False
+        timeout_ms = settings.transaction_timeout_ms if settings.exactly_once else settings.max_poll_interval_ms
+        self._flush_limit = FlushLimit(min(timeout_ms, settings.max_poll_interval_ms))
+        self._rotation = 0
+        self._has_uncommitted = False
+        self._holds_output = False
+        """Set after a transaction has timed out. Transactions then open only when the commit's output is complete."""
         self._commit_at_ms = self._purge_at_ms = 0
-        self._refresh_at_ms = wall_ms() + settings.metadata_max_age_ms
+        self._refresh_at_ms = now_ms() + settings.metadata_max_age_ms
         self._purgeable: dict[TopicPartition, int] = {}
         self._thread = threading.Thread(target=self._main, name=self.name, daemon=True)
 
@@ -214,7 +230,7 @@ class StreamThread:
         except KafkaError as error:
             if not error.retriable and error.code not in _RECOVERABLE:
                 raise StreamsError(f"a broker rejected a request of {self.name}: {error}") from error
-            logger.warning("%s restarts from its last commit: %s", self.name, error)
+            logger.warning("%s restarts from its last commit: %s", self.name, self._on_broker_error(error))
             self._recover(error)
         except StreamsError as error:
             if _is_corruption(error):
@@ -226,6 +242,19 @@ class StreamThread:
                 raise
             self._is_reported = False
             self._recover(error)
+
+    def _on_broker_error(self, error: KafkaError) -> str:
+        """Note the effects of an error that discards uncommitted work, and return its explanation."""
+        if self.is_stopping and self._has_uncommitted:
+            self.commit_error = error
+        age_ms, timeout_ms = self._producer.transaction_age_ms, self._settings.transaction_timeout_ms
+        if age_ms < timeout_ms or error.retriable:
+            return str(error)
+        self._holds_output = True
+        return (
+            f"its transaction was open for {age_ms} ms, longer than transaction.timeout.ms ({timeout_ms}). A slow "
+            f"function or a stalled host causes this, so output is now buffered until each commit ({error.code.name})"
+        )
 
     def _recover(self, error: Exception) -> None:
         self._abandon(keep_standbys=isinstance(error, KafkaError))
@@ -243,6 +272,11 @@ class StreamThread:
         else:
             self._group = ClassicGroup(self._environment, self._client, self._number, self._member_state)
         self._client.start(self._group.run)
+        self._client.start(partial(watch_topics, self._environment, self._client, self._on_resized))
+
+    def _on_resized(self) -> None:
+        self._refresh_at_ms = 0
+        self._client.notify(None)
 
     def _leave(self) -> None:
         if self.stops_application:
@@ -278,12 +312,13 @@ class StreamThread:
         finally:
             self._is_interruptible = False
         self._has_tasks = True
-        self._commit_at_ms = wall_ms() + self._settings.commit_interval_ms
+        self._commit_at_ms = now_ms() + self._settings.commit_interval_ms
         self._set_state("restoring" if self._manager.is_restoring else "running")
 
     def _join(self) -> None:
         environment = self._environment
         environment.prepare(self._call, self._client)
+        self._refresh_if_due()
         self._producer.initialize()
         if self._inputs != environment.layout.inputs:
             self._inputs = environment.layout.inputs
@@ -311,7 +346,7 @@ class StreamThread:
     def _abandon(self, *, keep_standbys: bool = False) -> None:
         """Discard uncommitted work, and close the tasks."""
         self._producer.abort()
-        self._has_tasks = False
+        self._has_tasks = self._has_uncommitted = False
         self._manager.abandon(keep_standbys=keep_standbys)
 
     # ---- records ----
@@ -320,7 +355,7 @@ class StreamThread:
         manager, environment = self._manager, self._environment
         timeout_ms = self._settings.poll_ms
         if any(task.task.needs_commit for task in manager.running):
-            timeout_ms = min(timeout_ms, max(0, self._commit_at_ms - wall_ms()))
+            timeout_ms = min(timeout_ms, max(0, self._commit_at_ms - now_ms()))
         if not environment.is_paused() and any(task.task.is_processable() for task in manager.running):
             timeout_ms = 0
         if manager.on_polled(self._client.poll(self.bridge, timeout_ms, manager.full())):
@@ -329,37 +364,45 @@ class StreamThread:
         environment.size_caches(manager.budget)
         if not environment.is_paused():
             self._process(manager.running)
-        now_ms = wall_ms()
-        if now_ms >= self._commit_at_ms or any(task.task.context.commit_requested for task in manager.running):
+        time_ms, running = now_ms(), manager.running
+        if (
+            time_ms >= self._commit_at_ms
+            or any(task.task.context.commit_requested for task in running)
+            or _dirty_entries(running) >= self._flush_limit.entries
+        ):
             self._commit()
-        if now_ms >= self._purge_at_ms:
-            self._purge_at_ms = now_ms + self._settings.purge_interval_ms
+        if time_ms >= self._purge_at_ms:
+            self._purge_at_ms = time_ms + self._settings.purge_interval_ms
             self._purge()
             environment.state.delete_old(self._settings.cleanup_delay_ms)
-        if now_ms >= self._refresh_at_ms:
-            self._refresh_at_ms = now_ms + self._settings.metadata_max_age_ms
-            try:
-                environment.refresh(self._call, self._client)
-            except StreamsError as error:
-                logger.warning("%s keeps its current partitions: %s", self.name, error)
+        self._refresh_if_due()
+
+    def _refresh_if_due(self) -> None:
+        """Discover new partitions and topics. Raises StreamsError for as long as the topics do not fit the topology."""
+        if now_ms() >= self._refresh_at_ms:
+            self._environment.refresh(self._call, self._client)
+            self._refresh_at_ms = now_ms() + self._settings.metadata_max_age_ms
 
     def _process(self, running: list[StreamTask]) -> None:
         """Process buffered records for up to WORK_MS, giving each task a time slice in rotation."""
-        until_ms = min(wall_ms() + WORK_MS, self._commit_at_ms)
+        until_ms, entries_max = min(now_ms() + WORK_MS, self._commit_at_ms), self._flush_limit.entries
+        self._rotation += 1
+        first = self._rotation % max(1, len(running))  # a round may end early, so no task may always come last
         while True:
-            for each in running:
+            for each in (*running[first:], *running[:first]):
                 task = each.task
-                task.context.now_ms = wall_ms()
-                count = task.process_many(each.slice_records)
-                if (took_ms := wall_ms() - task.context.now_ms) > 2 * SLICE_MS:
-                    each.slice_records = max(1, count // 2)
-                elif count >= each.slice_records and took_ms < SLICE_MS:
-                    each.slice_records = min(2 * count, SLICE_RECORDS_MAX)
+                task.context.set_wall_clock(wall_ms())
+                limit = min(SLICE_RECORDS_MAX, entries_max) if task.state.caches else SLICE_RECORDS_MAX
+                count = task.process_many(limit, Deadline(time.monotonic, time.monotonic() + SLICE_MS / 1000))
+                self._has_uncommitted |= count > 0
                 task.advance()
                 task.punctuate_wall_clock()
-                self._send(each)
+                if not self._holds_output:
+                    self._send(each)
                 self.bridge.run_posted()
-            if wall_ms() >= until_ms or not any(each.task.is_processable() for each in running):
+                if self.is_stopping or (count and task.state.caches and _dirty_entries(running) >= entries_max):
+                    return
+            if now_ms() >= until_ms or not any(each.task.is_processable() for each in running):
                 return
 
     def _send(self, task: StreamTask) -> None:
@@ -384,15 +427,18 @@ class StreamThread:
         except KafkaError as error:
             if not error.retriable and error.code not in _RECOVERABLE:
                 raise
-            logger.warning("%s could not commit: %s", self.name, error)
+            logger.warning("%s could not commit: %s", self.name, self._on_broker_error(error))
             self._abandon(keep_standbys=True)
 
     def _commit(self) -> None:
         """Flush the caches, and commit output and offsets. Raises KafkaError, StreamsError."""
-        idle_ms = wall_ms() - IDLE_CHECKPOINT_MS
+        idle_ms = now_ms() - IDLE_CHECKPOINT_MS
         due = [task for task in self._manager.running if task.task.needs_commit or task.checkpoint_ms < idle_ms]
+        entries, began_s = _dirty_entries(due), time.monotonic()
         for task in due:
             task.prepare_commit()
+        self._flush_limit.on_flushed(entries, (time.monotonic() - began_s) * 1000)
+        for task in due:  # only now, because the first send opens the transaction
             self._send(task)
         if due:
             positions = self._call(self._client.positions)
@@ -410,7 +456,8 @@ class StreamThread:
                 task.committed |= {p: offsets[p].offset for p in task.inputs if p in offsets}
                 task.checkpoint()
                 self._purgeable |= task.committed
-        self._commit_at_ms = wall_ms() + self._settings.commit_interval_ms
+        self._has_uncommitted = False
+        self._commit_at_ms = now_ms() + self._settings.commit_interval_ms
 
     def _purge(self) -> None:
         """Delete the committed records of repartition topics, whose retention is unlimited."""

@@ -109,6 +109,11 @@ class Cache:
         if not self._budget.is_frozen:
             self._keep(cache_key, Entry(value, NO_TIMESTAMP, NO_HEADERS, None, _ENTRY_BYTES + key_bytes + len(value)))
 
+    @property
+    def dirty_entries(self) -> int:
+        """The number of entries that the next flush writes."""
+        return len(self._dirty)
+
     def flush(self) -> None:
         if self._dirty:
             self._write_all()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -21,10 +22,11 @@ LOST = frozenset(
 
 
 class FetchPosition(NamedTuple):
-    """The offset to fetch, and the leader epoch that the client knows."""
+    """The offset to fetch, and the leader epoch and topic id that the client knows."""
 
     offset: int
     leader_epoch: int
+    topic_id: uuid.UUID | None = None
 
 
 @dataclass(slots=True)
@@ -48,6 +50,10 @@ class FetchSession:
         read_committed: bool,
         rack: str | None,
     ) -> FetchRequest:
+        old_ids = {at.topic: place.topic_id for at, place in self.known.items()}
+        ids = {at.topic: place.topic_id for at, place in wanted.items()}
+        if any(old_ids.get(topic, topic_id) != topic_id for topic, topic_id in ids.items()):
+            self.on_lost()  # a topic was recreated, and the session still has its old partitions
         is_new = self.epoch == 0
         named = {at: place for at, place in wanted.items() if is_new or self.known.get(at) != place}
         forgotten = [] if is_new else [at for at in self.known if at not in wanted]
@@ -63,6 +69,7 @@ class FetchSession:
             topics=tuple(
                 FetchTopic(
                     topic=topic,
+                    topic_id=ids[topic],
                     partitions=tuple(
                         FetchPartition(
                             partition=at.partition,
@@ -78,7 +85,7 @@ class FetchSession:
                 for topic, places in _by_topic(named).items()
             ),
             forgotten_topics_data=tuple(
-                ForgottenTopic(topic=topic, partitions=tuple(at.partition for at in places))
+                ForgottenTopic(topic=topic, topic_id=old_ids[topic], partitions=tuple(at.partition for at in places))
                 for topic, places in _by_topic(forgotten).items()
             ),
             rack_id=rack or "",

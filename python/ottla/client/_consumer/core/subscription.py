@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -42,6 +43,10 @@ class PartitionState:
     """The position after the last record taken from the buffer, or -1 if none was taken since the last seek."""
     in_doubt: int | None = None
     """The offset of a transaction whose commit may or may not have succeeded."""
+    topic_id: uuid.UUID | None = None
+    """The topic that the position belongs to. `None` until a fetch or fresh metadata has confirmed it."""
+    deleted_topic_id: uuid.UUID | None = None
+    """The id that the topic had before it was recreated. Stale metadata may still report it."""
     paused: bool = False
     is_held: bool = False
     """Whether the last `take` skipped this partition's buffered records because `capacity` allowed none."""
@@ -109,6 +114,13 @@ class Subscription:
         state.leader_epoch, state.taken_offset = leader_epoch, -1
         state.position = state.fetch_offset = state.safe_offset = offset
         state.reset = state.buffered = state.in_doubt = None
+        self._drop_unread({partition})
+        self.is_changed = True
+
+    def on_recreated(self, partition: TopicPartition, reset: OffsetReset) -> None:
+        """Discard the position and the records of a partition whose topic was deleted and created again."""
+        state = self.partitions[partition]
+        self.partitions[partition] = PartitionState(reset=reset, paused=state.paused, deleted_topic_id=state.topic_id)
         self._drop_unread({partition})
         self.is_changed = True
 

@@ -96,6 +96,11 @@ class ClusterView:
         view = topic.partitions.get(partition.partition) if topic else None
         return view.leader_epoch if view else -1
 
+    def topic_id(self, topic: str) -> uuid.UUID | None:
+        """The topic's id, or None if the topic is unknown or the broker is too old to have ids (KIP-516)."""
+        view = self.topics.get(topic)
+        return view.topic_id if view else None
+
     def partition_count(self, topic: str) -> int | None:
         view = self.topics.get(topic)
         return len(view.partitions) if view else None

@@ -1,0 +1,49 @@
+"""Detects topics that were deleted, recreated or expanded under a running instance. Runs on the client thread."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Final
+
+import anyio
+
+from ottla.errors import ErrorCode, KafkaError
+from ottla.streams.errors import StreamsError
+from ottla.streams.runtime.client import ThreadClient
+from ottla.streams.runtime.environment import Environment
+
+INTERVAL_MS: Final = 3_000
+CONFIRM_S: Final = 1.0
+"""A topic must be missing twice, this far apart, because a broker may not know a new topic yet."""
+
+
+async def watch_topics(environment: Environment, client: ThreadClient, on_resized: Callable[[], None]) -> None:
+    """Stop the instance when one of its topics is deleted. Call `on_resized` when a partition count changes."""
+    view, missing = client.network.view, set[str]()
+    while True:
+        await anyio.sleep(CONFIRM_S if missing else min(INTERVAL_MS, environment.settings.metadata_max_age_ms) / 1000)
+        if not (known := dict(environment.topic_ids)):
+            continue
+        try:
+            await client.network.refresh(known)
+        except KafkaError:
+            continue  # the thread's own requests report an outage
+        before, missing = missing, {t for t in known if view.errors.get(t) is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+        recreated = {topic for topic, topic_id in known.items() if view.topic_id(topic) not in (None, topic_id)}
+        if deleted := sorted(recreated | (missing & before)):
+            error = _deleted(environment, deleted[0])
+            # State listeners may block, so they must not run on the client thread.
+            threading.Thread(target=environment.on_remote_shutdown, args=(error,), daemon=True).start()
+            return
+        counts = environment.layout.counts
+        if any(view.partition_count(topic) not in (None, counts[topic]) for topic in known.keys() & counts.keys()):
+            on_resized()
+
+
+def _deleted(environment: Environment, topic: str) -> StreamsError:
+    if topic in environment.layout.internal:
+        advice = f"`ottla streams reset {environment.settings.application_id}` rebuilds its contents from the input"
+    else:
+        advice = "create it if it is missing, and restart the application"
+    return StreamsError(f"topic {topic} was deleted while the application was running: {advice}")
