@@ -109,7 +109,7 @@ def test_instances_serve_queries_for_each_other(lab: Lab, protocol: str) -> None
             assert partition == partition_for(word.encode(), 2)
             assert f"1_{partition}" in [task["id"] for task in owner.status()["tasks"]]
         with urllib.request.urlopen(f"http://127.0.0.1:{ports[0]}/stores/counts/w3") as response:
-            assert json.load(response)[0]["value"][0] == 1
+            assert [(row["key"], row["value"]) for row in json.load(response)["rows"]] == [("w3", 1)]
 
 
 def test_the_status_shows_topology_tasks_and_counts(lab: Lab) -> None:
@@ -393,7 +393,7 @@ def test_http_serves_windows_and_versions(lab: Lab) -> None:
 
     def values(path: str) -> list[Any]:
         with urllib.request.urlopen(f"http://{address}/stores/{path}") as response:
-            return [row["value"][0] for row in json.load(response)]
+            return [row["value"] for row in json.load(response)["rows"]]
 
     with Streams(builder.build(), lab.config(application_server=address)) as streams:
         streams.wait(timeout_s=TIMEOUT_S)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import importlib.util
 import inspect
+import os
 import re
 import shutil
 import sys
@@ -15,7 +16,7 @@ import typer
 
 from ottla._common.topic_partition import TopicPartition
 from ottla.cli.clients import open_admin
-from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
+from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values, with_servers
 from ottla.cli.output import print_done, print_json, run
 from ottla.client import EARLIEST, LATEST, Admin, OffsetAndMetadata
 from ottla.errors import ErrorCode, KafkaError
@@ -23,7 +24,7 @@ from ottla.errors import ErrorCode, KafkaError
 if TYPE_CHECKING:
     from ottla.streams import Topology
 
-app = typer.Typer(add_completion=False, no_args_is_help=True, help="Show, compare and reset Streams applications.")
+app = typer.Typer(add_completion=False, no_args_is_help=True, help="Run, show, compare and reset Streams applications.")
 
 Source = Annotated[str, typer.Argument(help="Where the topology is: file.py:name or package.module:name.")]
 INTERNAL = re.compile(r".+-(changelog|repartition|(?i:subscription-(registration|response))(-\d+)?-topic)")
@@ -62,6 +63,50 @@ def load(source: str) -> Topology:
     if not isinstance(found, Topology):
         raise typer.BadParameter(f"{source} is a {type(found).__name__}, not a topology")
     return found
+
+
+@app.command("run")
+def run_application(
+    source: Source,
+    processes: Annotated[
+        int | None, typer.Option("--processes", min=1, show_default="one per core", help="The number of instances.")
+    ] = None,
+    application_id: Annotated[
+        str | None, typer.Option("--application-id", show_default="the module's name", help="The application.id.")
+    ] = None,
+    config: Annotated[
+        Path | None, typer.Option("--config", exists=True, dir_okay=False, help="A .properties file with settings.")
+    ] = None,
+    overrides: Annotated[list[str] | None, typer.Option("--set", help="A setting as key=value. Repeatable.")] = None,
+    state_dir: Annotated[Path | None, typer.Option("--state-dir", help="The directory for local state.")] = None,
+    bootstrap_server: Annotated[
+        str,
+        typer.Option(
+            "--bootstrap-server", "-b", show_default="bootstrap.servers in the settings", help="host:port of a broker."
+        ),
+    ] = BOOTSTRAP_DEFAULT,
+) -> None:
+    """Run an application in several processes, restart those that fail, and stop them cleanly on Ctrl-C or SIGTERM.
+
+    Example: ottla streams run examples/word_count.py:topology --processes 4 --application-id word-count
+    """
+    from ottla._config.properties import decode_properties, parse_properties
+    from ottla.cli.streams_supervisor import Supervisor
+    from ottla.streams import Streams
+
+    place = source.rpartition(":")[0] or source
+    settings = {"application.id": Path(place).stem if place.endswith(".py") else place}
+    settings |= {} if config is None else parse_properties(decode_properties(config.read_bytes()))
+    settings |= key_values(overrides or [])
+    settings |= {key: str(to) for key, to in (("application.id", application_id), ("state.dir", state_dir)) if to}
+    settings, topology = with_servers(settings, bootstrap_server), load(source)
+    try:
+        Streams(topology, settings)
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from error
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    if not Supervisor(source, settings, processes or cores).run():
+        raise typer.Exit(1)
 
 
 @app.command()

@@ -9,12 +9,12 @@ from typing import Self, cast
 
 from ottla.client._network.forks import raise_forked, watch
 from ottla.client._network.network import ClientStatistics, ClosedClient, Network, parse_servers, read_security
-from ottla.client._network.thread import Tasks, call, locked, log
+from ottla.client._network.thread import Tasks, call, check_not_patched, locked, log
 from ottla.client._security_settings import SecuritySettings
 
 
 class Client:
-    """A client is usable inside one `async with` block. Different tasks may enter and leave it."""
+    """A client is usable inside one `async with` block, or from `start` to `close`, in any tasks."""
 
     def __init__(self, servers: object, client_id: str, request_timeout_ms: int, security: SecuritySettings) -> None:
         self._servers = parse_servers(cast(str, servers))
@@ -32,6 +32,7 @@ class Client:
     async def __aenter__(self) -> Self:
         if self._was_opened:
             raise ClosedClient(f"this {type(self).__name__} was already opened: create a new one")
+        check_not_patched()
         self._was_opened = True
         if self._security is not None and self._security.tokens is not None:
             self._security.tokens.use_current_loop()
@@ -49,6 +50,28 @@ class Client:
     ) -> None:
         if self._must_close:
             await call(partial(self._close, has_failed=kind is not None), shielded=True)
+
+    async def start(self) -> Self:
+        """Open the client without a block, as in a notebook or an application's lifespan. Call `close` afterwards.
+
+        Returns:
+            This client.
+
+        Raises:
+            ClosedClient: The client was already opened.
+        """
+        return await self.__aenter__()
+
+    async def close(self) -> None:
+        """Close the client as the end of its block would: a producer flushes, and a consumer commits and leaves.
+
+        Does nothing if the client is not open.
+
+        Raises:
+            KafkaError: A producer's record was not written.
+        """
+        if self._network is not None:
+            await self.__aexit__(None, None, None)
 
     @property
     def _must_close(self) -> bool:
@@ -91,8 +114,8 @@ class Client:
         if self._is_inherited:
             raise_forked()
         if self._network is None:
-            name = type(self).__name__.lower()
-            raise ClosedClient(f"the {name} is used outside its `async with` block (or `with` block)")
+            text = f"the {type(self).__name__.lower()} is used outside its `async with` block (or `with` block)"
+            raise ClosedClient(f"{text}, or without start()")
         return self._network
 
     @locked

@@ -25,9 +25,17 @@ __all__ = ["Serde", "avro", "json", "msgspec", "pydantic", "string"]
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)  # with slots, `Serde[Order](...)` raises TypeError
 class Serde(Generic[T]):
-    """A serializer and its matching deserializer."""
+    """A serializer and its matching deserializer, for the clients and for Streams. Kafka's `Serde`.
+
+    ```
+    ORDER = Serde[Order](to_bytes, from_bytes)
+    ```
+
+    Neither function is called with `None`. Both may raise any exception for invalid input. In Streams, a `TypeError`
+    from `serialize` means that the topology has the wrong serde, so it bypasses `production.exception.handler`.
+    """
 
     serialize: Callable[[T], bytes]
     deserialize: Callable[[bytes], T]

@@ -15,7 +15,7 @@ import functools
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
@@ -39,6 +39,7 @@ from ottla.client._base import Client
 from ottla.client._consumer import consumer as _consumer
 from ottla.client._consumer import share_consumer as _share_consumer
 from ottla.client._consumer.running import Order, Retry
+from ottla.client._consumer.sigterm import stop_on_sigterm
 from ottla.client._network.network import ClientStatistics
 from ottla.client._network.signal import block
 from ottla.client._network.thread import call, client_thread
@@ -81,6 +82,14 @@ class _Client(_Blocking[Opened]):
     ) -> None:
         # If the `with` block is inside a generator, this may run as late as interpreter shutdown.
         (block if sys.is_finalizing() else _block)(self._core.__aexit__(kind, error, trace))
+
+    def start(self) -> Self:
+        """Open the client without a `with` block, and return it. Call `close` afterwards."""
+        return self.__enter__()
+
+    def close(self) -> None:
+        """Close the client as the end of its `with` block would. Does nothing if it is not open."""
+        (block if sys.is_finalizing() else _block)(self._core.close())
 
     def statistics(self) -> ClientStatistics:
         """Return the client's open connections and request counts."""
@@ -251,6 +260,7 @@ class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
     resume = _plain(_consumer.Consumer.resume)
     rewind = _plain(_consumer.Consumer.rewind)
     commit_nowait = _plain(_consumer.Consumer.commit_nowait)
+    request_stop = _plain(_consumer.Consumer.request_stop)
 
     @property
     def group_id(self) -> str:
@@ -278,6 +288,7 @@ class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
         order: Order = "partition",
         retry: Retry | int = 0,
         dead_letter_topic: str | None = None,
+        handle_sigterm: bool = True,
     ) -> None:
         """Call `handler(record)` for each record, in up to `concurrency` threads. See `ottla.client.Consumer.run`."""
         if inspect.iscoroutinefunction(handler):
@@ -293,7 +304,8 @@ class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
                 handle, concurrency=concurrency, order=order, retry=retry, dead_letter_topic=dead_letter_topic
             )
 
-        with start_blocking_portal() as portal:  # a separate loop keeps deserializers off the client thread
+        stopping = stop_on_sigterm(self._core.request_stop) if handle_sigterm else nullcontext()
+        with stopping, start_blocking_portal() as portal:  # a separate loop keeps deserializers off the client thread
             portal.call(run)
 
     def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import struct
+from datetime import UTC, datetime
 from typing import Final
 
 from markupsafe import Markup, escape
@@ -11,6 +13,10 @@ from markupsafe import Markup, escape
 LINE_BYTES: Final = 240
 SHOWN_BYTES: Final = 64 << 10
 _INDENT_MAX: Final = 20
+_WINDOW_TIMES: Final = range(946_684_800_000, 4_102_444_800_000)
+"""The years 2000 to 2099, in Unix milliseconds."""
+_WINDOW_FORMATS: Final = (struct.Struct(">qq"), struct.Struct(">q"), struct.Struct(">q4x"))
+"""What Streams appends to a key: a session's end and start, a window's start, or that and a changelog's sequence."""
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 _TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"?(?:\s*:)?|\{\}|\[\]|[{}\[\],]|[^\s"{}\[\],]+')
 
@@ -33,6 +39,31 @@ def line(data: bytes | None) -> Markup:
         return Markup('<span class="badge">hex</span> {}').format(data[:64].hex(" ") + "…" * (len(data) > 64))
     shown = _coloured(text[:LINE_BYTES], indent=False) if _is_json(text) else escape(text[:LINE_BYTES])
     return shown + "…" * (len(text) > LINE_BYTES)
+
+
+def _windowed(data: bytes | None) -> Markup | None:
+    """Render a windowed key of Streams as its key and its window, or return None if the data is not one."""
+    if not data or text_of(data) is not None:
+        return None
+    for suffix in _WINDOW_FORMATS:
+        if len(data) > suffix.size and all(at in _WINDOW_TIMES for at in suffix.unpack(data[-suffix.size :])):
+            start, *end = (datetime.fromtimestamp(at // 1000, UTC) for at in suffix.unpack(data[-suffix.size :])[::-1])
+            title = f"{'session' if end else 'window'} from {start:%Y-%m-%d %H:%M:%S}"
+            title += "".join(f" to {at:%Y-%m-%d %H:%M:%S}" for at in end)
+            shown = "\N{EN DASH}".join(f"{at:%H:%M:%S}" for at in (start, *end))
+            key = line(data[: -suffix.size])
+            return Markup('{} <span class="dim" title="{} UTC">@ {}Z</span>').format(key, title, shown)
+    return None
+
+
+def key_line(data: bytes | None) -> Markup:
+    """Like `line`, but recognize windowed keys."""
+    return _windowed(data) or line(data)
+
+
+def key_block(data: bytes | None) -> Markup:
+    """Like `block`, but a windowed key is shown above its bytes."""
+    return block(data) if (windowed := _windowed(data)) is None else windowed + "\n" + block(data)
 
 
 def block(data: bytes | None) -> Markup:

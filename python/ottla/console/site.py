@@ -156,6 +156,8 @@ class Site:
             formatting.some,
             markup.line,
             markup.block,
+            markup.key_line,
+            markup.key_block,
             formatting.short_name,
             drawing.plot_data,
             drawing.spark_points,

@@ -55,14 +55,19 @@ class TopicState:
     written_ms: int | None = None
     """The time of the last write: 0 if the topic is empty, None if not yet known."""
     rate: Series = field(default_factory=Series)
-    """Records per second."""
+    """Records per second, without transaction markers."""
+    record_shares: dict[int, float] = field(default_factory=dict)
+    """For partitions with transactions, the fraction of the latest offsets that are not markers."""
+    sampled_round: dict[int, int] = field(default_factory=dict)
+    """The watcher's round in which each partition was last checked for markers."""
     readers: dict[str, int] = field(default_factory=dict)
     """The lag of each group in this topic."""
     seen_ms: int = 0
 
     def on_ends(self, ends: Mapping[int, int], now_ms: int) -> None:
         """Update the high watermarks. `ends` omits partitions whose leaders did not respond."""
-        written = sum(max(0, end - self.ends.get(index, end)) for index, end in ends.items())
+        shares = self.record_shares
+        written = sum(max(0, end - self.ends.get(index, end)) * shares.get(index, 1) for index, end in ends.items())
         if self.seen_ms and now_ms > self.seen_ms:
             self.rate.add(now_ms, written * 1000 / (now_ms - self.seen_ms))
         self.ends.update(ends)

@@ -6,13 +6,20 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from graphlib import TopologicalSorter
+from itertools import accumulate, pairwise
+from statistics import fmean
 from typing import Any, Final, NamedTuple
 
 from ottla._protocol.messages.streams_group_describe import DescribedGroup
 
 COLUMN: Final = 236
-ROW: Final = 66
+ROW: Final = 80
 """The size of a grid cell in pixels, including gaps."""
+BOX_HEIGHT: Final = 44
+LANE: Final = 24
+"""The width that an edge takes in a row that it passes through."""
+PORT_GAP: Final = 24
+"""The distance between the edges that leave or enter one box."""
 
 
 class Box(NamedTuple):
@@ -21,12 +28,28 @@ class Box(NamedTuple):
     name: str
 
 
+class Edge(NamedTuple):
+    start: Box
+    end: Box
+    points: list[tuple[int, int]]
+    """Pairs of points: where the edge enters a gap between two rows, and where it leaves that gap."""
+
+    @property
+    def path(self) -> str:
+        """The SVG path: a curve in each gap, and straight lines through the rows between them."""
+        parts = []
+        for (x1, y1), (x2, y2) in zip(self.points[::2], self.points[1::2], strict=True):
+            bend = (y1 + y2 - 6) // 2
+            parts.append(f"{'L' if parts else 'M'}{x1} {y1}C{x1} {bend} {x2} {bend} {x2} {y2 - 6}")
+        return "".join(parts)
+
+
 @dataclass(frozen=True, slots=True)
 class Graph:
     """A laid-out graph. `places` holds the centre of each box's top edge."""
 
     places: dict[Box, tuple[int, int]]
-    arrows: list[tuple[Box, Box]]
+    edges: list[Edge]
     width: int
     height: int
 
@@ -42,23 +65,80 @@ class Task:
 
 
 def lay_out(arrows: Iterable[tuple[Box, Box]]) -> Graph:
-    """Place each box below all of its predecessors. A cycle raises `ValueError`."""
+    """Place each box below all of its predecessors. A cycle raises `ValueError`.
+
+    An edge gets a lane in each row that it passes through, so it never runs under a box or along another edge.
+    """
     unique = list(dict.fromkeys(arrows))
+    rows = _rows(unique)
+    chains = []
+    for number, (start, end) in enumerate(unique):
+        lanes = {Box("lane", f"{number}/{row}"): row for row in range(rows[start] + 1, rows[end])}
+        rows |= lanes
+        chains.append([start, *lanes, end])
+    above: dict[Box, list[Box]] = {box: [] for box in rows}
+    below: dict[Box, list[Box]] = {box: [] for box in rows}
+    for upper, lower in (step for chain in chains for step in pairwise(chain)):
+        above[lower].append(upper)
+        below[upper].append(lower)
+    levels: list[list[Box]] = [[] for _ in range(max(rows.values(), default=0) + 1)]
+    for box, row in rows.items():
+        levels[row].append(box)
+    centres: dict[Box, float] = {}
+    for neighbours, order in ((above, levels), (below, levels[::-1]), (above, levels)):
+        for level in order:
+            _place_row(level, neighbours, centres)
+    left = min((centres[box] - _width(box) / 2 for box in rows), default=0)
+    xs = {box: round(centre - left) for box, centre in centres.items()}
+
+    def port(box: Box, other: Box, neighbours: list[Box]) -> int:
+        gap = min(PORT_GAP, (COLUMN - 60) // len(neighbours))
+        return xs[box] + (2 * sorted(neighbours, key=xs.__getitem__).index(other) - len(neighbours) + 1) * gap // 2
+
+    edges = []
+    for chain in chains:
+        points = []
+        for upper, lower in pairwise(chain):
+            points.append((port(upper, lower, below[upper]), rows[upper] * ROW + 2 + BOX_HEIGHT))
+            points.append((port(lower, upper, above[lower]), rows[lower] * ROW + 2))
+        edges.append(Edge(chain[0], chain[-1], points))
+    places = {box: (xs[box], row * ROW + 2) for box, row in rows.items() if box.kind != "lane"}
+    width = max((xs[box] + _width(box) // 2 for box in rows), default=0)
+    return Graph(places, edges, width, (len(levels) - 1) * ROW + BOX_HEIGHT + 4)
+
+
+def _rows(arrows: list[tuple[Box, Box]]) -> dict[Box, int]:
     parents: dict[Box, list[Box]] = {}
-    for start, end in unique:
+    for start, end in arrows:
         parents.setdefault(end, []).append(start)
-    cells: dict[Box, tuple[int, int]] = {}
-    taken: set[tuple[int, int]] = set()
-    for box in sorted(TopologicalSorter(parents).static_order(), key=lambda box: box.kind == "store"):
-        above = [cells[parent] for parent in parents.get(box, ())]
-        column, row = min((c for c, _ in above), default=0), max((r + 1 for _, r in above), default=0)
-        while (column, row) in taken:
-            column += 1
-        cells[box] = column, row
-        taken.add((column, row))
-    places = {box: (column * COLUMN + COLUMN // 2, row * ROW + 2) for box, (column, row) in cells.items()}
-    columns, rows = (max((cell[axis] for cell in taken), default=0) + 1 for axis in (0, 1))
-    return Graph(places, unique, columns * COLUMN, rows * ROW - 18)
+    rows: dict[Box, int] = {}
+    for box in TopologicalSorter(parents).static_order():
+        rows[box] = max((rows[parent] + 1 for parent in parents.get(box, ())), default=0)
+    return rows
+
+
+def _width(box: Box) -> int:
+    return LANE if box.kind == "lane" else COLUMN
+
+
+def _place_row(level: list[Box], neighbours: dict[Box, list[Box]], centres: dict[Box, float]) -> None:
+    """Put each box of a row as close to the middle of its neighbours as the other boxes allow."""
+    wanted = {box: fmean([centres[other] for other in neighbours[box]] or [centres.get(box, 0)]) for box in level}
+    level.sort(key=wanted.__getitem__)
+    runs: list[list[Box]] = []  # boxes that touch each other
+
+    def left_of(run: list[Box]) -> float:
+        ends = accumulate(map(_width, run))
+        return fmean(wanted[box] + _width(box) / 2 - end for box, end in zip(run, ends, strict=True))
+
+    for box in level:
+        runs.append([box])
+        while len(runs) > 1 and left_of(runs[-2]) + sum(map(_width, runs[-2])) > left_of(runs[-1]):
+            runs[-2:] = [runs[-2] + runs[-1]]
+    for run in runs:
+        left = left_of(run)
+        for box, end in zip(run, accumulate(map(_width, run)), strict=True):
+            centres[box] = left + end - _width(box) / 2
 
 
 @dataclass(slots=True)

@@ -14,7 +14,7 @@ from typing import Final
 
 import anyio
 
-from ottla._common.batch_times import PEEK_BYTES, first_timestamp_ms
+from ottla._common.batch_times import PEEK_BYTES, first_timestamp_ms, record_share
 from ottla._common.topic_partition import TopicPartition
 from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest
@@ -42,6 +42,10 @@ LAST_WRITES_PER_ROUND: Final = 500
 TRANSACTIONS_PER_ROUND: Final = 20
 CLUSTER_STEPS: Final = ("the quorum", "reassignments", "log directories")
 """The steps of a round that need Describe on the cluster."""
+SAMPLES_PER_ROUND: Final = 32
+SAMPLE_BYTES: Final = 32 << 10
+RESAMPLE_ROUNDS: Final = 15
+"""A partition without transactions is checked for markers only this often."""
 
 
 def now_ms() -> int:
@@ -174,6 +178,7 @@ class Watcher:
         due = (topics[name] for name in ends if any(ends[name].values()) and (is_slow or not topics[name].starts))
         for (name, index), found in (await list_offsets(network, self._reachable(due), EARLIEST)).items():
             topics[name].starts[index] = found.offset
+        await self._sample_markers(ends)
         for name, topic in topics.items():
             topic.on_ends(ends.get(name, {}), time_ms)
         if self._rounds:
@@ -181,6 +186,31 @@ class Watcher:
         unknown = islice((topics[name] for name in ends if topics[name].written_ms is None), LAST_WRITES_PER_ROUND)
         for (name, _), found in (await list_offsets(network, self._reachable(unknown), MAX_TIMESTAMP)).items():
             topics[name].written_ms = max(topics[name].written_ms or 0, found.timestamp)
+
+    async def _sample_markers(self, ends: dict[str, dict[int, int]]) -> None:
+        """Read the start of what was written since the last round, to leave transaction markers out of the rates."""
+        due = []
+        for name, partitions in ends.items():
+            topic = self.snapshot.topics[name]
+            for index, end in partitions.items():
+                last = topic.sampled_round.get(index, -RESAMPLE_ROUNDS)
+                is_due = index in topic.record_shares or self._rounds - last >= RESAMPLE_ROUNDS
+                if is_due and not topic.view.is_internal and topic.ends.get(index, end) < end:
+                    due.append((last, name, index))
+        for _, name, index in sorted(due)[:SAMPLES_PER_ROUND]:
+            topic = self.snapshot.topics[name]
+            topic.sampled_round[index], offsets = self._rounds, range(topic.ends[index], ends[name][index])
+            try:
+                data = await fetch(self._network, TopicPartition(name, index), offsets.start, bytes_max=SAMPLE_BYTES)
+            except KafkaError as error:  # the console may be authorized to describe a topic but not to read it
+                topic.record_shares.pop(index, None)
+                if error.retriable:
+                    return
+                continue
+            if (share := record_share(data.records or b"", offsets)) is None:
+                topic.record_shares.pop(index, None)
+            else:
+                topic.record_shares[index] = share
 
     async def _poll_transactions(self) -> None:
         """Find stuck last stable offsets: unchanged between two rounds, and below the high watermark."""

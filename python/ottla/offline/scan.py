@@ -15,6 +15,7 @@ from ottla._common.topic_partition import TopicPartition
 from ottla._native import FetchedRecords, RecordSlice
 from ottla.client import EARLIEST, LATEST
 from ottla.client._consumer.arrow import BATCH_RECORDS, load_pyarrow, record_batch
+from ottla.client._consumer.arrow_schema import arrow_schema
 from ottla.errors import ErrorCode, KafkaError
 from ottla.offline.index_files import (
     read_checkpoint,
@@ -58,7 +59,7 @@ class Scan:
             if not isinstance(bound, int | datetime | Mapping | None):
                 raise TypeError(f"{name}={bound!r}: it must be an offset, a datetime, or offsets by partition")
         self._source, self._from, self._to = source, from_, to
-        self._partitions, self._value_schema = partitions, schema
+        self._partitions, self._value_schema = partitions, arrow_schema(schema)
         self._read_committed, self._client = read_committed, client
 
     @property
@@ -319,8 +320,10 @@ def scan(
         from_: The inclusive start: an offset, a `datetime`, or offsets by partition. Defaults to the log start.
         to: The exclusive end, in the same forms. Defaults to the end of each partition at the time of reading.
         partitions: The indexes of the partitions to read. Defaults to all.
-        schema: A `pyarrow.Schema`. If given, the values must be JSON objects, whose fields become the columns.
-            Otherwise the columns are key, value, offset, timestamp, partition and headers.
+        schema: A pyarrow or Polars schema, a dict such as `{"price": float}`, a pydantic model, a dataclass, a msgspec
+            `Struct` or a `TypedDict`. The values must then be JSON objects, whose fields become the columns. A
+            `datetime` is read as UTC; dates, decimals and UUIDs stay text.
+            By default the columns are key, value, offset, timestamp, partition and headers.
         read_committed: Whether to skip aborted transactions and stop before the first open one.
         **client: `servers` (with the same default as the command line), and client settings such as TLS and SASL.
 
@@ -328,7 +331,7 @@ def scan(
         A `Scan`. Errors in reading are raised when it is used; see `Scan.batches`.
 
     Raises:
-        TypeError: `from_` or `to` has an unsupported type.
+        TypeError: `from_`, `to` or `schema` has an unsupported type.
     """
     return Scan(
         source,

@@ -6,37 +6,20 @@ Numbers and windowed keys use the formats of Kafka's `Serdes` and `WindowedSerde
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from dataclasses import dataclass
 from struct import Struct
 from struct import error as StructError
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, TypeVar
 
+from ottla.client.serializers import Serde as Serde  # noqa: PLC0414  # a public name of this module
 from ottla.streams.errors import SerializationError
 from ottla.streams.records import Change
 from ottla.streams.windows import Window, Windowed
 
-T = TypeVar("T")
 K = TypeVar("K")
 
 
-@dataclass(frozen=True, slots=True)
-class Serde(Generic[T]):
-    """A serializer and its matching deserializer. Kafka's `Serde`.
-
-    ```
-    ORDER = Serde[Order](to_bytes, from_bytes)
-    ```
-
-    Neither function is called with `None`. Both may raise any exception for invalid input. A `TypeError` from
-    `serialize` means that the topology has the wrong serde, so it bypasses `production.exception.handler`.
-    """
-
-    serialize: Callable[[T], bytes]
-    deserialize: Callable[[bytes], T]
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class WindowedSerde(Serde[Windowed[K]]):
     """A serde for `Windowed` keys. `KStream.to` partitions such keys by the inner key alone."""
 

@@ -118,7 +118,7 @@ async def test_a_failing_record_is_retried_and_then_dead_lettered(servers: str, 
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(wait_for_letter)
-            await consumer.run(handle, retry=Retry(attempts=2, backoff_ms=1), dead_letter_topic=f"{topic}.dead")
+            await consumer.run(handle, retry=Retry(attempts=3, backoff_ms=1), dead_letter_topic=f"{topic}.dead")
     assert attempts == [b"ben"] * 3
     (letter,) = found
     headers = dict(letter.headers)

@@ -236,7 +236,10 @@ class OffsetsClient:
             generation_id_or_member_epoch=generation_id,
             member_id=member_id,
             group_instance_id=group_instance_id,
-            topics=tuple(OffsetCommitRequestTopic(name=t, topic_id=ids.get(t), partitions=tuple(ps)) for t, ps in by_topic.items()),
+            topics=tuple(
+                OffsetCommitRequestTopic(name=t, topic_id=ids.get(t), partitions=tuple(ps))
+                for t, ps in by_topic.items()
+            ),
         )
         node_id = await self._network.coordinator(group_id)
         version_max = OFFSET_COMMIT_VERSION_MAX + (bool(ids) and by_topic.keys() <= ids.keys())
@@ -244,7 +247,11 @@ class OffsetsClient:
             node_id, ApiKey.OFFSET_COMMIT, request, version_max=version_max
         )
         names: dict[uuid.UUID | None, str] = {topic_id: name for name, topic_id in ids.items()}
-        rows = {TopicPartition(t.name or names.get(t.topic_id, ""), p.partition_index): p for t in response.topics for p in t.partitions}
+        rows = {
+            TopicPartition(t.name or names.get(t.topic_id, ""), p.partition_index): p
+            for t in response.topics
+            for p in t.partitions
+        }
         if any(row.error_code.retriable for row in rows.values()):
             self._network.invalidate_coordinator(group_id)
         check_each(rows, f"OffsetCommit of group {group_id!r} for")

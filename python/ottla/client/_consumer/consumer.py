@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Sized
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Generic, Literal, Self, TypeVar, Unpack
 
@@ -18,7 +19,8 @@ from ottla.client._consumer.fetcher import FetchOptions
 from ottla.client._consumer.group_protocol import GroupOptions, chosen_assignors
 from ottla.client._consumer.reader import ReaderOptions
 from ottla.client._consumer.running import Order, Retry, run
-from ottla.client._network.signal import checkpoint
+from ottla.client._consumer.sigterm import stop_on_sigterm
+from ottla.client._network.signal import Event, checkpoint, scheduler
 from ottla.client._records import K, V
 from ottla.client._security_settings import SecuritySettings
 
@@ -101,7 +103,7 @@ class Consumer(ConsumerBase, Generic[K, V]):
             value_deserializer: The same for values.
             on_decode_error: If a deserializer fails, `"raise"` raises `DecodeError` until the application seeks past
                 the record, `"skip"` skips it, and `"dead_letter"` writes it to `dead_letter_topic`.
-            dead_letter_topic: The topic for `on_decode_error="dead_letter"`.
+            dead_letter_topic: The topic for `on_decode_error="dead_letter"`, and the default for `run`.
             **security: TLS and SASL settings; see `SecuritySettings`.
 
         Raises:
@@ -139,7 +141,11 @@ class Consumer(ConsumerBase, Generic[K, V]):
         )
         super().__init__(bootstrap_servers, client_id, request_timeout_ms, security, options)
         self._max_poll_records = max_poll_records
-        self._decoder = Decoder(key_deserializer, value_deserializer, on_decode_error, dead_letter_topic, self)
+        self._dead_letter_topic = dead_letter_topic
+        undecodable_topic = dead_letter_topic if on_decode_error == "dead_letter" else None
+        self._decoder = Decoder(key_deserializer, value_deserializer, on_decode_error, undecodable_topic, self)
+        self._is_stop_requested = False
+        self._stop_run: Callable[[], None] | None = None
         self._checkpoint_s = 0.0
 
     async def _shutdown(self, *, has_failed: bool) -> None:
@@ -268,14 +274,17 @@ class Consumer(ConsumerBase, Generic[K, V]):
         """Iterate indefinitely over Arrow record batches, each of one topic.
 
         Args:
-            schema: A `pyarrow.Schema` for JSON object values, whose fields become the columns. `on_decode_error`
-                applies to values that do not fit. By default the columns are the fields of the records.
+            schema: The columns of JSON object values, in any form that `ottla.scan` takes. `on_decode_error` applies
+                to values that do not fit. By default the columns are the fields of the records.
             max_records: Maximum rows per batch.
 
         Returns:
             An async iterator of `pyarrow.RecordBatch`. Without pyarrow it yields `RecordSlice`, which Polars accepts.
         """
         from ottla.client._consumer.arrow import longest_valid
+        from ottla.client._consumer.arrow_schema import arrow_schema
+
+        schema = arrow_schema(schema)
 
         async def poll() -> Any:
             if not (raw := await self.poll_raw(max_records=max_records)):
@@ -302,17 +311,22 @@ class Consumer(ConsumerBase, Generic[K, V]):
         order: Order = "partition",
         retry: Retry | int = 0,
         dead_letter_topic: str | None = None,
+        handle_sigterm: bool = True,
     ) -> None:
-        """Await `handler(record)` for each record, with bounded concurrency, until cancelled.
+        """Await `handler(record)` for each record, with bounded concurrency, until stopped or cancelled.
 
-        A record is committed once it and all earlier ones are handled, regardless of `enable_auto_commit`.
+        A record is committed once it and all earlier ones are handled, regardless of `enable_auto_commit`. After
+        `request_stop` or SIGTERM, running handlers finish, their records are committed, and the call returns.
+        Cancellation also commits, but it cancels the running handlers.
 
         Args:
             handler: Processes one record. It is cancelled if its partition is revoked.
             concurrency: Maximum number of concurrent handlers.
             order: Records with the same `"key"`, or of the same `"partition"`, are handled sequentially.
             retry: The number of retries after a handler raises, or a `Retry`.
-            dead_letter_topic: Receives a record whose retries are exhausted.
+            dead_letter_topic: Receives a record whose retries are exhausted. The default is the consumer's.
+            handle_sigterm: Stop on SIGTERM, if this is the main thread and the program has no handler for the signal.
+                A second SIGTERM ends the process.
 
         Raises:
             Exception: The handler's last error, if there is no `dead_letter_topic`.
@@ -320,20 +334,36 @@ class Consumer(ConsumerBase, Generic[K, V]):
         """
         reader = self._open_reader
         was_automatic, reader.auto_commit = reader.auto_commit, False
+        stop = Event()
+        self._stop_run = partial(scheduler(defers=True), stop.set)
+        if self._is_stop_requested:
+            stop.set()
         try:
-            await run(
-                self,
-                self.poll,
-                handler,
-                concurrency=concurrency,
-                order=order,
-                retry=retry,
-                dead_letter_topic=dead_letter_topic,
-                commit_interval_ms=self._options.auto_commit_interval_ms,
-            )
+            with stop_on_sigterm(self.request_stop) if handle_sigterm else nullcontext():
+                await run(
+                    self,
+                    self.poll,
+                    handler,
+                    concurrency=concurrency,
+                    order=order,
+                    retry=retry,
+                    dead_letter_topic=dead_letter_topic or self._dead_letter_topic,
+                    commit_interval_ms=self._options.auto_commit_interval_ms,
+                    stop=stop,
+                )
         finally:
+            self._stop_run, self._is_stop_requested = None, False
             self.rewind()  # unhandled records must not be committed on close
             reader.auto_commit = was_automatic
+
+    def request_stop(self) -> None:
+        """Make `run` finish its running handlers, commit and return. If `run` has not started, it will return at once.
+
+        Any thread, handler or signal handler may call this. It does not wait.
+        """
+        self._is_stop_requested = True
+        if (stop_run := self._stop_run) is not None:
+            stop_run()
 
 
 class Batches(Generic[Batch]):

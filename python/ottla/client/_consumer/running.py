@@ -7,6 +7,8 @@ the new owner starts.
 
 from __future__ import annotations
 
+import math
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -15,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 
 import anyio
 import anyio.abc
+import anyio.lowlevel
 
 from ottla._common.backoff import backoff
 from ottla._common.topic_partition import TopicPartition
@@ -23,7 +26,7 @@ from ottla.client._consumer.base import ConsumerBase
 from ottla.client._consumer.core.progress import Progress
 from ottla.client._consumer.decoding import dead_letter_producer, send_dead_letter
 from ottla.client._network.network import ClosedClient
-from ottla.client._network.signal import Signal
+from ottla.client._network.signal import Event, Signal
 from ottla.client._network.thread import client_thread, log
 from ottla.client._records import OffsetAndMetadata
 from ottla.client._tracing import handling
@@ -39,6 +42,8 @@ Order = Literal["key", "partition"]
 WAITING_MAX: Final = 1_000
 """Limit for polled but unhandled records. It is divided among the partitions, so a slow one blocks no other."""
 COMMIT_TIMEOUT_S: Final = 5.0
+FILL_GAPS_S: Final = 5.0
+"""How long a stopping run still starts records that precede handled ones, so that its commit can cover them all."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,14 +51,21 @@ class Retry:
     """The retry policy of `Consumer.run` for a handler that raises.
 
     Attributes:
-        attempts: The number of retries after the first attempt.
+        attempts: The maximum number of calls for one record, including the first.
         backoff_ms: The delay before the first retry. It doubles each time.
         backoff_max_ms: Upper bound for the later delays.
+
+    Raises:
+        ValueError: `attempts` is less than 1.
     """
 
     attempts: int = 3
     backoff_ms: int = 100
     backoff_max_ms: int = 10_000
+
+    def __post_init__(self) -> None:
+        if self.attempts < 1:
+            raise ValueError(f"attempts={self.attempts}: it includes the first call, so it must be at least 1")
 
 
 class _Partition:
@@ -63,6 +75,7 @@ class _Partition:
         self.partition = partition
         self.progress = Progress()
         self.committed: int | None = None
+        self.highest_started = -1
         self.waiting = 0
         """The number of polled but unhandled records."""
         self.wake_at = -1
@@ -98,7 +111,12 @@ class Runner:
         retry: Retry,
         dead_letters: tuple[Producer, str] | None,
         commit_interval_ms: int,
+        stop: Event,
     ) -> None:
+        self._stop, self._fill_until_s = stop, math.inf
+        self._lanes = 0
+        """The number of lanes that have a task."""
+        self._lane_ended = Signal()
         self._consumer, self._poll, self._handler = consumer, poll, handler
         self._order, self._retry, self._dead_letters = order, retry, dead_letters
         self._slots = anyio.Semaphore(concurrency)
@@ -109,20 +127,34 @@ class Runner:
         self._scope = anyio.CancelScope()
 
     async def run(self) -> None:
-        """Run until cancelled. Raises a handler's final error, or `KafkaError`."""
+        """Run until stopped or cancelled. Raises a handler's final error, or `KafkaError`."""
         self._consumer._subscription.capacity = self._capacity
         try:
             with self._scope:
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(self._commit_regularly)
+                    polling = anyio.CancelScope()
+                    tasks.start_soon(self._drain, polling)
                     try:
-                        await self._take_records(tasks)
+                        with polling:
+                            await self._take_records(tasks)
                     except Exception as error:
                         self._fail(error)
         finally:
             self._consumer._subscription.capacity = None
         if self._error is not None:
             raise self._error
+
+    async def _drain(self, polling: anyio.CancelScope) -> None:
+        """After a stop request, end the run once the running handlers have finished. Each partition then commits."""
+        while not self._stop.is_set:
+            await self._stop.wait(1.0)  # Python runs a signal handler only when the main thread wakes
+        polling.cancel()
+        self._fill_until_s = time.monotonic() + FILL_GAPS_S
+        await anyio.lowlevel.checkpoint()
+        while self._lanes:
+            await self._lane_ended.wait()
+        self._scope.cancel()
 
     def _fail(self, error: Exception) -> None:
         """End the run. It raises the first error as it is, not in an exception group."""
@@ -154,7 +186,7 @@ class Runner:
                 async with anyio.create_task_group() as tasks:
                     while True:
                         while partition.work:
-                            tasks.start_soon(self._run_lane, partition, partition.work.popleft())
+                            tasks.start_soon(self._count_lane, partition, partition.work.popleft())
                         await partition.wakeup.wait()
                 # Reached only under asyncio, when a handler raises CancelledError itself. Continuing would commit the
                 # records queued after that handler.
@@ -166,12 +198,25 @@ class Runner:
                 with anyio.CancelScope(shield=True), anyio.move_on_after(COMMIT_TIMEOUT_S):
                     await self._commit([partition])
 
+    async def _count_lane(self, partition: _Partition, lane: bytes | None) -> None:
+        self._lanes += 1
+        try:
+            await self._run_lane(partition, lane)
+        finally:
+            self._lanes -= 1
+            self._lane_ended.notify()
+
     async def _run_lane(self, partition: _Partition, lane: bytes | None) -> None:
         records = partition.lanes[lane]
         while records:
             try:
                 async with self._slots:
-                    await self._handle(records[0])
+                    if (offset := records[0].offset) > partition.highest_started:
+                        if self._stop.is_set:
+                            return
+                        partition.highest_started = offset
+                    if time.monotonic() > self._fill_until_s or not await self._handle(records[0]):
+                        return
             except Exception as error:
                 self._fail(error)
                 return
@@ -182,14 +227,17 @@ class Runner:
             partition.progress.end(records.popleft().offset)
         del partition.lanes[lane]
 
-    async def _handle(self, record: ConsumerRecord) -> None:
-        """Handle a record with retries. Raises the last error unless there is a dead-letter topic."""
-        left, delays_ms = self._retry.attempts, backoff(self._retry.backoff_ms, self._retry.backoff_max_ms)
+    async def _handle(self, record: ConsumerRecord) -> bool:
+        """Handle a record with retries, and return False if a stop request ended them.
+
+        Raises the last error unless there is a dead-letter topic.
+        """
+        left, delays_ms = self._retry.attempts - 1, backoff(self._retry.backoff_ms, self._retry.backoff_max_ms)
         while True:
             try:
                 with handling(record):
                     await self._handler(record)
-                return
+                return True
             except Exception as error:
                 where = f"{record.topic}-{record.partition} at offset {record.offset}"
                 if left <= 0:
@@ -198,10 +246,12 @@ class Runner:
                         raise
                     await send_dead_letter(*self._dead_letters, record, error)
                     log.warning("the record of %s was written to the dead-letter topic: %r", where, error)
-                    return
+                    return True
                 log.warning("retrying the record of %s: %r", where, error)
             left -= 1
-            await anyio.sleep(next(delays_ms) / 1000)
+            await self._stop.wait(next(delays_ms) / 1000)
+            if self._stop.is_set:
+                return False
 
     async def _commit_regularly(self) -> None:
         while True:
@@ -236,6 +286,7 @@ async def run(
     retry: Retry | int,
     dead_letter_topic: str | None,
     commit_interval_ms: int,
+    stop: Event,
 ) -> None:
     """See `Consumer.run`."""
     if concurrency < 1:
@@ -252,8 +303,9 @@ async def run(
             handler,
             concurrency=concurrency,
             order=order,
-            retry=Retry(attempts=retry) if isinstance(retry, int) else retry,
+            retry=Retry(attempts=max(retry, 0) + 1) if isinstance(retry, int) else retry,
             dead_letters=dead_letters,
             commit_interval_ms=commit_interval_ms,
+            stop=stop,
         )
         await runner.run()

@@ -11,6 +11,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import ContextVar
 from typing import Any, TypeVar
 
 import anyio
@@ -18,11 +19,8 @@ import anyio
 T = TypeVar("T")
 
 
-class _Mode(threading.local):
-    blocks = False
-
-
-_mode = _Mode()
+_blocks: ContextVar[bool] = ContextVar("ottla_blocks", default=False)
+"""Not a `threading.local`: gevent's greenlets would share one that was created before it patched `threading`."""
 
 
 def block(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -31,21 +29,21 @@ def block(coroutine: Coroutine[Any, Any, T]) -> T:
     Raises:
         AssertionError: The coroutine awaits something that needs an event loop.
     """
-    before = _mode.blocks
+    before = _blocks.get()
     try:
-        _mode.blocks = True
+        _blocks.set(True)
         coroutine.send(None)
     except StopIteration as stop:
         result: T = stop.value
         return result
     finally:
-        _mode.blocks = before
+        _blocks.set(before)
     raise AssertionError("the coroutine needs an event loop")
 
 
 def is_blocking() -> bool:
     """Whether the caller runs inside `block`."""
-    return _mode.blocks
+    return _blocks.get()
 
 
 def _running_trio() -> Any:
@@ -55,9 +53,12 @@ def _running_trio() -> Any:
     return trio if lowlevel is not None and lowlevel.in_trio_task() else None
 
 
-def scheduler() -> Callable[[Callable[[], object]], None]:
-    """Return a function by which any thread runs a callback on the caller's event loop."""
-    trio, thread_id = _running_trio(), threading.get_ident()
+def scheduler(*, defers: bool = False) -> Callable[[Callable[[], object]], None]:
+    """Return a function by which any thread runs a callback on the caller's event loop.
+
+    The loop's own thread runs the callback at once, unless `defers` is set. A signal handler needs that.
+    """
+    trio, thread_id = _running_trio(), None if defers else threading.get_ident()
     soon = trio.lowlevel.current_trio_token().run_sync_soon if trio else asyncio.get_running_loop().call_soon_threadsafe
 
     def schedule(callback: Callable[[], object]) -> None:
@@ -72,14 +73,14 @@ def scheduler() -> Callable[[Callable[[], object]], None]:
 
 async def checkpoint() -> None:
     """Yield to the caller's other tasks, and allow cancellation."""
-    if not _mode.blocks:
+    if not _blocks.get():
         trio = _running_trio()
         await (trio.lowlevel.checkpoint() if trio else asyncio.sleep(0))
 
 
 def shield() -> AbstractContextManager[object]:
     """Protect a block from the cancel scopes around it."""
-    return nullcontext() if _mode.blocks else anyio.CancelScope(shield=True)
+    return nullcontext() if _blocks.get() else anyio.CancelScope(shield=True)
 
 
 class Event:
@@ -100,7 +101,7 @@ class Event:
 
     async def wait(self, timeout_s: float | None = None) -> None:
         """Return when the event is set, or after `timeout_s` seconds."""
-        wake, sleep = _thread_waiter() if _mode.blocks else _task_waiter()
+        wake, sleep = _thread_waiter() if _blocks.get() else _task_waiter()
         self._wakers[wake] = None
         try:
             if not self.is_set:  # checked after registering the waker, so `set` cannot be missed

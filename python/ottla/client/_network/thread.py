@@ -49,17 +49,19 @@ class _InterruptibleLock(_thread.RLock):  # type: ignore[misc]
             raise
 
 
-class _Selector(selectors.DefaultSelector):
-    def __init__(self, lock: threading.RLock) -> None:
-        super().__init__()
-        self._lock = lock
+def _unlocking_selector(lock: threading.RLock) -> selectors.BaseSelector:
+    """Create a selector that releases the lock while it sleeps."""
 
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        self._lock.release()
-        try:
-            return super().select(timeout)
-        finally:
-            self._lock.acquire()
+    # Defined late: gevent may replace `DefaultSelector` after this import, as under `gunicorn --preload`.
+    class Selector(selectors.DefaultSelector):
+        def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+            lock.release()
+            try:
+                return super().select(timeout)
+            finally:
+                lock.acquire()
+
+    return Selector()
 
 
 class ClientThread:
@@ -67,18 +69,21 @@ class ClientThread:
 
     def __init__(self) -> None:
         self.lock: threading.RLock = _InterruptibleLock() if sys.version_info[:2] == (3, 14) else threading.RLock()
-        self._selector = _Selector(self.lock)
+        self._selector = _unlocking_selector(self.lock)
         self.loop: asyncio.AbstractEventLoop = asyncio.SelectorEventLoop(self._selector)
         self._tasks: set[asyncio.Task[None]] = set()
         # Raise glibc's mmap threshold by allocating and freeing one large buffer, whose pages are never touched. glibc
         # then reuses freed buffers up to this size, so the kernel need not zero new pages for every request and
         # response.
         bytes(16 * 1024 * 1024)
-        thread = threading.Thread(target=Context().run, args=(self._run,), name="ottla-client", daemon=True)
-        thread.start()
-        self._thread_id = thread.ident
+        self._thread_id: int | None = None
+        self._get_ident = threading.get_ident
+
+    def _start(self) -> None:
+        threading.Thread(target=Context().run, args=(self._run,), name="ottla-client", daemon=True).start()
 
     def _run(self) -> None:
+        self._thread_id = self._get_ident()
         with self.lock:
             while True:
                 try:
@@ -88,7 +93,7 @@ class ClientThread:
 
     @property
     def is_current(self) -> bool:
-        return threading.get_ident() == self._thread_id
+        return self._get_ident() == self._thread_id
 
     def call_soon(self, callback: Callable[[], object]) -> None:
         """From any thread. The callback sees none of the caller's context variables, which may name another loop."""
@@ -118,14 +123,30 @@ def client_thread() -> ClientThread:
         raise RuntimeError("the interpreter is ending and has stopped the client thread: close clients earlier")
     if not _current:
         with _starting:
-            if not _current:
+            if is_new := not _current:
                 _current.append(ClientThread())
+        if is_new:  # outside the lock, because gevent switches to other greenlets here
+            try:
+                _current[0]._start()
+            except RuntimeError:
+                _current.clear()
+                raise
     return _current[0]
+
+
+def check_not_patched() -> None:
+    """Raise `RuntimeError` if gevent or eventlet has replaced threads since the client thread started."""
+    if _current and _current[0]._get_ident is not threading.get_ident:
+        raise RuntimeError(
+            "gevent or eventlet patched the threading module after a client was used in this process: "
+            "call gevent.monkey.patch_all() before the first client is opened"
+        )
 
 
 def check_may_wait() -> None:
     """Raise `RuntimeError` if waiting for the client thread would deadlock, because this thread holds its lock."""
     thread = client_thread()
+    check_not_patched()
     if thread.lock._is_owned() and not thread.is_current:  # type: ignore[attr-defined]
         raise RuntimeError("a signal handler or finalizer has interrupted a client's call, so it cannot wait for one")
 

@@ -45,7 +45,11 @@ async def _described(site: Site, request: Request) -> GroupState:
 async def group(site: Site, request: Request) -> Response:
     """Show a group. The first render uses the snapshot, and polls describe the group again."""
     state = site.snapshot.groups.get(name_of(request))
-    if state is None or state.description is None or (is_poll(request) and not 0 <= now_ms() - state.seen_ms <= FRESH_MS):
+    if (
+        state is None
+        or state.description is None
+        or (is_poll(request) and not 0 <= now_ms() - state.seen_ms <= FRESH_MS)
+    ):
         state = await _described(site, request)
     span_ms, lanes = timeline(state, now_ms())
     rows = paged(request, state.lags, name=lambda lag: lag.partition, lag=lambda lag: lag.lag or 0)

@@ -433,6 +433,9 @@ class KStream(Generic[K, V]):
 
         Returns:
             A grouped stream, ready to be windowed or aggregated.
+
+        Raises:
+            TopologyError: `name` is not legal in a topic name.
         """
         return KGroupedStream(Group(stream.group(self._flow, None, key_serde, value_serde, name), name))
 
@@ -637,6 +640,9 @@ class BranchedKStream(Generic[K, V]):
 
         Returns:
             This object, for chaining.
+
+        Raises:
+            TopologyError: `name` is not legal in a topic name.
         """
         self._add(self._splitter.branch(predicate, name), chain)
         return self
@@ -652,6 +658,9 @@ class BranchedKStream(Generic[K, V]):
 
         Returns:
             All branches, by their full names.
+
+        Raises:
+            TopologyError: `name` is not legal in a topic name.
         """
         self._add(self._splitter.branch(None, name), chain)
         return self._branches

@@ -120,6 +120,8 @@ def group(
     name: str | None,
 ) -> Flow:
     """The input of aggregations, keyed by `selector` or else by the current keys."""
+    if name is not None:
+        checked_name(name)
     if selector is not None:
         flow = apply(flow, "KEY-SELECT", SelectKey(selector), name, new_key=True)
     return replace(flow, key_serde=key_serde or flow.key_serde, value_serde=value_serde or flow.value_serde)
@@ -134,6 +136,8 @@ class Splitter:
 
     def branch(self, predicate: Callable[[Any, Any], bool] | None, name: str | None) -> Flow:
         """Add a branch. Without a predicate it is the default branch."""
+        if name is not None:
+            checked_name(self._flow.name + name)
         if predicate is not None:
             self._operator.predicates.append(predicate)
         if name is None:

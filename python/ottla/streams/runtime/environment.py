@@ -133,11 +133,11 @@ class Environment:
                     f"topic {name} has {counts[name]} partitions, but the application needs {plan.partitions}: "
                     f"`ottla streams reset` deletes it"
                 )
+        self.layout = layout
         matched = {topic for topics in layout.matched.values() for topic in topics}
         for name in {*layout.topics, *layout.internal, *self.topology.global_topics} - matched:
             if name in client.network.view.topics:
                 self.topic_ids.setdefault(name, client.network.view.topic_id(name))
-        self.layout = layout
 
     def stores(self, task: TaskId) -> list[str]:
         """The names of a task's stores."""

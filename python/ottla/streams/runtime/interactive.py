@@ -11,6 +11,7 @@ from ottla.streams.errors import StreamsError
 from ottla.streams.queries import KeyQueryMetadata, Query, RangeQuery, Row, decode_rows, encode_query, execute_query
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.layout import TaskId
+from ottla.streams.runtime.store_json import kind_of
 
 TIMEOUT_S: Final = 10.0
 
@@ -42,6 +43,15 @@ class Interactive:
         if isinstance(query, RangeQuery) and partition is None:
             rows.sort(key=lambda row: shape.key_serde.serialize(row[0]), reverse=query.reverse)
         return rows
+
+    def stores(self) -> list[dict[str, Any]]:
+        """Describe the stores that can be queried, ordered by name."""
+        environment = self._environment
+        return [
+            {"name": name, "kind": kind, "global": name in environment.global_stores}
+            for name in sorted({*environment.topology.stores, *environment.global_stores})
+            if (kind := kind_of(self.shape(name))) is not None
+        ]
 
     def metadata(self, name: str, key: Any) -> KeyQueryMetadata:
         """Return the hosts and the partition of a key.

@@ -1,6 +1,7 @@
 """The HTTP server at `application.server`.
 
 POST /stores/NAME?partition=N        a query from another instance, encoded by `ottla.streams.queries`
+GET /stores                          the names and kinds of the stores
 GET /stores/NAME/KEY                 the value of a key as JSON, for users and other programs
 GET /stores/NAME?first=A&last=B      a range as JSON
 GET /stores/NAME/KEY?first_ms=A      windows, sessions or versions; also last_ms, as_of_ms
@@ -30,6 +31,7 @@ from ottla._http.security import INSECURE, PortSecurity
 from ottla._http.server import serve
 from ottla.streams.errors import StreamsError
 from ottla.streams.queries import KeyQuery, Query, RangeQuery, VersionsQuery, WindowQuery, decode_query, encode_rows
+from ottla.streams.runtime import store_json
 from ottla.streams.runtime.interactive import Interactive, Local
 from ottla.streams.stores.windowed import SessionStore, WindowStore
 
@@ -88,14 +90,16 @@ class QueryServer:
         """Return the response body for a POST, or for a GET if `body` is None. Blocking."""
         if body is None and path == "/status":
             return json.dumps(self._status()).encode()
+        if body is None and path in ("/stores", "/stores/"):
+            return store_json.encode({"stores": self._interactive.stores()})
         parts = [unquote(part) for part in path.split("/")[1:]]
         if len(parts) not in (2, 3) or parts[0] != "stores":
-            raise StreamsError(f"unknown path {path}: use /status, /stores/NAME or /stores/NAME/KEY")
+            raise StreamsError(f"unknown path {path}: use /status, /stores, /stores/NAME or /stores/NAME/KEY")
         name, key = parts[1], parts[2] if len(parts) == 3 else None
         shape, standby = self._interactive.shape(name), options.get("standby") in ("1", "true")
         if body is None:
             rows = self._interactive.query(name, _query_of(shape, key, options), standby=standby)
-            return json.dumps([{"key": row[0], "value": row[1]} for row in rows], default=str).encode()
+            return store_json.encode({"store": name, "rows": [store_json.row(shape, *row) for row in rows]})
         if not (found := self._local(name, decode_query(shape, body), int(options["partition"]), standby)):
             raise StreamsError(f"this instance does not host partition {options['partition']} of store {name}")
         return encode_rows(shape, found[0])

@@ -1,0 +1,147 @@
+"""The processes of `ottla streams run`.
+
+An instance reads its settings from standard input, which keeps secrets out of the process list. It shuts down at the
+end of that input, so it also stops cleanly if the supervisor is killed.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+FAILURES_MAX: Final = 3
+"""After this many consecutive failures of one instance, all instances are stopped."""
+HEALTHY_S: Final = 60.0
+"""An instance that has run for this long starts again with no failures."""
+RESTART_DELAY_S: Final = 1.0
+STOP_TIMEOUT_S: Final = 75.0
+"""Longer than the time that an instance gives its threads."""
+_CHECK_S: Final = 0.1
+_COMMAND: Final = (sys.executable, "-P", "-m", __name__)
+
+
+def instance_settings(settings: Mapping[str, str], number: int) -> dict[str, str]:
+    """The settings of the instance with this number, from 0. Each needs a unique address and static member id."""
+    own = dict(settings)
+    if address := own.get("application.server"):
+        host, _, port = address.rpartition(":")
+        own["application.server"] = f"{host}:{int(port) + number}"
+    return own | {key: f"{value}-{number}" for key, value in own.items() if key.endswith("group.instance.id")}
+
+
+def _report(text: str) -> None:
+    with suppress(OSError):  # a closed terminal must not prevent a clean shutdown
+        print(f"ottla: {text}\n", end="", file=sys.stderr, flush=True)
+
+
+class _Instance:
+    def __init__(self, source: str, settings: Mapping[str, str], number: int) -> None:
+        self.number, self.failures = number, 0
+        self.restart_s: float | None = None
+        self._input = json.dumps([source, instance_settings(settings, number), number]).encode() + b"\n"
+        self.start()
+
+    def start(self) -> None:
+        self.started_s, self.restart_s = time.monotonic(), None
+        # In a separate session, an instance does not receive the terminal's Ctrl-C while it is still importing.
+        self.process = subprocess.Popen(_COMMAND, stdin=subprocess.PIPE, bufsize=0, start_new_session=True)
+        assert self.process.stdin is not None
+        with suppress(BrokenPipeError):
+            self.process.stdin.write(self._input)
+
+    def stop(self) -> None:
+        assert self.process.stdin is not None
+        self.process.stdin.close()
+
+
+class Supervisor:
+    """Runs instances of one application. Use it in the main thread."""
+
+    def __init__(self, source: str, settings: Mapping[str, str], count: int) -> None:
+        self._source, self._settings, self._count = source, settings, count
+        self._signals = 0
+
+    def run(self) -> bool:
+        """Supervise until a signal or repeated failures. Returns whether all instances then stopped cleanly."""
+        before = {number: signal.signal(number, self._on_signal) for number in (signal.SIGINT, signal.SIGTERM)}
+        _report(f"starting {self._count} instance(s) of application {self._settings['application.id']}")
+        instances: list[_Instance] = []
+        is_healthy = True
+        try:
+            instances.extend(_Instance(self._source, self._settings, number) for number in range(self._count))
+            while not self._signals and (is_healthy := all(map(self._check, instances))):
+                time.sleep(_CHECK_S)
+        finally:
+            is_clean = self._stop(instances)
+            for number, handler in before.items():
+                signal.signal(number, handler)
+        return is_healthy and is_clean
+
+    def _on_signal(self, *_: object) -> None:
+        self._signals += 1
+
+    def _check(self, instance: _Instance) -> bool:
+        """Restart an instance that has ended. Returns False if it has failed too often."""
+        now_s = time.monotonic()
+        if instance.restart_s is not None:
+            if now_s >= instance.restart_s:
+                instance.start()
+        elif (status := instance.process.poll()) is not None:
+            instance.stop()
+            instance.failures = 1 if now_s - instance.started_s > HEALTHY_S else instance.failures + 1
+            if instance.failures >= FAILURES_MAX:
+                _report(f"instance {instance.number} failed {FAILURES_MAX} times in a row: stopping the application")
+                return False
+            _report(f"instance {instance.number} ended with status {status}: restarting it")
+            instance.restart_s = now_s + RESTART_DELAY_S * instance.failures
+        return True
+
+    def _stop(self, instances: list[_Instance]) -> bool:
+        """Wait for the instances to commit and leave. A second signal, or the timeout, kills them."""
+        for instance in instances:
+            instance.stop()
+        until_s = time.monotonic() + STOP_TIMEOUT_S
+        while self._signals < 2 and time.monotonic() < until_s and any(i.process.poll() is None for i in instances):
+            time.sleep(_CHECK_S)
+        for instance in instances:
+            instance.process.kill()
+            if status := instance.process.wait():
+                _report(f"instance {instance.number} did not stop cleanly (status {status})")
+        return not any(instance.process.returncode for instance in instances)
+
+
+def _run_instance() -> None:
+    source, settings, number = json.loads(sys.stdin.buffer.readline())
+    from ottla.cli.streams import load
+    from ottla.streams import Streams
+
+    topology = load(source)
+    logging.basicConfig(format=f"instance {number}: %(levelname)s %(message)s")
+    has_started = threading.Event()
+
+    def on_state(new: str, old: str) -> None:
+        has_started.set()
+        _report(f"instance {number} (pid {os.getpid()}) is {new}")
+
+    def stop_at_end_of_input() -> None:
+        while os.read(0, 1):
+            continue
+        has_started.wait()
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # `run` handles it, and a late one must not change the exit status
+    threading.Thread(target=stop_at_end_of_input, daemon=True).start()
+    Streams(topology, settings, state_listener=on_state).run()
+
+
+if __name__ == "__main__":
+    _run_instance()

@@ -1,0 +1,70 @@
+"""The forms that `schema=` takes."""
+
+from __future__ import annotations
+
+import dataclasses
+from datetime import UTC, datetime
+from typing import Any, TypedDict
+
+import msgspec
+import pydantic
+import pytest
+
+import ottla
+from ottla.client.sync import Producer
+
+pl = pytest.importorskip("polars")
+pytest.importorskip("pyarrow")
+
+
+class Place(TypedDict):
+    city: str
+
+
+@dataclasses.dataclass
+class Plain:
+    item: str
+    price: float | None
+    tags: list[str]
+    place: Place
+    at: datetime
+
+
+class Model(pydantic.BaseModel):
+    name: str = pydantic.Field(alias="item")
+    price: float | None
+    tags: list[str]
+    place: dict[str, str] | None = None
+
+
+class Packed(msgspec.Struct, rename={"name": "item"}):
+    name: str
+    price: float | None
+
+
+class Aliased(pydantic.BaseModel):
+    name: str = pydantic.Field(alias="item")
+
+
+def test_every_form_gives_the_same_columns(ottla_broker: Any, ottla_topic: str) -> None:
+    row = {"item": "tea", "price": 2.0, "tags": ["hot"], "place": {"city": "Prague"}}
+    row["at"] = datetime(2026, 1, 2, 3, 4, 5, 6, tzinfo=UTC)
+    with Producer(ottla_broker.bootstrap_servers) as producer:
+        producer.send(ottla_topic, msgspec.json.encode(row))
+    forms = [
+        (Plain, 5),
+        (pl.DataFrame([row]).schema, 5),
+        ({"item": pl.String, "price": pl.Float64}, 2),
+        ({"item": str, "price": float}, 2),
+        (Packed, 2),
+        (Aliased, 1),
+    ]
+    for schema, columns in forms:
+        table = ottla.scan(ottla_topic, servers=ottla_broker.bootstrap_servers, schema=schema).to_arrow()
+        assert table.to_pylist() == [dict(list(row.items())[:columns])], schema
+
+
+@pytest.mark.parametrize(("schema", "text"), [(Model, "field 'place'"), ("item", "pass a pyarrow or Polars schema")])
+def test_an_unsupported_schema_is_rejected_at_once(schema: Any, text: str) -> None:
+    with pytest.raises(TypeError, match=text):
+        ottla.scan("topic", schema=schema)
