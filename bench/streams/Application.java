@@ -1,15 +1,68 @@
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.ObjectMapper;
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.time.Duration;
+import java.util.List;
 import java.util.Locale;
 import java.util.Properties;
+import org.apache.kafka.common.serialization.Serde;
 import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
-import org.apache.kafka.streams.kstream.KStream;
+import org.apache.kafka.streams.kstream.*;
 
 /** The loads of applications.py in Kafka Streams. Arguments: load, servers, name, state directory. */
 public class Application {
-    public static void main(String[] arguments) {
-        String load = arguments[0], name = arguments[2];
-        StreamsBuilder builder = new StreamsBuilder();
+    static final ObjectMapper MAPPER = new ObjectMapper();
+    static final Serde<JsonNode> JSON = Serdes.serdeFrom(
+        (topic, node) -> {
+            try {
+                return MAPPER.writeValueAsBytes(node);
+            } catch (IOException error) {
+                throw new UncheckedIOException(error);
+            }
+        },
+        (topic, bytes) -> {
+            try {
+                return bytes == null ? null : MAPPER.readTree(bytes);
+            } catch (IOException error) {
+                throw new UncheckedIOException(error);
+            }
+        });
+
+    static void jsonLoad(String load, StreamsBuilder builder, String name) {
+        Consumed<String, JsonNode> consumed = Consumed.with(Serdes.String(), JSON);
+        Produced<String, JsonNode> produced = Produced.with(Serdes.String(), JSON);
+        KStream<String, JsonNode> stream = builder.stream(name + "-in", consumed);
+        if (load.equals("json")) {
+            stream.filter((key, order) -> order.get("amount").asInt() >= 500)
+                .<JsonNode>mapValues(order -> MAPPER.createObjectNode()
+                    .put("id", order.get("id").asLong())
+                    .put("item", order.get("item").asText())
+                    .put("price", order.get("price").asDouble()))
+                .to(name + "-out", produced);
+        } else if (load.equals("stream-join")) {
+            ValueJoiner<JsonNode, JsonNode, JsonNode> pair =
+                (a, b) -> MAPPER.createObjectNode().put("left", a.get("id").asLong()).put("right", b.get("id").asLong());
+            JoinWindows windows = JoinWindows.ofTimeDifferenceAndGrace(Duration.ofSeconds(5), Duration.ofHours(1));
+            stream.join(builder.stream(name + "-table", consumed), pair, windows, StreamJoined.with(Serdes.String(), JSON, JSON))
+                .to(name + "-out", produced);
+        } else {
+            KGroupedStream<String, JsonNode> grouped = stream.groupByKey();
+            KTable<?, Long> totals = switch (load) {
+                case "tumbling" -> grouped
+                    .windowedBy(TimeWindows.ofSizeAndGrace(Duration.ofMinutes(1), Duration.ofSeconds(10)))
+                    .aggregate(() -> 0L, (key, order, total) -> total + order.get("amount").asLong(),
+                        Materialized.with(Serdes.String(), Serdes.Long()));
+                case "sessions" -> grouped.windowedBy(SessionWindows.ofInactivityGapWithNoGrace(Duration.ofSeconds(30))).count();
+                default -> grouped.count();
+            };
+            totals.toStream().mapValues(total -> total == null ? null : total.toString()).to(name + "-out");
+        }
+    }
+
+    static void textLoad(String load, StreamsBuilder builder, String name) {
         KStream<String, String> stream = builder.stream(name + "-in");
         if (load.startsWith("count")) {
             stream = stream.groupByKey().count().toStream().mapValues(count -> count.toString());
@@ -19,6 +72,16 @@ public class Application {
             stream = stream.mapValues(value -> value.toUpperCase(Locale.ROOT));
         }
         stream.to(name + "-out");
+    }
+
+    public static void main(String[] arguments) {
+        String load = arguments[0], name = arguments[2];
+        StreamsBuilder builder = new StreamsBuilder();
+        if (List.of("json", "tumbling", "sessions", "stream-join", "many-keys").contains(load)) {
+            jsonLoad(load, builder, name);
+        } else {
+            textLoad(load, builder, name);
+        }
         Properties settings = new Properties();
         settings.put("application.id", name);
         settings.put("bootstrap.servers", arguments[1]);

@@ -2,6 +2,8 @@
 
 The applications alternate. In each round one of them is paused, its input is written, and it resumes. The round ends
 when it has committed all input and written all results. The first rounds are warm-up. Figures are medians.
+
+`--against eos` adds Ottla with exactly-once processing, and `--baseline` another copy of the `ottla` package.
 """
 
 from __future__ import annotations
@@ -16,11 +18,12 @@ import time
 from contextlib import ExitStack
 from itertools import cycle, islice
 from pathlib import Path
-from statistics import median
+from statistics import geometric_mean, median
 
 import psutil
 
 from bench.servers import Ottla
+from bench.streams.events import KEYS, Events
 from ottla.client import LATEST, NewTopic, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 
@@ -28,11 +31,15 @@ HERE = Path(__file__).parent
 VALUE, ROW = b"an order of about fifty bytes, as plain text......", b" by a customer"
 GOALS = {"stateless": 0.5, "count": 0.5, "join": 0.5, "count-uncached": 0.25, "join-uncached": 0.25, "arrow": 1.0}
 """Ottla's records per CPU second, relative to Kafka Streams."""
+GOALS |= dict.fromkeys(KEYS, 2.0)
+MEAN_GOAL, MEMORY_GOAL, EOS_GOAL = 3.0, 0.5, 1.15
+"""For the JSON loads: the geometric mean, memory relative to Kafka Streams, and CPU with exactly-once processing."""
 PYTHON_LOADS, PYTHON_GOAL = ("stateless", "count", "join"), 3.0
 """Ottla's records per second, relative to Quix Streams and Faust."""
-SMALLER = {"ottla": 1, "kafka": 1, "quix": 10, "faust": 100}
+SMALLER = {"ottla": 1, "kafka": 1, "eos": 1, "baseline": 1, "quix": 10, "faust": 100}
 """The slower libraries get fewer records, so that all rounds take seconds."""
-WARM_UPS = {"ottla": 1, "kafka": 3, "quix": 1, "faust": 1}
+WARM_UPS = {"ottla": 1, "kafka": 3, "eos": 1, "baseline": 1, "quix": 1, "faust": 1}
+OTHERS = ["kafka", "eos", "quix", "faust"]
 ROUND_SECONDS_MAX = 180
 
 
@@ -45,6 +52,7 @@ class Application:
         self.keys = [b"customer-%05d" % number for number in range(keys)]
         self.library, self.load, self.name = library, load, f"{library}-{load}"
         self.servers, self.admin, self.written = servers, admin, 0
+        self.events = Events(load) if load in KEYS else None
         self.rounds: list[tuple[float, float]] = []
         """CPU seconds and wall-clock seconds per record."""
         admin.topics.create([NewTopic(name=f"{self.name}-{topic}", partitions=2) for topic in ("in", "table", "out")])
@@ -71,6 +79,7 @@ class Application:
 
     def wait(self, topic: str, results: int) -> None:
         ends, until_s = self.ends(topic), time.monotonic() + ROUND_SECONDS_MAX
+        ends |= self.ends("table") if self.load == "stream-join" else {}
         while True:
             committed = {p: found.offset for p, found in self.admin.offsets.committed(self.name, list(ends)).items()}
             if committed == ends and sum(self.ends("out").values()) >= results:
@@ -85,22 +94,33 @@ class Application:
             self.write("table", ROW, len(self.keys))
             self.wait("table", 0)
         self.process.send_signal(signal.SIGSTOP)
-        self.write("in", VALUE, records)
+        if self.events is None:
+            self.write("in", VALUE, records)
+        else:
+            with Producer(self.servers) as producer:
+                producer.send_many(self.events.take(records, f"{self.name}-in", f"{self.name}-table"))
         self.written += records
         cpu_s, began_s = sum(self.process.cpu_times()[:2]), time.monotonic()
         self.process.send_signal(signal.SIGCONT)
-        has_cache = self.load == "count" and self.library in ("ottla", "kafka")
-        self.wait("in", 0 if has_cache else self.written)
+        has_cache = self.load == "count" and self.library not in ("quix", "faust")
+        self.wait("in", 0 if has_cache or self.events else self.written)
         return (sum(self.process.cpu_times()[:2]) - cpu_s) / records, (time.monotonic() - began_s) / records
 
     def check(self) -> None:
-        """Raises RuntimeError unless the last result of each partition is right."""
+        """Raises RuntimeError unless the last result of each partition is right, or the total of a JSON load."""
+        if self.events is not None:
+            with Consumer(self.servers, auto_offset_reset="earliest", max_poll_records=10_000) as consumer:
+                consumer.assign(self.ends("out"))
+                total = self.events.total_of(record for records in consumer.read_to_end() for record in records)
+            if total != self.events.total:
+                raise RuntimeError(f"the results of {self.name} add up to {total}, not {self.events.total}")
+            return
         results = {"count": b"%d" % (self.written // len(self.keys)), "join": VALUE + ROW}
         wanted = results.get(self.load.removesuffix("-uncached"), VALUE.upper())
         with Consumer(self.servers) as consumer:
             for partition, end in self.ends("out").items():
                 consumer.assign([partition])
-                consumer.seek(partition, end - 1)
+                consumer.seek(partition, end - (2 if self.library == "eos" else 1))  # before the marker
                 if (found := consumer.poll(30_000)[0].value) != wanted:
                     raise RuntimeError(f"{self.name} wrote {found!r}, not {wanted!r}")
 
@@ -122,6 +142,8 @@ def commands(options: argparse.Namespace, directory: Path) -> dict[str, list[str
     java = ["java", "-Xmx1G", f"-Djava.io.tmpdir={directory}", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
     return {
         "ottla": [sys.executable, script, "ottla"],
+        "eos": [sys.executable, script, "eos"],
+        "baseline": ["env", f"PYTHONPATH={options.baseline}", sys.executable, script, "ottla"],
         "kafka": [*java, "-cp", f"{directory}:{options.jars}/*", "Application"],
         "quix": [python, script, "quix"],
         "faust": [python, script, "faust"],
@@ -129,30 +151,39 @@ def commands(options: argparse.Namespace, directory: Path) -> dict[str, list[str
 
 
 def report(ours: Application, others: list[Application]) -> None:
+    def verdict(text: str, ratio: float, goal: float, *, at_most: bool = False) -> str:
+        return f"   {text.format(f'{ratio:.2f}')}, goal {goal:g}{'' if (ratio <= goal if at_most else ratio >= goal) else ' MISSED'}"
+
     our_cpu, our_wall = ours.medians()
     for each in (ours, *others):
-        cpu, wall = each.medians()
-        line = f"{each.load:15} {each.library:6} {cpu * 1e6:7.2f} µs of CPU a record {1 / wall:9.0f} records/s"
-        if each is not ours:
-            ratio, goal = (
-                (cpu / our_cpu, GOALS[each.load]) if each.library == "kafka" else (wall / our_wall, PYTHON_GOAL)
-            )
-            unit = "a CPU second" if each.library == "kafka" else "a second"
-            line += f"   Ottla: {ratio:.2f} times the records {unit}, goal {goal:g}{'' if ratio >= goal else ' MISSED'}"
+        (cpu, wall), memory = each.medians(), each.process.memory_info().rss
+        line = f"{each.load:15} {each.library:8} {cpu * 1e6:7.2f} µs of CPU per record {1 / wall:9.0f} records/s"
+        line += f" {memory >> 20:5} MiB"
+        if each.library == "kafka":
+            line += verdict("Ottla: {} times the records per CPU second", cpu / our_cpu, GOALS[each.load])
+            line += verdict("{} of the memory", ours.process.memory_info().rss / memory, MEMORY_GOAL, at_most=True)
+        elif each.library == "eos":
+            line += verdict("{} times the CPU", cpu / our_cpu, EOS_GOAL, at_most=True)
+        elif each.library == "baseline":
+            line += f"   Ottla: {cpu / our_cpu:.2f} times the records per CPU second"
+        elif each is not ours:
+            line += verdict("Ottla: {} times the records per second", wall / our_wall, PYTHON_GOAL)
         print(line, flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.streams", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=GOALS, default=list(GOALS))
-    parser.add_argument("--against", nargs="*", choices=list(SMALLER)[1:], default=list(SMALLER)[1:])
+    parser.add_argument("--against", nargs="*", choices=OTHERS, default=OTHERS)
+    parser.add_argument("--baseline", type=Path, help="a folder with an earlier build of the ottla package")
     parser.add_argument("--records", type=int, default=1_000_000, help="in one round")
-    parser.add_argument("--keys", type=int, default=10_000)
+    parser.add_argument("--keys", type=int, default=10_000, help="of the text loads")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--jars", type=Path, default=Path(".tools/java/lib"), help="Kafka's: make compat-tools")
     parser.add_argument("--environment", type=Path, default=Path(".tools/streams"), help="for Quix Streams and Faust")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    ratios = []
     with tempfile.TemporaryDirectory() as folder:
         how = commands(options, Path(folder))
         for load in options.only:
@@ -162,7 +193,8 @@ def main() -> None:
                 admin, applications = stack.enter_context(Admin(servers)), []
                 for library in [
                     "ottla",
-                    *(each for each in options.against if each == "kafka" or load in PYTHON_LOADS),
+                    *(each for each in options.against if each in ("kafka", "eos") or load in PYTHON_LOADS),
+                    *(["baseline"] if options.baseline else []),
                 ]:
                     applications.append(
                         Application(library, load, how[library], servers, admin, directory, options.keys)
@@ -175,6 +207,10 @@ def main() -> None:
                 for each in applications:
                     each.check()
                 report(applications[0], applications[1:])
+                cpu = {each.library: each.medians()[0] for each in applications}
+                ratios += [cpu["kafka"] / cpu["ottla"]] if load in KEYS and "kafka" in cpu else []
+    if len(ratios) == len(KEYS):
+        print(f"geometric mean of the JSON loads: {geometric_mean(ratios):.2f}, goal {MEAN_GOAL:g}")
     print(f"load average {os.getloadavg()[1]:.1f} on {os.cpu_count()} cores")
 
 

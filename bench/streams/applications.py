@@ -6,14 +6,35 @@ Each has one thread, state on disk with a changelog, at least once, and a commit
 from __future__ import annotations
 
 import sys
+from functools import partial
 from typing import Any
 
 
-def run_ottla(load: str, servers: str, name: str, directory: str) -> None:
+def json_load(load: str, builder: Any, name: str) -> Any:
+    """The results of a load of events.py."""
+    from ottla.streams import JoinWindows, SessionWindows, TimeWindows
+
+    stream = builder.stream(f"{name}-in")
+    if load == "json":
+        large = stream.filter(lambda _, order: order["amount"] >= 500)
+        return large.map_values(lambda order: {"id": order["id"], "item": order["item"], "price": order["price"]})
+    if load == "stream-join":
+        windows = JoinWindows(time_difference_ms=5_000, grace_ms=3_600_000)
+        return stream.join(builder.stream(f"{name}-table"), lambda a, b: {"left": a["id"], "right": b["id"]}, windows)
+    if load == "tumbling":
+        minutes = stream.group_by_key().windowed_by(TimeWindows(size_ms=60_000, grace_ms=10_000))
+        return minutes.aggregate(int, lambda _, order, total: total + order["amount"]).to_stream()
+    if load == "sessions":
+        return stream.group_by_key().windowed_by(SessionWindows(inactivity_gap_ms=30_000)).count().to_stream()
+    return stream.group_by_key().count().to_stream()
+
+
+def run_ottla(load: str, servers: str, name: str, directory: str, guarantee: str = "at_least_once") -> None:
     from ottla.streams import Streams, StreamsBuilder, serdes
 
     builder = StreamsBuilder()
-    stream: Any = builder.stream(f"{name}-in")
+    is_json = load in ("json", "tumbling", "sessions", "stream-join", "many-keys")
+    stream: Any = json_load(load, builder, name) if is_json else builder.stream(f"{name}-in")
     if load.startswith("count"):
         stream = stream.group_by_key().count().to_stream().map_values(str)
     elif load.startswith("join"):
@@ -22,7 +43,7 @@ def run_ottla(load: str, servers: str, name: str, directory: str) -> None:
         import pyarrow.compute
 
         stream = stream.map_batches(lambda batch: pyarrow.compute.utf8_upper(batch["value"]))
-    else:
+    elif not is_json:
         stream = stream.map_values(lambda value: value.upper())
     stream.to(f"{name}-out")
     settings: dict[str, object] = {
@@ -31,7 +52,8 @@ def run_ottla(load: str, servers: str, name: str, directory: str) -> None:
         "state.dir": directory,
         "commit.interval.ms": 1000,
         "session.timeout.ms": 45_000,
-        "default.value.serde": serdes.STRING,
+        "default.value.serde": serdes.JSON if is_json else serdes.STRING,
+        "processing.guarantee": guarantee,
     }
     if load.endswith("uncached"):
         settings["statestore.cache.max.bytes"] = 0
@@ -103,4 +125,5 @@ def run_faust(load: str, servers: str, name: str, directory: str) -> None:
 
 
 if __name__ == "__main__":
-    {"ottla": run_ottla, "quix": run_quix, "faust": run_faust}[sys.argv[1]](*sys.argv[2:])
+    exactly_once = partial(run_ottla, guarantee="exactly_once_v2")
+    {"ottla": run_ottla, "eos": exactly_once, "quix": run_quix, "faust": run_faust}[sys.argv[1]](*sys.argv[2:])

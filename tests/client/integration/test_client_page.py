@@ -1,4 +1,4 @@
-"""The examples of docs/client.md run and print what they say."""
+"""The examples of docs/client.md and docs/other-clients.md run and print what they say."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from ottla.testing.broker import EmbeddedBroker
 
-PAGE = (Path(__file__).parents[3] / "docs/client.md").read_text()
+PAGE = "".join((Path(__file__).parents[3] / "docs" / name).read_text() for name in ("client.md", "other-clients.md"))
 EXAMPLES = re.findall(r"(?s)^## ([^\n]+)|```python\n(.*?)```", PAGE, re.MULTILINE)
 
 

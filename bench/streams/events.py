@@ -1,0 +1,54 @@
+"""The input of the JSON loads, and the totals that their results must have.
+
+Values have five fields and about 85 bytes. Keys are random, and event time advances by a second every 2000 records.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import time
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from ottla.client import ConsumerRecord, ProducerRecord
+
+KEYS: Final = {"json": 20_000, "tumbling": 20_000, "sessions": 20_000, "stream-join": 20_000, "many-keys": 5_000_000}
+"""The number of keys of each load."""
+RECORDS_PER_MS: Final = 2
+JOIN_MS: Final = 5_000
+_VALUE: Final = b'{"id":%d,"item":"item-%04d","amount":%d,"price":%d.25,"country":"%s"}'
+_COUNTRIES: Final = (b"Czech Republic", b"United Kingdom", b"Liechtenstein", b"United States")
+
+
+class Events:
+    """The same sequence of records for every library."""
+
+    def __init__(self, load: str) -> None:
+        self._load, self._chance, self._number = load, random.Random(0), 0
+        self._first_ms = (int(time.time()) // 3_600 - 24) * 3_600_000
+        self._times: dict[tuple[bytes, bool], list[int]] = defaultdict(list)
+        self.total = 0
+        """What `total_of` must return for the results of all records so far."""
+
+    def take(self, count: int, topic: str, other_topic: str) -> Iterator[ProducerRecord[bytes, bytes]]:
+        """Yield the next records. In a join, every second one is for `other_topic`."""
+        first, self._number = self._number, self._number + count
+        for number in range(first, self._number):
+            key, amount = b"user-%d" % self._chance.randrange(KEYS[self._load]), self._chance.randrange(1_000)
+            time_ms, is_other = self._first_ms + number // RECORDS_PER_MS, False
+            if self._load == "stream-join":
+                is_other = number % 2 == 1
+                self.total += sum(time_ms - other_ms <= JOIN_MS for other_ms in self._times[key, not is_other])
+                self._times[key, is_other].append(time_ms)
+            else:
+                self.total += {"json": amount >= 500, "tumbling": amount}.get(self._load, 1)
+            value = _VALUE % (number, number % 9_973, amount, number % 97, _COUNTRIES[number % 4])
+            yield ProducerRecord(value, key=key, topic=other_topic if is_other else topic, timestamp_ms=time_ms)
+
+    def total_of(self, results: Iterable[ConsumerRecord]) -> int:
+        """The number of results, or for an aggregation the sum of each key's last value."""
+        if self._load in ("json", "stream-join"):
+            return sum(1 for _ in results)
+        return sum(json.loads(value or b"0") for value in {each.key: each.value for each in results}.values())
