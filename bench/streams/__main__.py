@@ -152,7 +152,8 @@ def commands(options: argparse.Namespace, directory: Path) -> dict[str, list[str
 
 def report(ours: Application, others: list[Application]) -> None:
     def verdict(text: str, ratio: float, goal: float, *, at_most: bool = False) -> str:
-        return f"   {text.format(f'{ratio:.2f}')}, goal {goal:g}{'' if (ratio <= goal if at_most else ratio >= goal) else ' MISSED'}"
+        is_met = ratio <= goal if at_most else ratio >= goal
+        return f"   {text.format(f'{ratio:.2f}')}, goal {goal:g}{'' if is_met else ' MISSED'}"
 
     our_cpu, our_wall = ours.medians()
     for each in (ours, *others):

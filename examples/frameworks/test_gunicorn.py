@@ -7,11 +7,11 @@ import os
 import socket
 import subprocess
 import sys
-import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 from ottla.client.sync import Producer
@@ -38,10 +38,8 @@ def test_a_request_is_recorded(ottla_broker: EmbeddedBroker, ottla_topic: str, w
         command += ["--pythonpath", str(Path(__file__).parent), "test_gunicorn:application"]
         with subprocess.Popen(command, env=environment, pass_fds=[listener.fileno()]) as server:
             try:
-                with urllib.request.urlopen(
-                    f"http://127.0.0.1:{listener.getsockname()[1]}/home", timeout=60
-                ) as response:
-                    assert response.read() == b"0"
+                url = f"http://127.0.0.1:{listener.getsockname()[1]}/home"
+                assert httpx.get(url, timeout=60, trust_env=False).text == "0"
             finally:
                 server.terminate()
     ottla_broker.assert_records(ottla_topic, ["/home"])

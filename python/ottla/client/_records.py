@@ -32,7 +32,7 @@ def known_timestamp(timestamp_ms: int | None) -> int | None:
     return None if timestamp_ms is None or timestamp_ms < 0 else timestamp_ms
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class ProducerRecord(Generic[K, V]):
     """A record for `Producer.send_many`. The fields are the arguments of `Producer.send`.
 

@@ -9,12 +9,12 @@ Consumer(servers, value_deserializer=orders.deserialize)
 
 from __future__ import annotations
 
-import json as _json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
+from ottla._common import fast_json
 from ottla._common.extras import needs_extra
 
 if TYPE_CHECKING:
@@ -55,8 +55,7 @@ def string() -> Serde[str]:
 
 def json() -> Serde[Any]:
     """Return a serde for compact UTF-8 JSON. Serializing NaN or infinity raises `ValueError`."""
-    encode = _json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
-    return Serde(lambda value: encode(value).encode(), _json.loads)
+    return Serde(fast_json.encoder(allow_nan=False), fast_json.loads)
 
 
 def msgspec(kind: type[T], *, format: Literal["json", "msgpack"] = "json") -> Serde[T]:

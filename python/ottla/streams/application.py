@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import signal
 import threading
@@ -33,6 +34,8 @@ ApplicationState: TypeAlias = Literal[
 Reaction: TypeAlias = Literal["replace-thread", "shutdown-client", "shutdown-application"]
 CLOSE_TIMEOUT_S: Final = 60.0
 QUERY_TIMEOUT_S: Final = 30.0
+GC_THRESHOLD: Final = 100_000
+"""Caches and stores hold many small objects without cycles. Python's default would scan them again and again."""
 
 logger = logging.getLogger("ottla.streams")
 
@@ -247,7 +250,8 @@ class Streams:
     def run(self) -> None:
         """Start the instance, and block until Ctrl-C, SIGTERM or `close`. Then commit and return.
 
-        Signals are handled only if this is called in the main thread. Errors at startup are as for `start`.
+        Signals are handled only if this is called in the main thread. Errors at startup are as for `start`. While
+        it runs, Python's collector of reference cycles runs less often.
 
         Raises:
             StreamsError: An error stopped the instance, and `__cause__` is that error. Also if the shutdown did not
@@ -260,11 +264,14 @@ class Streams:
 
         signals = (signal.SIGINT, signal.SIGTERM) if threading.current_thread() is threading.main_thread() else ()
         before = {number: signal.signal(number, stop) for number in signals}
+        thresholds = gc.get_threshold()
+        gc.set_threshold(thresholds[0] and max(thresholds[0], GC_THRESHOLD))
         try:
             with self:
                 while not stopped.wait(0.2) and self._state not in ("PENDING_ERROR", "ERROR", "NOT_RUNNING"):
                     pass
         finally:
+            gc.set_threshold(*thresholds)
             for number, handler in before.items():
                 signal.signal(number, handler)
 

@@ -13,7 +13,7 @@ V = TypeVar("V")
 V2 = TypeVar("V2")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Materialized(Generic[K, V]):
     """Describes the store of a table. Kafka's `Materialized`.
 
@@ -65,7 +65,7 @@ class Materialized(Generic[K, V]):
         return replace(self, key_serde=self.key_serde or key_serde, value_serde=self.value_serde or value_serde)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class StreamJoined(Generic[K, V, V2]):
     """Describes the nodes and the window stores of a stream-stream join. Kafka's `StreamJoined` (KIP-479)."""
 

@@ -5,12 +5,12 @@ Numbers and windowed keys use the formats of Kafka's `Serdes` and `WindowedSerde
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
 from struct import Struct
 from struct import error as StructError
 from typing import Any, Final, TypeVar
 
+from ottla._common import fast_json
 from ottla.client.serializers import Serde as Serde  # noqa: PLC0414  # a public name of this module
 from ottla.streams.errors import SerializationError
 from ottla.streams.records import Change
@@ -53,13 +53,6 @@ def _same(value: bytes) -> bytes:
     return bytes(value)
 
 
-_encode_json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
-
-
-def _to_json(value: Any) -> bytes:
-    return _encode_json(value).encode()
-
-
 BYTES: Final[Serde[bytes]] = Serde(_same, bytes)
 """Passes bytes through unchanged."""
 STRING: Final[Serde[str]] = Serde(str.encode, bytes.decode)
@@ -74,7 +67,7 @@ FLOAT: Final[Serde[float]] = _number("a float", ">f")
 """A big-endian 32-bit IEEE 754 number."""
 DOUBLE: Final[Serde[float]] = _number("a double", ">d")
 """A big-endian 64-bit IEEE 754 number."""
-JSON: Final[Serde[Any]] = Serde(_to_json, json.loads)
+JSON: Final[Serde[Any]] = Serde(fast_json.encoder(allow_nan=True), fast_json.loads)
 """Compact JSON in UTF-8, as the `json` module maps it."""
 
 _START: Final = Struct(">q")

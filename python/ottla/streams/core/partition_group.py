@@ -117,6 +117,28 @@ class RecordQueue:
         self.time = time
         self._read_head()
 
+    def take_alternating(
+        self, other: RecordQueue, limit: int, deadline: Deadline, order: list[RecordQueue]
+    ) -> Iterator[Queued]:
+        """Take up to `limit` records of two queues in the order of the heap, until one queue is empty.
+
+        `order` then has the queue of the last record, followed by the other one.
+        """
+        (clock, until), queue = deadline, self
+        while True:
+            head, order[0], order[1] = queue._head, queue, other
+            assert head is not None
+            if head[2] > queue.time:  # noqa: PLR1730  # calling max() is several times slower
+                queue.time = head[2]
+            queue._head = None
+            yield head
+            queue._read_head()
+            limit -= 1
+            if (head := queue._head) is None or not limit or clock() > until:
+                return
+            if head[2] >= other._head[2]:  # type: ignore[index]
+                queue, other = other, queue
+
     def take_columns(self, limit: int) -> Columns | None:
         """Take up to `limit` records as columns. Takes none and returns None if any needs individual handling."""
         if self._extractor is not None or self._head is None or self._head[2] < 0:

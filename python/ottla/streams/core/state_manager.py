@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Any
 
 from ottla.streams.core.collector import header_bytes, too_large
@@ -75,9 +75,11 @@ class StateManager:
 
         return log
 
-    def restore(self, topic: str, records: Iterable[SourceRecord]) -> None:
+    def restore(self, topic: str, records: Sequence[SourceRecord]) -> None:
         """Apply changelog records, before `Task.open`. Raises ProcessorStateError."""
         store = self.changelogs[topic]
+        if (restore_all := getattr(self.stores[store], "restore_all", None)) is not None and restore_all(records):
+            return
         restore = self.stores[store].restore
         for record in records:
             try:

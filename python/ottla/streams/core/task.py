@@ -139,6 +139,11 @@ class Task:
         while left > 0 and inputs.is_processable(context.monotonic_ms):
             queue = ready.pop()
             other, buffered = ready.peek(), len(queue)
+            if other is not None and len(inputs.queues) == 2:
+                left -= self._forward_alternating(queue, other, left, deadline)
+                if deadline.clock() > deadline.time:
+                    break
+                continue
             if other is not None or not self._forward_columns(queue, left):
                 before = MAX_TIME if other is None else other.head_timestamp()
                 self._forward(queue.node, queue.take_run(left, before, deadline))
@@ -149,8 +154,20 @@ class Task:
                 break
         return limit - left
 
-    def _forward(self, node: Node, records: Iterable[Queued]) -> None:
-        context, forward, expiring, schedules = self.context, node.forward, self._expiring, self.context.schedules
+    def _forward_alternating(self, queue: RecordQueue, other: RecordQueue, limit: int, deadline: Deadline) -> int:
+        """Process the two inputs of a join without a heap operation for each record. `queue` was just popped."""
+        ready, order, buffered = self.inputs.ready, [queue, other], len(queue) + len(other)
+        self._forward(None, queue.take_alternating(other, limit, deadline, order), order)
+        ready.pop()
+        for each in reversed(order):
+            if each:
+                ready.push(each)
+        return max(1, buffered - len(queue) - len(other))
+
+    def _forward(self, node: Node | None, records: Iterable[Queued], order: Sequence[RecordQueue] = ()) -> None:
+        """Forward records from a source node. Without one, `order[0]` is the queue of the current record."""
+        context, expiring, schedules = self.context, self._expiring, self.context.schedules
+        forward = None if node is None else node.forward
         self.needs_commit = True
         for key, value, timestamp, source in records:
             if timestamp > context.stream_time:
@@ -164,7 +181,7 @@ class Task:
                     for store in expiring:
                         store.expire(context.stream_time)
                     context.timestamp, context.headers = timestamp, headers
-                forward(key, value, timestamp, headers)
+                (forward or order[0].node.forward)(key, value, timestamp, headers)
             except Exception as error:
                 raise attribute_error(error, f" for the record at {location(source)}") from cause(error)
             if "stream" in schedules:

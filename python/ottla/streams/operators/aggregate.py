@@ -25,13 +25,14 @@ class StreamAggregate(StoredTable):
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
-        self._in_cache = self.store.cached_aggregator(self._aggregator) if self._cached else None
+        self._in_cache = self.store.cached_aggregator(self._initializer, self._aggregator) if self._cached else None
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None or value is None:
             self.context.drop(self.name, "null key or value")
             return
-        if (in_cache := self._in_cache) is not None and in_cache(key, value, timestamp, headers):
+        if (in_cache := self._in_cache) is not None:
+            in_cache(key, value, timestamp, headers)
             return
         found = self.store.get(key)
         if found is None:

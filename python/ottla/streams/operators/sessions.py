@@ -8,7 +8,7 @@ from typing import Any
 from ottla.streams.core.context import TaskContext
 from ottla.streams.operators.node import SessionView, TableNode, View
 from ottla.streams.operators.windowed import EmitClock
-from ottla.streams.records import NO_TIMESTAMP, Change, Headers
+from ottla.streams.records import NO_TIMESTAMP, Change, Headers, new_tuple
 from ottla.streams.windows import SessionWindows, Window, Windowed
 
 
@@ -75,41 +75,48 @@ class SessionAggregate(TableNode):
         self._clock.closed_until = max(self._clock.closed_until, times.get("closed", NO_TIMESTAMP))
 
     def _flushed(self, key: Windowed[Any], new: Any, old: Any, timestamp: int, headers: Headers) -> None:
-        self.forward(key, Change(new, old), key.window.end, () if self._loses_headers else headers)
+        self.forward(key, new_tuple(Change, (new, old, True)), key.window.end, () if self._loses_headers else headers)
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None:
             self.context.drop(self.name, "null key")
             return
-        self.stream_time = stream_time = max(self.stream_time, timestamp)
-        close_time = stream_time - self._close_ms
+        if timestamp > self.stream_time:  # noqa: PLR1730  # calling max() is several times slower
+            self.stream_time = timestamp
+        store, close_time = self.store, self.stream_time - self._close_ms
         if self._on_close and not self._exact:
             self._emit_closed(close_time, headers)
         merged = []
         start = end = timestamp
         aggregate = self._initializer()
         earliest_end = timestamp - self._gap
-        if not self._exact:  # the cache may still hold an expired session
-            earliest_end = max(earliest_end, stream_time - self.store.retention_ms + 1)
-        for session, found in self.store.find_sessions(key, earliest_end, timestamp + self._gap):
-            merged.append((session, found))
+        if not self._exact and earliest_end <= (expired := self.stream_time - store.retention_ms):
+            earliest_end = expired + 1  # the cache may still hold an expired session
+        data = store.key_serde.serialize(key)
+        for first, last, content in store.find_serialized(data, earliest_end, timestamp + self._gap):
+            merged.append((first, last, found := store.value_serde.deserialize(content)))
             aggregate = self._merger(key, aggregate, found)
-            start, end = min(start, session.window.start), max(end, session.window.end)
+            start, end = first if first < start else start, last if last > end else end
         if end < close_time:
             self.context.drop(self.name, "expired window")
         else:
+            forwards = not (self._cached or self._on_close)
             if start != end or start != timestamp:
-                for session, found in merged:
-                    self._update(key, session.window, None, found, timestamp, headers)
-            self._update(key, Window(start, end), self._aggregator(key, value, aggregate), None, timestamp, headers)
+                for first, last, found in merged:
+                    store.put_serialized(data, first, last, None, timestamp, headers)
+                    if forwards:
+                        self._forward(key, Window(first, last), None, found)
+            new = self._aggregator(key, value, aggregate)
+            content = None if new is None else store.value_serde.serialize(new)
+            store.put_serialized(data, start, end, content, timestamp, headers)
+            if forwards:
+                self._forward(key, Window(start, end), new, None)
         if self._on_close and self._exact:
             self._emit_closed(close_time, headers)
 
-    def _update(self, key: Any, window: Window, new: Any, old: Any, timestamp: int, headers: Headers) -> None:
-        self.store.update(key, window, new, timestamp, headers)
-        if not self._cached and not self._on_close:
-            # Kafka creates a new record here, without the input's headers.
-            self.forward(Windowed(key, window), Change(new, old if self.sends_old else None), window.end, ())
+    def _forward(self, key: Any, window: Window, new: Any, old: Any) -> None:
+        # Kafka creates a new record here, without the input's headers.
+        self.forward(Windowed(key, window), Change(new, old if self.sends_old else None), window.end, ())
 
     def _emit_closed(self, close_time: int, headers: Headers) -> None:
         clock = self._clock

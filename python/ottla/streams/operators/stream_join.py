@@ -97,7 +97,8 @@ class StreamJoin(Node):
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         clock = self._clock
-        clock.stream_time = max(clock.stream_time, timestamp)
+        if timestamp > clock.stream_time:  # noqa: PLR1730  # calling max() is several times slower
+            clock.stream_time = timestamp
         if key is None or value is None:
             if self._outer and value is not None:
                 self.forward(key, self._joiner(key, value, None), timestamp, headers)
@@ -107,12 +108,14 @@ class StreamJoin(Node):
         unmatched = self._unmatched
         if unmatched is not None and timestamp == clock.stream_time:
             self._emit_unmatched(unmatched, headers)
-        last = max(0, timestamp + self._after)
-        found = list(self._other.fetch(key, max(0, timestamp - self._before), last))
+        first, last = timestamp - self._before, timestamp + self._after
+        if first < 0 or last < 0:
+            first, last = max(0, first), max(0, last)
+        found = self._other.fetch_values(key, first, last)
         for other_timestamp, other in found:
             if unmatched is not None:
                 unmatched.remove(other_timestamp, not self._is_left, key)
-            self.forward(key, self._joiner(key, value, other.value), max(timestamp, other_timestamp), headers)
+            self.forward(key, self._joiner(key, value, other), max(timestamp, other_timestamp), headers)
         if self._outer and not found:
             if unmatched is None or last < clock.stream_time:
                 self.forward(key, self._joiner(key, value, None), timestamp, headers)

@@ -10,7 +10,7 @@ from typing import Any
 
 from ottla.streams.core.context import TaskContext
 from ottla.streams.operators.node import TableNode, View, WindowView
-from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp
+from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp, new_tuple
 from ottla.streams.windows import SlidingWindows, TimeWindows, UnlimitedWindows, Window, Windowed
 
 
@@ -95,7 +95,7 @@ class _WindowAggregate(TableNode):
         timestamp: int,
         headers: Headers,
     ) -> None:
-        change = Change(None if new is None else new.value, None if old is None else old.value)
+        change = new_tuple(Change, (None if new is None else new.value, None if old is None else old.value, True))
         self.forward(key, change, timestamp if new is None else new.timestamp, headers)
 
     def _update(
@@ -116,18 +116,31 @@ class _WindowAggregate(TableNode):
 class WindowAggregate(_WindowAggregate):
     """Hopping, tumbling and unlimited windows."""
 
-    __slots__ = ("_windows",)
+    __slots__ = ("_in_cache", "_windows")
 
     def __init__(self, windows: TimeWindows | UnlimitedWindows, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._windows = windows
 
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        windows = self._windows
+        is_tumbling = isinstance(windows, TimeWindows) and windows.advance_ms == windows.size_ms
+        has_fast_path = is_tumbling and self._cached
+        self._in_cache = self.store.cached_aggregator(self._initializer, self._aggregator) if has_fast_path else None
+
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None:
             self.context.drop(self.name, "null key")
             return
-        self.stream_time = stream_time = max(self.stream_time, timestamp)
-        close_time = stream_time - self._windows.grace_ms
+        if timestamp > self.stream_time:  # noqa: PLR1730  # calling max() is several times slower
+            self.stream_time = timestamp
+        close_time = self.stream_time - self._windows.grace_ms
+        if (in_cache := self._in_cache) is not None:
+            size = self._windows.size_ms
+            if (start := timestamp - timestamp % size) + size > close_time:
+                in_cache(key, start, value, timestamp, headers)
+                return
         if self._on_close and not self._exact:
             self._emit_closed(close_time, headers)
         for window in self._windows.windows_for(timestamp):

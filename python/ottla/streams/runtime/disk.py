@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ottla.streams.errors import StorageError, TaskCorruptedError
+from ottla.streams.runtime.disk_windows import DiskSessions, DiskWindows
 from ottla.streams.stores.engine import LATEST
 
 FILE_NAME: Final = "state.db"
@@ -23,6 +24,9 @@ _ROWS_FIRST: Final = 256
 """A range scan reads this many rows first, and all the rest only if the caller iterates past them."""
 _BUFFERED_BYTES: Final = 200
 """Python's memory overhead for a buffered row."""
+_INSERT_ROWS: Final = 200
+_FIRST_NUMBER: Final = 1 << 20
+"""Above the sequence numbers of files that have not recorded their latest one."""
 _UNKNOWN: Final[Any] = object()
 
 
@@ -49,7 +53,7 @@ class TaskDatabase:
         connection = sqlite3.connect(
             self.directory / FILE_NAME, isolation_level=None, check_same_thread=False, cached_statements=1_000
         )
-        self._connection = connection
+        self._connection, self._cursor = connection, connection.cursor()
         self._failure: StorageError | None = None
         connection.execute("PRAGMA journal_mode=WAL")
         connection.execute("PRAGMA synchronous=NORMAL")
@@ -57,8 +61,8 @@ class TaskDatabase:
         connection.execute("CREATE TABLE IF NOT EXISTS changelogs (topic TEXT PRIMARY KEY, position INTEGER)")
         connection.execute("CREATE TABLE IF NOT EXISTS clocks (store TEXT PRIMARY KEY, latest INTEGER)")
         connection.execute("CREATE TABLE IF NOT EXISTS facts (name TEXT PRIMARY KEY, value)")
-        self._timed: dict[str, _Timed] = {}
-        self._buffered: list[DiskKeyValues] = []
+        self._timed: dict[str, DiskWindows | DiskSessions | DiskVersions] = {}
+        self._buffered: list[DiskKeyValues | DiskWindows | DiskSessions] = []
         self.stores: set[str] = set()
         """The names of the stores in this file."""
         self._half_bytes = self.free_bytes = 0
@@ -72,14 +76,25 @@ class TaskDatabase:
         if self._failure is not None:
             raise self._failure
         try:
-            connection = self._connection
-            cursor = connection.executemany(statement, values) if many else connection.execute(statement, values)
+            cursor = self._cursor.executemany(statement, values) if many else self._cursor.execute(statement, values)
             return cursor.fetchone() if one else cursor.fetchall()
         except sqlite3.Error as error:
             text = f"{self._node}: the stores in {self.directory} ({', '.join(sorted(self.stores))}) failed: {error}"
             is_corrupt = getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
             self._failure = (TaskCorruptedError if is_corrupt else StorageError)(text, node=self._node)
             raise self._failure from error
+
+    def insert(self, table: str, width: int, values: list[Any]) -> None:
+        """Insert or replace rows of `width` values each. One statement takes many rows, which halves their cost."""
+        row, step = f"({','.join('?' * width)})", width * _INSERT_ROWS
+        whole = len(values) // step * step
+        for text, first, last, size in (
+            (",".join([row] * _INSERT_ROWS), 0, whole, step),
+            (row, whole, len(values), width),
+        ):
+            if first < last:
+                parts = (values[at : at + size] for at in range(first, last, size))
+                self.execute(f"INSERT OR REPLACE INTO {table} VALUES {text}", parts, many=True)
 
     @property
     def is_corrupt(self) -> bool:
@@ -93,17 +108,19 @@ class TaskDatabase:
             self.evict_rows()
 
     def evict_rows(self) -> None:
-        """Write the buffered rows, and drop them from memory."""
-        for engine in self._buffered:
-            engine.flush()
-            engine.rows.clear()
-        self.free_bytes = self._half_bytes
+        """Write the buffered rows, and drop rows from memory until a third of the budget is free."""
+        while True:
+            for engine in self._buffered:
+                engine.evict()
+            self.free_bytes = self._half_bytes - sum(engine.size_bytes for engine in self._buffered)
+            if self.free_bytes >= self._half_bytes // 3:
+                return
 
-    def flush(self) -> None:
-        """Write the buffered rows. Raises StorageError, including an earlier one that a processor caught."""
+    def flush(self, *, write: bool = True) -> None:
+        """Write the buffered rows, if `write`. Raises StorageError, also an earlier one that a processor caught."""
         if self._failure is not None:
             raise self._failure
-        for engine in self._buffered:
+        for engine in self._buffered if write else ():
             engine.flush()
 
     def positions(self) -> dict[str, int]:
@@ -125,6 +142,8 @@ class TaskDatabase:
         execute("INSERT OR REPLACE INTO changelogs VALUES (?, ?)", positions.items(), many=True)
         for name, engine in self._timed.items():
             execute("INSERT OR REPLACE INTO clocks VALUES (?, ?)", (name, engine.clock))
+            if isinstance(engine, DiskWindows):
+                execute("INSERT OR REPLACE INTO clocks VALUES (?, ?)", (f"{name} number", engine.number))
         execute("COMMIT")
         execute("BEGIN")
 
@@ -155,8 +174,8 @@ class TaskDatabase:
 
     def key_values(self, name: str) -> DiskKeyValues:
         self.stores.add(name)
-        self._buffered.append(DiskKeyValues(self, _table(name)))
-        return self._buffered[-1]
+        self._buffered.append(engine := DiskKeyValues(self, _table(name)))
+        return engine
 
     def windows(
         self, name: str, retention_ms: int, *, duplicates: bool = False, counts_deletes: bool = True
@@ -170,7 +189,9 @@ class TaskDatabase:
             duplicates=duplicates,
             counts_deletes=counts_deletes,
         )
+        engine.number = max(self._clock(f"{name} number"), _FIRST_NUMBER)
         self._timed[name] = engine
+        self._buffered.append(engine)
         return engine
 
     def sessions(
@@ -178,6 +199,7 @@ class TaskDatabase:
     ) -> DiskSessions:
         self.stores.add(name)
         engine = self._timed[name] = DiskSessions(self, _table(name), retention_ms, clock=self._clock(name))
+        self._buffered.append(engine)
         return engine
 
     def versions(self, name: str, retention_ms: int, *, loses_deletes: bool = False) -> DiskVersions:
@@ -191,42 +213,51 @@ def _table(name: str) -> str:
     return f'"store {quoted}"'
 
 
-def _index(table: str) -> str:
-    return f'{table[:-1]} by time"'
-
-
 class DiskKeyValues:
     """Buffers rows in a dictionary and writes them in bulk, because SQLite calls dominate the cost per record."""
 
-    __slots__ = ("_database", "_delete", "_dirty", "_execute", "_get", "_put", "_table", "rows")
+    __slots__ = ("_database", "_dirty", "_execute", "_get", "_is_complete", "_rows", "_table")
+
+    size_bytes: Final = 0
+    """The memory that an eviction keeps."""
 
     def __init__(self, database: TaskDatabase, table: str) -> None:
-        self.rows: dict[bytes, bytes | None] = {}
+        self._rows: dict[bytes, bytes | None] = {}
         self._dirty: set[bytes] = set()
         self._database = database
         self._execute = database.execute
         self._table = table
         self._get = f"SELECT value FROM {table} WHERE key = ?"
-        self._put = f"INSERT OR REPLACE INTO {table} VALUES (?, ?)"
-        self._delete = f"DELETE FROM {table} WHERE key = ?"
         self._execute(f"CREATE TABLE IF NOT EXISTS {table} (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID")
+        self._is_complete = not self._execute(f"SELECT 1 FROM {table} LIMIT 1")
+        """Whether all rows are in memory."""
 
     def get(self, key: bytes) -> bytes | None:
-        value: bytes | None = self.rows.get(key, _UNKNOWN)
+        if self._is_complete:
+            return self._rows.get(key)
+        value: bytes | None = self._rows.get(key, _UNKNOWN)
         if value is _UNKNOWN:
             row = self._execute(self._get, (key,), one=True)
-            value = self.rows[key] = None if row is None else row[0]
+            value = self._rows[key] = None if row is None else row[0]
             self._grow(_BUFFERED_BYTES + len(key) + len(value or b""))
         return value
 
     def put(self, key: bytes, value: bytes | None) -> None:
-        old = self.rows.get(key, _UNKNOWN)
-        self.rows[key] = value
+        rows, database = self._rows, self._database
+        old = rows.get(key, _UNKNOWN)
+        rows[key] = value
         self._dirty.add(key)
-        if old is _UNKNOWN:
-            self._grow(_BUFFERED_BYTES + len(key) + len(value or b""))
-        elif grown := len(value or b"") - len(old or b""):
-            self._grow(grown)
+        database.free_bytes -= len(value or b"") + (_BUFFERED_BYTES + len(key) if old is _UNKNOWN else -len(old or b""))
+        if database.free_bytes < 0:
+            database.evict_rows()
+
+    def put_all(self, rows: dict[bytes, bytes | None]) -> None:
+        """Like `put` for each row."""
+        count, old_bytes = len(self._rows), sum(map(len, filter(None, map(self._rows.get, rows))))
+        self._rows.update(rows)
+        self._dirty.update(rows)
+        overhead = _BUFFERED_BYTES + sum(map(len, rows)) // max(1, len(rows))
+        self._grow((len(self._rows) - count) * overhead + sum(map(len, filter(None, rows.values()))) - old_bytes)
 
     def _grow(self, size_bytes: int) -> None:
         self._database.free_bytes -= size_bytes
@@ -235,24 +266,35 @@ class DiskKeyValues:
 
     def flush(self) -> None:
         if self._dirty:
-            rows, keys = self.rows, sorted(self._dirty)
-            self._execute(self._put, [(key, rows[key]) for key in keys if rows[key] is not None], many=True)
-            self._execute(self._delete, [(key,) for key in keys if rows[key] is None], many=True)
+            keys = sorted(self._dirty)
+            values = list(map(self._rows.__getitem__, keys))
+            if None in values:
+                deleted = [(key,) for key, value in zip(keys, values, strict=True) if value is None]
+                self._execute(f"DELETE FROM {self._table} WHERE key = ?", deleted, many=True)
+                keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
+                values = [value for value in values if value is not None]
+            self._database.insert(self._table, 2, list(chain.from_iterable(zip(keys, values, strict=True))))
             self._dirty.clear()
 
+    def evict(self) -> None:
+        """Write the buffered rows, and drop them from memory."""
+        self.flush()
+        self._is_complete &= not self._rows
+        self._rows.clear()
+
     def first_key(self) -> bytes | None:
-        return next((key for key, _ in self._rows([], False, 1)), None)
+        return next((key for key, _ in self._select([], False, 1)), None)
 
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Reads the first rows immediately, and the rest on demand."""
         bounds = [("key >= ?", first), ("key <= ?", last)]
-        rows = self._rows(bounds, reverse, _ROWS_FIRST)
+        rows = self._select(bounds, reverse, _ROWS_FIRST)
         if len(rows) < _ROWS_FIRST:
             return iter(rows)
         bounds.append(("key < ?" if reverse else "key > ?", rows[-1][0]))
-        return chain(rows, _later(lambda: self._rows(bounds, reverse, -1)))
+        return chain(rows, _later(lambda: self._select(bounds, reverse, -1)))
 
-    def _rows(self, bounds: list[tuple[str, bytes | None]], reverse: bool, limit: int) -> list[tuple[bytes, bytes]]:
+    def _select(self, bounds: list[tuple[str, bytes | None]], reverse: bool, limit: int) -> list[tuple[bytes, bytes]]:
         self.flush()
         given = [(test, bound) for test, bound in bounds if bound is not None]
         where = " AND ".join(test for test, _ in given) or "1"
@@ -269,141 +311,24 @@ def _later(read: Any) -> Iterator[tuple[bytes, bytes]]:
     yield from read()
 
 
-class _Timed:
-    """The base of engines that expire rows `retention_ms` before the highest timestamp seen."""
-
-    __slots__ = ("_delete_old", "_delete_then", "_execute", "_retention_ms", "_table", "clock")
-
-    def __init__(self, database: TaskDatabase, table: str, retention_ms: int, *, clock: int, column: str) -> None:
-        self._execute = database.execute
-        self._table = table
-        self._retention_ms = retention_ms
-        self.clock = clock
-        self._delete_old = f"DELETE FROM {table} WHERE {column} <= ?"
-        self._delete_then = clock
-
-    def _advance(self, time: int) -> None:
-        self.clock = time
-        if time >= self._delete_then:
-            # Reads filter out expired rows, so they can be deleted in batches.
-            self._delete_then = time + max(self._retention_ms // 8, 1_000)
-            self._execute(self._delete_old, (self._expired,))
-
-    @property
-    def _expired(self) -> int:
-        """Rows at or before this time have expired."""
-        return self.clock - self._retention_ms
-
-
-class DiskWindows(_Timed):
-    """The on-disk equivalent of `MemoryWindows`."""
-
-    __slots__ = ("_counts_deletes", "_duplicates", "_fetch", "_get", "_put")
-
-    def __init__(
-        self,
-        database: TaskDatabase,
-        table: str,
-        retention_ms: int,
-        *,
-        clock: int,
-        duplicates: bool,
-        counts_deletes: bool,
-    ) -> None:
-        super().__init__(database, table, retention_ms, clock=clock, column="start")
-        self._duplicates = duplicates
-        self._counts_deletes = counts_deletes
-        self._execute(
-            f"CREATE TABLE IF NOT EXISTS {table} (key BLOB, start INTEGER, number INTEGER, value BLOB,"
-            " PRIMARY KEY (key, start, number)) WITHOUT ROWID"
-        )
-        self._execute(f"CREATE INDEX IF NOT EXISTS {_index(table)} ON {table} (start)")
-        self._get = f"SELECT value FROM {table} WHERE key = ? AND start = ? ORDER BY number LIMIT 1"
-        number = f"(SELECT COALESCE(MAX(number), 0) + 1 FROM {table} WHERE key = ?1 AND start = ?2)"
-        self._put = f"INSERT OR REPLACE INTO {table} VALUES (?1, ?2, {number if duplicates else 0}, ?3)"
-        self._fetch = f"SELECT start, value FROM {table} WHERE key = ? AND start BETWEEN ? AND ? ORDER BY start"
-
-    def put(self, key: bytes, start: int, value: bytes | None) -> None:
-        if value is None and self._duplicates and not self._counts_deletes:
-            return
-        if start > self.clock:
-            self._advance(start)
-        if start <= self._expired:
-            return
-        if value is not None:
-            self._execute(self._put, (key, start, value))
-        elif not self._duplicates:
-            self._execute(f"DELETE FROM {self._table} WHERE key = ? AND start = ?", (key, start))
-
-    def get(self, key: bytes, start: int) -> bytes | None:
-        row = None if start <= self._expired else self._execute(self._get, (key, start), one=True)
-        return None if row is None else row[0]
-
-    def fetch(self, key: bytes, first: int, last: int, *, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
-        order = " DESC, number DESC" if reverse else ", number"
-        bounds = (key, max(first, self._expired + 1), min(last, _MAX))
-        return iter(self._execute(self._fetch + order, bounds))
-
-    def fetch_all(self, first: int, last: int) -> Iterator[tuple[int, bytes, bytes]]:
-        query = f"SELECT start, key, value FROM {self._table} WHERE start BETWEEN ? AND ? ORDER BY start, key, number"
-        return iter(self._execute(query, (max(first, self._expired + 1), min(last, _MAX))))
-
-
-class DiskSessions(_Timed):
-    """The on-disk equivalent of `MemorySessions`."""
-
-    __slots__ = ("_find", "_put")
-
-    def __init__(self, database: TaskDatabase, table: str, retention_ms: int, *, clock: int) -> None:
-        super().__init__(database, table, retention_ms, clock=clock, column="ended")
-        self._execute(
-            f"CREATE TABLE IF NOT EXISTS {table} (key BLOB, ended INTEGER, started INTEGER, value BLOB,"
-            " PRIMARY KEY (key, ended, started)) WITHOUT ROWID"
-        )
-        self._execute(f"CREATE INDEX IF NOT EXISTS {_index(table)} ON {table} (ended)")
-        self._put = f"INSERT OR REPLACE INTO {table} VALUES (?, ?, ?, ?)"
-        columns = f"SELECT started, ended, value FROM {table}"
-        self._find = f"{columns} WHERE key = ? AND ended >= ? AND started <= ? ORDER BY ended, started"
-
-    def put(self, key: bytes, start: int, end: int, value: bytes | None) -> None:
-        if end > self.clock:
-            self._advance(end)
-        elif end <= self._expired:
-            return
-        if value is None:
-            query = f"DELETE FROM {self._table} WHERE key = ? AND ended = ? AND started = ?"
-            self._execute(query, (key, end, start))
-        else:
-            self._execute(self._put, (key, end, start, value))
-
-    def get(self, key: bytes, start: int, end: int) -> bytes | None:
-        query = f"SELECT value FROM {self._table} WHERE key = ? AND ended = ? AND started = ?"
-        row = None if end <= self._expired else self._execute(query, (key, end, start), one=True)
-        return None if row is None else row[0]
-
-    def find(self, key: bytes, earliest_end: int, latest_start: int) -> Iterator[tuple[int, int, bytes]]:
-        bounds = (key, max(earliest_end, self._expired + 1), min(latest_start, _MAX))
-        return iter(self._execute(self._find, bounds))
-
-    def find_ended(self, first: int, last: int) -> Iterator[tuple[bytes, int, int, bytes]]:
-        query = f"SELECT key, started, ended, value FROM {self._table} WHERE ended BETWEEN ? AND ?"
-        order = " ORDER BY ended, started, key"
-        return iter(self._execute(query + order, (max(first, self._expired + 1), min(last, _MAX))))
-
-
-class DiskVersions(_Timed):
+class DiskVersions:
     """The on-disk equivalent of `MemoryVersions`."""
 
-    __slots__ = ("_around", "_put")
+    __slots__ = ("_around", "_execute", "_put", "_retention_ms", "_table", "clock")
 
     def __init__(self, database: TaskDatabase, table: str, retention_ms: int, *, clock: int) -> None:
-        super().__init__(database, table, retention_ms, clock=clock, column="time")
+        self._execute, self._table, self._retention_ms, self.clock = database.execute, table, retention_ms, clock
         self._execute(
             f"CREATE TABLE IF NOT EXISTS {table} (key BLOB, time INTEGER, value BLOB, PRIMARY KEY (key, time))"
             " WITHOUT ROWID"
         )
         self._put = f"INSERT OR REPLACE INTO {table} VALUES (?, ?, ?)"
         self._around = f"SELECT time, value FROM {table} WHERE key = ? AND time "
+
+    @property
+    def _expired(self) -> int:
+        """The start of the history."""
+        return self.clock - self._retention_ms
 
     def _before(self, key: bytes, timestamp: int) -> tuple[int, bytes | None] | None:
         """The version that was valid at that time."""

@@ -26,6 +26,8 @@ from ottla.streams.stores.cache import CacheBudget
 
 IDLE_CHECKPOINT_MS: Final = 30_000
 """How often an idle task records that its stores are still current."""
+SAVE_INTERVAL_MS: Final = 5_000
+"""The minimum time between commits of the local file. After a crash, the changelogs supply what it lacks."""
 _CURRENT: Final = "current at"
 _FAMILIES: Final = {"TimestampedKeyValueStore": "KeyValueStore", "LruStore": "KeyValueStore"}
 """Store types that can restore from the changelog of another type."""
@@ -61,6 +63,9 @@ class StreamTask:
         self.checkpoint_ms = self._began_ms = now_ms()
         self._current_ms = wall_ms()
         """The stores reflect all deletes that were written before this time."""
+        self._save_at_ms = 0
+        self._is_unsaved = False
+        """Whether the stores are consistent with `positions`, and ahead of the local file."""
         self._times: dict[str, int] = {}
         self._restored_records = 0
         self._environment = environment
@@ -174,7 +179,7 @@ class StreamTask:
 
     def restore(self, polled: Polled) -> bool:
         """Apply the polled changelog records. Returns whether a position advanced. Raises StreamsError."""
-        before = dict(self.positions)
+        before, was_unsaved, self._is_unsaved = dict(self.positions), self._is_unsaved, False
         for partition in self.to_read().keys() & polled.restored.keys():
             records, position = polled.changes.get(partition, []), polled.restored[partition]
             if partition in self.inputs:  # records from the committed offset on are processed, not restored
@@ -185,6 +190,7 @@ class StreamTask:
             self.task.state.restore(partition.topic, records)
             self._restored_records += len(records)
             self.positions[partition] = position
+        self._is_unsaved = was_unsaved
         if self.positions == before:
             return False
         self.checkpoint()
@@ -201,6 +207,8 @@ class StreamTask:
     def run(self) -> None:
         """Initialize the processors and start processing. Raises StreamsError."""
         self.checkpoint()
+        self.save()
+        self._save_at_ms = 0
         self.task.context.set_wall_clock(wall_ms())
         self.task.open()
         self.task.restore_times(self._times)
@@ -225,7 +233,11 @@ class StreamTask:
         """Flush caches and buffers. Raises StreamsError, so that no result of a failed store is committed."""
         self.task.commit()
         if self._database is not None:
-            self._database.flush()
+            self._database.flush(write=self._is_save_due(self._database))
+
+    def _is_save_due(self, database: TaskDatabase) -> bool:
+        """Only stores that a changelog can restore may be ahead of the local file."""
+        return now_ms() >= self._save_at_ms or not database.stores <= set(self.task.state.changelogs.values())
 
     def next_offsets(self, positions: Mapping[TopicPartition, int]) -> dict[TopicPartition, OffsetAndMetadata]:
         """The offsets to commit, given the consumer's positions.
@@ -244,7 +256,7 @@ class StreamTask:
         return offsets
 
     def checkpoint(self) -> None:
-        """Commit the local stores. Call this only after the Kafka commit that covers them. Raises StreamsError."""
+        """Advance the changelog positions, and `save` if it is due. Call this only after the Kafka commit."""
         environment = self._environment
         if self.is_running:
             for deliveries in self.sent:
@@ -255,22 +267,35 @@ class StreamTask:
         self.checkpoint_ms = now_ms()
         if not self.restoration().remaining_records:
             self._current_ms = wall_ms()
-        if (database := self._database) is not None:
-            positions = {p.topic: position for p, position in self.positions.items() if self._is_on_disk(p.topic)}
-            database.put_metadata({_CURRENT: self._current_ms})
-            database.commit(positions)
-            database.resize(environment.database_bytes())
-            if self.is_running and positions:
-                environment.snapshots.on_commit(self.task_id, database.directory)
+        self._is_unsaved = True
+        self.save(if_due=True)
         if self.positions:
             environment.state.progress[self.task_id] = sum(self.positions.values())
 
+    def save(self, *, if_due: bool = False) -> None:
+        """Commit the local file as of the last `checkpoint`, after which nothing may have been processed.
+
+        Raises StreamsError.
+        """
+        database, environment = self._database, self._environment
+        if database is None or not self._is_unsaved or (if_due and not self._is_save_due(database)):
+            return
+        self._is_unsaved, self._save_at_ms = False, now_ms() + SAVE_INTERVAL_MS
+        positions = {p.topic: position for p, position in self.positions.items() if self._is_on_disk(p.topic)}
+        database.put_metadata({_CURRENT: self._current_ms})
+        database.commit(positions)
+        database.resize(environment.database_bytes())
+        if self.is_running and positions:
+            environment.snapshots.on_commit(self.task_id, database.directory)
+
     def close(self) -> None:
-        """Close the processors, and roll the stores back to the last `checkpoint`. Raises StreamsError."""
+        """Close the processors, and roll the stores back to the last `save`. Raises StreamsError."""
         try:
             if self.is_running:
                 self.task.close()
-            elif self.is_standby:
+                return
+            self.save()
+            if self.is_standby:
                 self._environment.on_standby("migrated", self.restoration())
         finally:
             if not any(self._is_on_disk(partition.topic) for partition in self.positions):

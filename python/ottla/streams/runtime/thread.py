@@ -422,8 +422,11 @@ class StreamThread:
             task.sent.append(deliveries)
 
     def _try_commit(self) -> None:
+        """Commit, and save the local files, because tasks may close next."""
         try:
             self._commit()
+            for task in self._manager.running:
+                task.save()
         except KafkaError as error:
             if not error.retriable and error.code not in _RECOVERABLE:
                 raise
@@ -456,6 +459,9 @@ class StreamThread:
                 task.committed |= {p: offsets[p].offset for p in task.inputs if p in offsets}
                 task.checkpoint()
                 self._purgeable |= task.committed
+        for task in self._manager.running:
+            if not task.task.needs_commit:
+                task.save(if_due=True)
         self._has_uncommitted = False
         self._commit_at_ms = now_ms() + self._settings.commit_interval_ms
 

@@ -88,21 +88,30 @@ class Cache:
         size = _ENTRY_BYTES + key_bytes + len(source.topic or "")
         if value is not None:
             size += len(value)
-        if source.value is not None and len(source.value) > _SOURCE_BYTES:
-            size += len(source.value)
+        if (input_bytes := len(source.value or b"")) > _SOURCE_BYTES:
+            size += input_bytes
         if headers:
             for name, content in headers:
                 size += len(name) + len(content or b"")
         dirty = self._dirty
         dirty.pop(cache_key, None)
         dirty[cache_key] = None  # move it to the end
-        entry = self.entries.get(cache_key)
-        if entry is None or entry.size != size:
-            self._keep(cache_key, Entry(value, timestamp, headers, source, size))
-            return
-        entry.value, entry.timestamp = value, timestamp
-        entry.headers, entry.source = headers, source
-        self.entries.move_to_end(cache_key)
+        entries, budget = self.entries, self._budget
+        if (entry := entries.get(cache_key)) is None:
+            entries[cache_key] = Entry(value, timestamp, headers, source, size)
+            budget.entries += 1
+        else:
+            entries.move_to_end(cache_key)
+            if entry.size == size:
+                entry.value, entry.timestamp = value, timestamp
+                entry.headers, entry.source = headers, source
+                return
+            entries[cache_key] = Entry(value, timestamp, headers, source, size)
+            size -= entry.size
+        self._bytes += size
+        budget.used_bytes += size
+        while (budget.used_bytes > budget.max_bytes or budget.entries > budget.max_entries) and entries:
+            self._evict()
 
     def put_clean(self, cache_key: CacheKey, key_bytes: int, value: bytes) -> None:
         """Cache a value that was read from the store."""
@@ -152,15 +161,11 @@ class Cache:
         """Write the evicted entries, then all dirty ones."""
         self._budget.flushes += 1
         dirty, self._dirty = self._dirty, {}
-        entries = [*evicted, *((cache_key, self.entries[cache_key]) for cache_key in dirty)]
-        for cache_key, entry in entries:
-            self._write(cache_key, entry)
-        for cache_key in dirty:
-            if (
-                cache_key not in self._dirty
-                and (kept := self.entries.get(cache_key)) is not None
-                and kept.value is None
-            ):
+        cached, write = self.entries, self._write
+        for cache_key, entry in [*evicted, *zip(dirty, map(cached.__getitem__, dirty), strict=True)]:
+            write(cache_key, entry)
+        for cache_key, kept in zip(dirty, map(cached.get, dirty), strict=True):
+            if kept is not None and kept.value is None and cache_key not in self._dirty:
                 self._remove(cache_key)
 
     def _remove(self, cache_key: CacheKey) -> Entry:

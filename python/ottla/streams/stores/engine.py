@@ -15,6 +15,9 @@ class KeyValueEngine(Protocol):
     def put(self, key: bytes, value: bytes | None) -> None:
         """A value of None deletes the key."""
 
+    def put_all(self, rows: dict[bytes, bytes | None]) -> None:
+        """Like `put` for each row."""
+
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """The entries from `first` to `last` inclusive, in byte order."""
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from ottla.streams.records import Headers
+from ottla.streams.records import Headers, SourceRecord
 from ottla.streams.stores.typed import K, KeyValueStore, V
 
 
@@ -31,6 +32,9 @@ class LruStore(KeyValueStore[K, V]):
         if (evicted := self._use(key, value)) is not None:
             super()._write(evicted, None, timestamp)
         super()._write(key, value, timestamp)
+
+    def restore_all(self, records: Sequence[SourceRecord]) -> bool:
+        return False
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
         if (evicted := self._use(key, value)) is not None:

@@ -33,6 +33,10 @@ class MemoryKeyValues:
         else:
             values[key] = value
 
+    def put_all(self, rows: dict[bytes, bytes | None]) -> None:
+        for key, value in rows.items():
+            self.put(key, value)
+
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         if self._ordered is None:
             self._ordered = sorted(self._values)

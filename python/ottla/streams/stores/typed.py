@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from struct import Struct
 from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
-from ottla.streams.records import NO_HEADERS, Headers, ValueAndTimestamp, VersionedRecord, new_tuple
+from ottla.streams.records import NO_HEADERS, Headers, SourceRecord, ValueAndTimestamp, VersionedRecord, new_tuple
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.cache import Cache, CacheBudget, Entry
 from ottla.streams.stores.engine import LATEST, KeyValueEngine, VersionedEngine
@@ -117,6 +117,20 @@ class _KeyValues(Generic[K, V]):
         self._engine.put(key, None if value is None else self._restored(value, timestamp, headers))
         if self.expiry is not None:
             self.expiry.touch(key, None if value is None else timestamp)
+
+    def restore_all(self, records: Sequence[SourceRecord]) -> bool:
+        """Apply only the last changelog record of each key, or return False if all are needed. For internal use."""
+        if self.expiry is not None:
+            return False
+        latest, restored = {record.key: record for record in records}, self._restored
+        self._engine.put_all(
+            {
+                key: None if (value := record.value) is None else restored(value, record.timestamp, record.headers)
+                for key, record in latest.items()
+                if key is not None
+            }
+        )
+        return True
 
     def expire(self, stream_time: int) -> None:
         """Delete the keys whose time to live has ended, oldest first. The task calls this before each record."""
@@ -321,7 +335,7 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         return split_timestamped(data, self.keeps_headers)
 
     def _restored(self, value: bytes, timestamp: int, headers: Headers) -> bytes:
-        return join_timestamped(value, timestamp, headers if self.keeps_headers else None)
+        return join_timestamped(value, timestamp, headers) if self.keeps_headers else _pack_time(timestamp) + value
 
     def get(self, key: K) -> ValueAndTimestamp[V] | None:
         """Return the value of a key with its timestamp, or `None` if the key is absent."""
@@ -339,29 +353,49 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
             return None if data is None else self._decode(data).value
         return self.value_serde.deserialize(data[8:])
 
-    def cached_aggregator(self, aggregator: Callable[[K, Any, V], V]) -> Callable[[K, Any, int, Headers], bool] | None:
+    def cached_aggregator(
+        self, initializer: Callable[[], V], aggregator: Callable[[K, Any, V], V]
+    ) -> Callable[[K, Any, int, Headers], None] | None:
         """Create a fast path that combines `get`, `aggregator` and `update` for one record. For internal use.
 
         Returns:
-            A function that returns False, and does nothing, unless the key is cached. `None` if this store has no fast
-            path.
+            A function of key, value, timestamp and headers, or `None` if this store has no fast path.
         """
         if self._cache is None or self.keeps_headers or self.expiry is not None:
             return None
-        entries, put, context = self._cache.entries, self._cache.put, self._context
+        entries, put, put_clean, context = self._cache.entries, self._cache.put, self._cache.put_clean, self._context
         write_key, read, write = self.key_serde.serialize, self.value_serde.deserialize, self.value_serde.serialize
+        get = self._engine.get
 
-        def aggregate(key: K, value: Any, timestamp: int, headers: Headers) -> bool:
-            entry = entries.get(data := write_key(key))
-            if entry is None or (old := entry.value) is None:
-                return False
-            new = aggregator(key, value, read(old[8:]))
+        def aggregate(key: K, value: Any, timestamp: int, headers: Headers) -> None:
+            if (entry := entries.get(data := write_key(key))) is not None:
+                old = entry.value
+            elif (old := get(data)) is not None:
+                put_clean(data, len(data), old)
             time = _pack_time(timestamp)  # big-endian bytes sort like the numbers
-            stored = None if new is None else (time if time > old else old[:8]) + write(new)
-            put(data, len(data), stored, timestamp, headers, context.source)
-            return True
+            if old is None:
+                new = aggregator(key, value, initializer())
+            else:
+                new, time = aggregator(key, value, read(old[8:])), time if time > old else old[:8]
+            put(data, len(data), None if new is None else time + write(new), timestamp, headers, context.source)
 
         return aggregate
+
+    def _flush_entry(self, key: bytes, entry: Entry) -> None:
+        data, listener, context = entry.value, self._listener, self._context
+        if data is None or listener is None or self._send_old or self.keeps_headers:
+            super()._flush_entry(key, entry)
+            return
+        content, (timestamp,) = data[8:], _unpack_time(data)  # the common case, inlined for speed
+        self._engine.put(key, data)
+        if self._log is not None:
+            self._log(key, content, timestamp, NO_HEADERS)
+        source, context.source = context.source, entry.source
+        try:
+            new = new_tuple(ValueAndTimestamp, (self.value_serde.deserialize(content), timestamp, NO_HEADERS))
+            listener(self.key_serde.deserialize(key), new, None, entry.timestamp, entry.headers)
+        finally:
+            context.source = source
 
     def put(self, key: K, value: ValueAndTimestamp[V] | None) -> None:
         """Set the value of a key. A value of `None` deletes the key."""
@@ -596,6 +630,8 @@ def split_timestamped(data: bytes, keeps_headers: bool) -> tuple[bytes, int, Hea
 def decode_timestamped(serde: Serde[V], data: bytes, keeps_headers: bool) -> ValueAndTimestamp[V]:
     """The inverse of `encode_timestamped`."""
     if not keeps_headers:
-        return ValueAndTimestamp(serde.deserialize(data[8:]), _TIME.unpack_from(data)[0], NO_HEADERS)
+        found: ValueAndTimestamp[V]
+        found = new_tuple(ValueAndTimestamp, (serde.deserialize(data[8:]), _unpack_time(data)[0], NO_HEADERS))
+        return found
     value, timestamp, headers = split_timestamped(data, keeps_headers)
     return ValueAndTimestamp(serde.deserialize(value), timestamp, headers)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from operator import itemgetter
 from struct import Struct
 from typing import Any, Final, Generic, TypeVar
 
-from ottla.streams.records import NO_HEADERS, Headers, ValueAndTimestamp
+from ottla.streams.records import NO_HEADERS, Headers, ValueAndTimestamp, new_tuple
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.cache import Cache, CacheBudget, Entry
 from ottla.streams.stores.engine import SessionEngine, WindowEngine
@@ -27,6 +28,8 @@ V = TypeVar("V")
 
 _START_AND_NUMBER: Final = Struct(">qi")
 _END_AND_START: Final = Struct(">qq")
+_by_end: Final = itemgetter(1, 0)
+_pack_time, _unpack_time = Struct(">q").pack, Struct(">q").unpack_from
 
 
 class _Windows(Generic[K, V]):
@@ -163,6 +166,13 @@ class WindowStore(_Windows[K, V]):
     ) -> None:
         """Like `put`, with the current record's timestamp and headers given. For internal use."""
         data = self.key_serde.serialize(key)
+        if self._number is not None and value is not None and not self.keeps_headers:  # a join, inlined for speed
+            content = self.value_serde.serialize(value)
+            self._engine.put(data, start, _pack_time(value_timestamp) + content)
+            if self._log is not None:
+                self._number = number = (self._number + 1) & 0x7FFFFFFF
+                self._log(data + _START_AND_NUMBER.pack(start, number), content, value_timestamp, NO_HEADERS)
+            return
         new = (
             None
             if value is None
@@ -174,6 +184,44 @@ class WindowStore(_Windows[K, V]):
             self._write(data, start, new, timestamp)
         else:
             self._cache_put(data, start, new, timestamp, headers)
+
+    def cached_aggregator(
+        self, initializer: Callable[[], V], aggregator: Callable[[K, Any, V], V]
+    ) -> Callable[[K, int, Any, int, Headers], None] | None:
+        """Create a fast path that combines `fetch_one`, `aggregator` and `update`. For internal use.
+
+        Returns:
+            A function of key, window start, value, timestamp and headers, or `None` if this store has no fast path.
+        """
+        if self._cache is None or self.keeps_headers:
+            return None
+        entries, put, get, context = self._cache.entries, self._cache.put, self._engine.get, self._context
+        write_key, read, write = self.key_serde.serialize, self.value_serde.deserialize, self.value_serde.serialize
+        cached, window_bytes = self._cached, self._window_bytes
+
+        def aggregate(key: K, start: int, value: Any, timestamp: int, headers: Headers) -> None:
+            cache_key = (data := write_key(key), start)
+            old = get(data, start) if (entry := entries.get(cache_key)) is None else entry.value
+            time = _pack_time(timestamp)  # big-endian bytes sort like the numbers
+            if old is None:
+                new = aggregator(key, value, initializer())
+            else:
+                new, time = aggregator(key, value, read(old[8:])), time if time > old else old[:8]
+            stored = None if new is None else time + write(new)
+            if entry is None:
+                insort(cached.setdefault(data, []), start)
+            put(cache_key, len(data) + window_bytes, stored, timestamp, headers, context.source)
+
+        return aggregate
+
+    def fetch_values(self, key: K, first: int, last: int) -> list[tuple[int, V]]:
+        """Like `fetch`, without timestamps and headers. For internal use."""
+        if self._cache is not None or self.keeps_headers:
+            return [(start, found.value) for start, found in self.fetch(key, first, last)]
+        found = []
+        for start, data in self._engine.fetch(self.key_serde.serialize(key), first, last):
+            found.append((start, self.value_serde.deserialize(data[8:])))  # most results are empty
+        return found
 
     def fetch_one(self, key: K, start: int) -> ValueAndTimestamp[V] | None:
         """Return the value of a key in the window that starts at `start`, or `None` if there is none."""
@@ -232,7 +280,10 @@ class WindowStore(_Windows[K, V]):
     all = fetch_all
 
     def _windowed(self, key: bytes, start: int) -> Windowed[K]:
-        return Windowed(self.key_serde.deserialize(key), Window(start, min(start + self.size_ms, MAX_TIME)))
+        end = start + self.size_ms
+        window = new_tuple(Window, (start, end if end < MAX_TIME else MAX_TIME))  # min() is slower
+        windowed: Windowed[K] = new_tuple(Windowed, (self.key_serde.deserialize(key), window))
+        return windowed
 
     def _write(self, key: bytes, start: int, value: bytes | None, timestamp: int) -> None:
         self._engine.put(key, start, value)
@@ -253,6 +304,19 @@ class WindowStore(_Windows[K, V]):
 
     def _flush_entry(self, cache_key: tuple[bytes, int], entry: Entry) -> None:
         key, start = cache_key
+        data, listener, context = entry.value, self._listener, self._context
+        if data is not None and listener is not None and not (self._send_old or self.keeps_headers):
+            content, (timestamp,) = data[8:], _unpack_time(data)  # the common case, inlined for speed
+            self._engine.put(key, start, data)
+            if self._log is not None:
+                self._log(key + _START_AND_NUMBER.pack(start, 0), content, timestamp, NO_HEADERS)
+            source, context.source = context.source, entry.source
+            try:
+                new = new_tuple(ValueAndTimestamp, (self.value_serde.deserialize(content), timestamp, NO_HEADERS))
+                listener(self._windowed(key, start), new, None, entry.timestamp, entry.headers)
+            finally:
+                context.source = source
+            return
         if self._listener is None:
             self._write(key, start, entry.value, entry.timestamp)
             return
@@ -304,10 +368,7 @@ class SessionStore(_Windows[K, V]):
         """Like `put`, with the current record's timestamp and headers given. For internal use."""
         data = self.key_serde.serialize(key)
         new = None if value is None else self.value_serde.serialize(value)
-        if self._cache is None:
-            self._write(data, window.start, window.end, new, timestamp)
-        else:
-            self._cache_put(data, (window.end, window.start), new, timestamp, headers)
+        self.put_serialized(data, window.start, window.end, new, timestamp, headers)
 
     def fetch_session(self, key: K, start: int, end: int) -> V | None:
         """Return the value of the session with exactly these bounds, or `None` if there is none."""
@@ -327,17 +388,36 @@ class SessionStore(_Windows[K, V]):
         Yields:
             `(windowed key, value)` pairs.
         """
-        data = self.key_serde.serialize(key)
-        found: Iterable[tuple[int, int, bytes | None]] = self._engine.find(data, earliest_end, latest_start)
-        if self._cache is not None and (windows := self._cached.get(data)) is not None:
-            merged: dict[tuple[int, int], bytes | None] = {(end, start): value for start, end, value in found}
-            for window in windows[bisect_left(windows, (earliest_end, -1)) :]:
-                if window[1] <= latest_start:
-                    merged[window] = self._cache.entries[data, window].value
-            found = [(start, end, value) for (end, start), value in sorted(merged.items())]
-        for start, end, value in found:
-            if value is not None:
-                yield Windowed(key, Window(start, end)), self.value_serde.deserialize(value)
+        for start, end, value in self.find_serialized(self.key_serde.serialize(key), earliest_end, latest_start):
+            yield Windowed(key, Window(start, end)), self.value_serde.deserialize(value)
+
+    def find_serialized(self, key: bytes, earliest_end: int, latest_start: int) -> list[tuple[int, int, bytes]]:
+        """Like `find_sessions`, with bytes, as `(start, end, value)`. For internal use."""
+        stored = self._engine.find(key, earliest_end, latest_start)
+        if self._cache is None or (windows := self._cached.get(key)) is None:
+            return list(stored)
+        entries = self._cache.entries
+        found = []
+        for start, end, value in stored:
+            if (key, (end, start)) not in entries:
+                found.append((start, end, value))
+        has_stored = bool(found)
+        for window in windows[bisect_left(windows, (earliest_end, -1)) :]:
+            if window[1] <= latest_start and (cached := entries[key, window].value) is not None:
+                found.append((window[1], window[0], cached))
+        return sorted(found, key=_by_end) if has_stored else found
+
+    def put_serialized(
+        self, key: bytes, start: int, end: int, value: bytes | None, timestamp: int, headers: Headers
+    ) -> None:
+        """Like `update`, with bytes. For internal use."""
+        if (cache := self._cache) is None:
+            self._write(key, start, end, value, timestamp)
+            return
+        cache_key = (key, window := (end, start))
+        if cache_key not in cache.entries:
+            insort(self._cached.setdefault(key, []), window)
+        cache.put(cache_key, len(key) + self._window_bytes, value, timestamp, headers, self._context.source)
 
     def fetch(self, key: K) -> Iterator[tuple[Windowed[K], V]]:
         """Iterate over all sessions of a key as `(windowed key, value)` pairs, ordered by end."""
@@ -383,7 +463,7 @@ class SessionStore(_Windows[K, V]):
         if entry.value is None and old is None:
             return
         self._write(key, start, end, entry.value, entry.timestamp)
-        windowed = Windowed(self.key_serde.deserialize(key), Window(start, end))
+        windowed = new_tuple(Windowed, (self.key_serde.deserialize(key), new_tuple(Window, (start, end))))
         self._forward(windowed, self._decode(entry.value), self._decode(old) if self._send_old else None, entry)
 
     def _decode(self, data: bytes | None) -> V | None:

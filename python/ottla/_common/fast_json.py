@@ -1,0 +1,43 @@
+"""JSON with exactly the results of the `json` module, in a fraction of its time."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+_decode: Final = msgspec.json.Decoder().decode
+
+
+def loads(data: bytes) -> Any:
+    """Like `json.loads`. That function decides about all that msgspec rejects, such as NaN, UTF-16 and 1e999."""
+    try:
+        return _decode(data)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return json.loads(data)
+
+
+def encoder(*, allow_nan: bool) -> Callable[[Any], bytes]:
+    """Create a function that writes compact UTF-8 JSON.
+
+    It does not use msgspec, which writes NaN as null, formats floats differently, and accepts types that would not
+    survive a round trip. It reuses the C encoder that `JSONEncoder.encode` creates for every call.
+    """
+    general = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=allow_nan)
+    module: Any = json.encoder
+    chunks = module.c_make_encoder(
+        None, general.default, module.encode_basestring, None, ":", ",", False, False, allow_nan
+    )
+    join = "".join
+
+    def dumps(value: Any) -> bytes:
+        if type(value) is int:
+            return b"%d" % value
+        try:
+            return join(chunks(value, 0)).encode()
+        except RecursionError:
+            return general.encode(value).encode()  # only this one detects a circular reference
+
+    return dumps

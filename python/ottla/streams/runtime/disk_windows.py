@@ -1,0 +1,280 @@
+"""On-disk window and session stores, which keep their recent rows in memory.
+
+Tables are ordered by time, so a commit appends a sorted batch, and expiry deletes a prefix. All rows from a certain
+time on are also in memory, by key. Only reads of older rows reach SQLite.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from operator import itemgetter
+from typing import Any, Final, Protocol, TypeAlias
+
+_MAX: Final = (1 << 63) - 1
+_ROW_BYTES: Final = 400
+"""Python's memory overhead for a row, including its key's list and its pending write."""
+_TRIM_BYTES_MIN: Final = 1 << 20
+_SCANS_MAX: Final = 2.0
+"""The index by key is created once reads by key have scanned the table this many times over."""
+_SCAN_MIN: Final = 1 / 256
+_NOTHING: Final[Iterator[Any]] = iter(())
+_first: Final = itemgetter(0)
+
+_Row: TypeAlias = tuple[int, int, bytes]
+"""A window's start, sequence number and value, or a session's end, start and value."""
+
+
+class Database(Protocol):
+    """The part of `TaskDatabase` that these engines use."""
+
+    free_bytes: int
+
+    def execute(self, statement: str, values: Any = (), *, many: bool = False, one: bool = False) -> Any: ...
+
+    def insert(self, table: str, width: int, values: list[Any]) -> None: ...
+
+    def evict_rows(self) -> None: ...
+
+
+class RecentRows:
+    """Rows that expire `retention_ms` before the highest time seen. `columns` is the primary key, time first."""
+
+    __slots__ = (
+        "_columns",
+        "_database",
+        "_delete_at",
+        "_dirty",
+        "_dirty_from",
+        "_execute",
+        "_expired",
+        "_recent_from",
+        "_retention_ms",
+        "_rows",
+        "_scans",
+        "_table",
+        "_trim_at_bytes",
+        "clock",
+        "size_bytes",
+    )
+
+    def __init__(self, database: Database, table: str, retention_ms: int, clock: int, columns: tuple[str, ...]) -> None:
+        self._database, self._table, self._retention_ms, self._columns = database, table, retention_ms, columns
+        self._execute: Callable[..., Any] = database.execute
+        self.clock = self._delete_at = clock
+        self._expired = clock - retention_ms
+        """Rows at or before this time have expired."""
+        self._rows: dict[bytes, list[_Row]] = {}
+        """For each key, its sorted rows from `_recent_from` on."""
+        self._dirty: dict[tuple[Any, Any, Any], bytes | None] = {}
+        """The pending writes, by primary key."""
+        self._dirty_from, self._scans = _MAX, 0.0
+        self._recent_from, self.size_bytes, self._trim_at_bytes = -_MAX, 0, _TRIM_BYTES_MIN
+        typed = ", ".join(f"{name} {'BLOB' if name == 'key' else 'INTEGER'}" for name in columns)
+        primary = ", ".join(columns)
+        self._execute(
+            f"CREATE TABLE IF NOT EXISTS {table} ({typed}, value BLOB, PRIMARY KEY ({primary})) WITHOUT ROWID"
+        )
+        self._load()
+
+    def _load(self) -> None:
+        """Read the newest rows, up to a quarter of the free memory."""
+        time, second = (name for name in self._columns if name != "key")
+        free = max(0, self._database.free_bytes // 4)
+        sizes = (
+            f"SELECT {time}, length(key) + length(value) FROM {self._table} WHERE {time} > ? ORDER BY 1 DESC LIMIT ?"
+        )
+        for row_time, size in self._execute(sizes, (self._expired, free // _ROW_BYTES + 1)):
+            if (free := free - size - _ROW_BYTES) < 0:
+                self._recent_from = row_time + 1
+                break
+        query = f"SELECT key, {time}, {second}, value FROM {self._table} WHERE {time} >= ? ORDER BY 2, 3"
+        for key, *row in self._execute(query, (max(self._recent_from, self._expired + 1),)):
+            self._rows.setdefault(key, []).append(tuple(row))
+            self.size_bytes += _ROW_BYTES + len(key) + len(row[2])
+        self._database.free_bytes -= self.size_bytes
+
+    def _advance(self, time: int) -> None:
+        self.clock, self._expired = time, time - self._retention_ms
+        if time >= self._delete_at:
+            # Reads filter out expired rows, so they can be deleted in batches.
+            self._delete_at = time + max(self._retention_ms // 8, 1_000)
+            self._execute(f"DELETE FROM {self._table} WHERE {self._columns[0]} <= ?", (self._expired,))
+            if self.size_bytes > self._trim_at_bytes and self._recent_from <= self._expired:
+                self._dirty = {primary: value for primary, value in self._dirty.items() if primary[0] > self._expired}
+                self._trim(self._expired + 1)
+
+    def _set(self, key: bytes, time: int, second: int, value: bytes | None) -> None:
+        """Update a row in memory. The caller has added its pending write."""
+        if time < self._dirty_from:  # noqa: PLR1730  # calling min() is several times slower
+            self._dirty_from = time
+        grown = 0 if value is None else _ROW_BYTES + len(key) + len(value)
+        if time < self._recent_from:
+            self._database.free_bytes -= grown or _ROW_BYTES  # until the next eviction
+            grown = 0
+        elif (rows := self._rows.get(key)) is None:
+            if value is not None:
+                self._rows[key] = [(time, second, value)]
+        else:
+            at = bisect_left(rows, (time, second))
+            if at < len(rows) and (old := rows[at])[0] == time and old[1] == second:
+                grown -= _ROW_BYTES + len(key) + len(rows.pop(at)[2])
+            if value is not None:
+                rows.insert(at, (time, second, value))
+            elif not rows:
+                del self._rows[key]
+        self.size_bytes += grown
+        database = self._database
+        database.free_bytes -= grown
+        if database.free_bytes < 0:
+            database.evict_rows()
+        elif value is None and len(self._dirty) * _ROW_BYTES > 2 * self.size_bytes + _TRIM_BYTES_MIN:
+            self.flush()  # the budget does not count pending deletes
+
+    def flush(self) -> None:
+        """Write the pending rows in the order of the table."""
+        if self._dirty:
+            values: list[Any] = []
+            deleted, expired = [], self._expired
+            for primary, value in sorted(self._dirty.items(), key=_first):
+                if primary[0] <= expired:
+                    continue
+                if value is None:
+                    deleted.append(primary)
+                else:
+                    values += primary
+                    values.append(value)
+            self._database.insert(f"{self._table} ({', '.join(self._columns)}, value)", 4, values)
+            where = " AND ".join(f"{name} = ?" for name in self._columns)
+            self._execute(f"DELETE FROM {self._table} WHERE {where}", deleted, many=True)
+            self._dirty, self._dirty_from = {}, _MAX
+
+    def evict(self) -> None:
+        """Write the pending rows, and drop at least the older half from memory."""
+        self.flush()
+        if times := sorted(row[0] for rows in self._rows.values() for row in rows):
+            self._trim(max(times[len(times) // 2], self._expired) + 1)
+
+    def _trim(self, first: int) -> None:
+        """Drop the rows before this time from memory."""
+        bound = (first,)
+        self._rows = {key: rows[bisect_left(rows, bound) :] for key, rows in self._rows.items() if rows[-1][0] >= first}
+        size = sum([_ROW_BYTES + len(key) + len(row[2]) for key, rows in self._rows.items() for row in rows])
+        self._database.free_bytes += self.size_bytes - size
+        self._recent_from, self.size_bytes = max(first, self._recent_from), size
+        self._trim_at_bytes = max(2 * size, _TRIM_BYTES_MIN)
+
+    def _read_by_key(self, query: str, values: tuple[Any, ...], first: int, last: int) -> Any:
+        """Run a query for one key's rows in a time range. Writing an index costs more than scanning now and then."""
+        if self._scans < _SCANS_MAX:
+            self._scans += max(_SCAN_MIN, (min(last, self.clock) - first) / max(self._retention_ms, 1))
+            if self._scans >= _SCANS_MAX:
+                index = f'{self._table[:-1]} by key"'
+                self._execute(f"CREATE INDEX IF NOT EXISTS {index} ON {self._table} (key, {self._columns[0]})")
+        return self._read(query, values, last)
+
+    def _read(self, query: str, values: tuple[Any, ...], last: int) -> Any:
+        """Run a query for rows up to the time `last`."""
+        if self._dirty_from <= last:
+            self.flush()
+        return self._execute(query, values)
+
+    def _get(self, key: bytes, time: int, second: int, primary: tuple[Any, Any, Any]) -> bytes | None:
+        if time <= self._expired:
+            return None
+        if time >= self._recent_from:
+            rows = self._rows.get(key, ())
+            at = bisect_left(rows, (time, second))
+            return row[2] if at < len(rows) and (row := rows[at])[0] == time and row[1] == second else None
+        if primary in self._dirty:
+            return self._dirty[primary]
+        where = " AND ".join(f"{name} = ?" for name in self._columns)
+        found = self._execute(f"SELECT value FROM {self._table} WHERE {where}", primary, one=True)
+        return None if found is None else found[0]
+
+
+class DiskWindows(RecentRows):
+    """The on-disk equivalent of `MemoryWindows`. `number` is the sequence number of the latest duplicate."""
+
+    __slots__ = ("_counts_deletes", "_duplicates", "number")
+
+    def __init__(
+        self, database: Database, table: str, retention_ms: int, *, clock: int, duplicates: bool, counts_deletes: bool
+    ) -> None:
+        super().__init__(database, table, retention_ms, clock, ("start", "key", "number"))
+        self._duplicates, self._counts_deletes = duplicates, counts_deletes
+        self.number = 0
+
+    def put(self, key: bytes, start: int, value: bytes | None) -> None:
+        if value is None and self._duplicates and not self._counts_deletes:
+            return
+        if start > self.clock:
+            self._advance(start)
+        if start <= self._expired:
+            return
+        if not self._duplicates:
+            self._dirty[start, key, 0] = value
+            self._set(key, start, 0, value)
+        elif value is not None:
+            self.number = number = self.number + 1
+            self._dirty[start, key, number] = value
+            self._set(key, start, number, value)
+
+    def get(self, key: bytes, start: int) -> bytes | None:
+        if self._duplicates:
+            return next((value for _, value in self.fetch(key, start, start)), None)
+        return self._get(key, start, 0, (start, key, 0))
+
+    def fetch(self, key: bytes, first: int, last: int, *, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
+        if first <= self._expired:
+            first = self._expired + 1
+        if first < self._recent_from:
+            query = f"SELECT start, value FROM {self._table} WHERE key = ? AND start BETWEEN ? AND ?"
+            last = min(last, _MAX)
+            found = self._read_by_key(query + " ORDER BY start, number", (key, first, last), first, last)
+        elif (rows := self._rows.get(key)) is None or rows[-1][0] < first:
+            return _NOTHING
+        else:
+            found = [(row[0], row[2]) for row in rows[bisect_left(rows, (first,)) : bisect_left(rows, (last + 1,))]]
+        return reversed(found) if reverse else iter(found)
+
+    def fetch_all(self, first: int, last: int) -> Iterator[tuple[int, bytes, bytes]]:
+        query = f"SELECT start, key, value FROM {self._table} WHERE start BETWEEN ? AND ? ORDER BY start, key, number"
+        return iter(self._read(query, (max(first, self._expired + 1), min(last, _MAX)), last))
+
+
+class DiskSessions(RecentRows):
+    """The on-disk equivalent of `MemorySessions`."""
+
+    __slots__ = ()
+
+    def __init__(self, database: Database, table: str, retention_ms: int, *, clock: int) -> None:
+        super().__init__(database, table, retention_ms, clock, ("ended", "started", "key"))
+
+    def put(self, key: bytes, start: int, end: int, value: bytes | None) -> None:
+        if end > self.clock:
+            self._advance(end)
+        elif end <= self._expired:
+            return
+        self._dirty[end, start, key] = value
+        self._set(key, end, start, value)
+
+    def get(self, key: bytes, start: int, end: int) -> bytes | None:
+        return self._get(key, end, start, (end, start, key))
+
+    def find(self, key: bytes, earliest_end: int, latest_start: int) -> Iterator[tuple[int, int, bytes]]:
+        if earliest_end <= self._expired:
+            earliest_end = self._expired + 1
+        if earliest_end < self._recent_from:
+            query = f"SELECT started, ended, value FROM {self._table} WHERE key = ? AND ended >= ? AND started <= ?"
+            values = (key, earliest_end, min(latest_start, _MAX))
+            return iter(self._read_by_key(query + " ORDER BY ended, started", values, earliest_end, _MAX))
+        if (rows := self._rows.get(key)) is None or rows[-1][0] < earliest_end:
+            return _NOTHING
+        recent = rows[bisect_left(rows, (earliest_end,)) :]
+        return iter([(start, end, value) for end, start, value in recent if start <= latest_start])
+
+    def find_ended(self, first: int, last: int) -> Iterator[tuple[bytes, int, int, bytes]]:
+        query = f"SELECT key, started, ended, value FROM {self._table} WHERE ended BETWEEN ? AND ?"
+        bounds = (max(first, self._expired + 1), min(last, _MAX))
+        return iter(self._read(query + " ORDER BY ended, started, key", bounds, last))

@@ -1,0 +1,114 @@
+"""The fast paths have the results of the general ones."""
+
+from __future__ import annotations
+
+import datetime
+import json
+import random
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ottla.client import ProducerRecord, serializers
+from ottla.streams import Materialized, StreamJoined, StreamsBuilder, StreamsConfig, serdes
+from ottla.streams.core.task import Task
+from ottla.streams.records import InputRecord
+from ottla.streams.runtime.disk import TaskDatabase
+from ottla.streams.stores.memory import MemoryEngines
+
+VALUES = [
+    10**30,
+    True,
+    [2**64, -(2**63) - 1, 19_933_688_932_870_350_000, 3 * 2**64 + 5],
+    [float("nan"), float("inf"), 1e16, 1e-5, -0.0, 0.1 + 0.2],
+    {1: "a", None: "b", 2.5: "c", False: ("é", "\x1f\u2028\N{GRINNING FACE}")},
+]
+
+
+@pytest.mark.parametrize("value", VALUES, ids=repr)
+def test_json_is_written_and_read_as_by_the_json_module(value: Any) -> None:
+    data = serdes.JSON.serialize(value)
+    assert data == json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
+    assert repr(serdes.JSON.deserialize(data)) == repr(json.loads(data))
+
+
+def test_json_accepts_and_rejects_what_the_json_module_does() -> None:
+    for data in (b"1e999", b'"\\ud800"', b"\xef\xbb\xbf1", '"a"'.encode("utf-16"), b'{"a":1,"a":2}', b" -0 "):
+        assert repr(serdes.JSON.deserialize(data)) == repr(json.loads(data))
+    for data in (b"", b"{", b'"\xff"', b"1 2", b"01"):
+        with pytest.raises((json.JSONDecodeError, UnicodeDecodeError)):
+            serdes.JSON.deserialize(data)
+    for value in (b"", {1}, datetime.date.min):
+        with pytest.raises(TypeError):
+            serdes.JSON.serialize([value])
+    circular: list[Any] = []
+    circular.append(circular)
+    for value in (circular, float("nan")):
+        with pytest.raises(ValueError, match=r"Circular|Out of range"):
+            serializers.json().serialize(value)
+
+
+def test_generic_classes_can_be_created_with_their_parameters() -> None:
+    assert Materialized[str, int](name="a") == Materialized(name="a")
+    assert StreamJoined[str, int, int]() == StreamJoined()
+    assert ProducerRecord[str, int](1) == ProducerRecord(1)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_two_inputs_are_merged_in_the_order_of_single_records(seed: int) -> None:
+    def order(at_once: bool) -> list[Any]:
+        chance, builder, seen = random.Random(seed), StreamsBuilder(), []
+        for topic in "ab":
+            builder.stream(topic).foreach(lambda _, value, topic=topic: seen.append((topic, value)))
+        task = Task(builder.build(), StreamsConfig(), now_ms=0)
+        for topic in "ab":
+            records = [InputRecord(n, n // 4 + chance.randrange(3), None, b"%d" % n) for n in range(60)]
+            task.inputs.add_records(topic, records)
+        while task.is_processable():
+            task.process_many(7) if at_once else task.process()
+        return [*seen, task.times()]
+
+    assert order(True) == order(False)
+
+
+@pytest.mark.parametrize("memory_bytes", [0, 20_000, 1 << 24])
+@pytest.mark.parametrize("kind", ["windows", "duplicates", "sessions", "key_values"])
+def test_a_disk_store_equals_a_memory_store_across_evictions_and_restarts(
+    tmp_path: Path, kind: str, memory_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def create(engines: Any) -> Any:
+        if kind in ("windows", "duplicates"):
+            return engines.windows("s", 3_000, duplicates=kind == "duplicates")
+        return engines.sessions("s", 3_000) if kind == "sessions" else engines.key_values("s")
+
+    def reopen() -> TaskDatabase:
+        database = TaskDatabase(tmp_path)
+        database.resize(memory_bytes)
+        return database
+
+    monkeypatch.setattr("ottla.streams.runtime.disk_windows._TRIM_BYTES_MIN", 2_000)
+    monkeypatch.setattr("ottla.streams.runtime.disk._INSERT_ROWS", 3)
+    chance, database = random.Random(memory_bytes), reopen()
+    disk, memory = create(database), create(MemoryEngines())
+    for step in range(1_200):
+        key, value = b"%d" % chance.randrange(4), chance.choice([None, b"", b"%d" % step, b"%d" % step])
+        time = max(0, step // 10 - int(chance.expovariate(0.15))) * 100
+        start, last = time - chance.choice([0, 100]), time + chance.choice([0, 500, 10**19])
+        if kind == "key_values":
+            writes = [("put", key, value), ("put_all", {key: value, b"%d" % step: value})]
+            reads = [("get", key), ("range", key, key + b"5")]
+        elif kind == "sessions":
+            writes = [("put", key, max(0, start), time, value)]
+            reads = [("get", key, start, time), ("find", key, time, last), ("find_ended", start, time)]
+        else:
+            writes = [("put", key, time, value)]
+            reads = [("get", key, time), ("fetch", key, time, last), ("fetch_all", start, time)]
+        for name, *arguments in (chance.choice(reads[: 3 if step % 9 == 0 else 2]), chance.choice(writes)):
+            found, wanted = (getattr(engine, name)(*arguments) for engine in (disk, memory))
+            assert (list(found) == list(wanted)) if hasattr(wanted, "__next__") else found == wanted, (step, name)
+        if step % 250 == 249:
+            database.commit({})
+            database.close()
+            disk = create(database := reopen())
+    database.close()
