@@ -45,7 +45,7 @@ def run_ottla(load: str, servers: str, name: str, directory: str, guarantee: str
         stream = stream.map_batches(lambda batch: pyarrow.compute.utf8_upper(batch["value"]))
     elif not is_json:
         stream = stream.map_values(lambda value: value.upper())
-    stream.to(f"{name}-out")
+    stream.to(f"{name}-out", value_serde=serdes.JSON if is_json else None)
     settings: dict[str, object] = {
         "application.id": name,
         "bootstrap.servers": servers,

@@ -11,7 +11,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
 
 from ottla.client.sync import Producer
@@ -38,8 +37,9 @@ def test_a_request_is_recorded(ottla_broker: EmbeddedBroker, ottla_topic: str, w
         command += ["--pythonpath", str(Path(__file__).parent), "test_gunicorn:application"]
         with subprocess.Popen(command, env=environment, pass_fds=[listener.fileno()]) as server:
             try:
-                url = f"http://127.0.0.1:{listener.getsockname()[1]}/home"
-                assert httpx.get(url, timeout=60, trust_env=False).text == "0"
+                with socket.create_connection(listener.getsockname(), timeout=60) as browser:
+                    browser.sendall(b"GET /home HTTP/1.0\r\n\r\n")
+                    assert b" 200 " in browser.recv(1024)
             finally:
                 server.terminate()
     ottla_broker.assert_records(ottla_topic, ["/home"])

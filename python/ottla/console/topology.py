@@ -147,6 +147,8 @@ class Application:
     tasks: list[Task] = field(default_factory=list)
     records: Counter[str] = field(default_factory=Counter)
     """Record counts by source and sink node, summed over all instances."""
+    shared_stores: dict[str, list[str]] = field(default_factory=dict)
+    """By processor, the stores that others use too. They have no boxes, because their edges would hide the flow."""
 
     def on_status(self, instance: str, status: Any) -> None:
         """Merge an instance's `GET /status` response (docs/streams.md).
@@ -156,11 +158,13 @@ class Application:
         """
         for subtopology in status["subtopologies"]:
             boxes = {node["name"]: Box(str(node["kind"]), str(node["name"])) for node in subtopology["nodes"]}
-            arrows = []
+            arrows, users = [], Counter(str(store) for node in subtopology["nodes"] for store in node["stores"])
             for node in subtopology["nodes"]:
                 box = boxes[node["name"]]
                 arrows += [(boxes[parent], box) for parent in node["parents"]]
-                arrows += [(box, Box("store", str(store))) for store in node["stores"]]
+                stores = [str(store) for store in node["stores"]]
+                arrows += [(box, Box("store", store)) for store in stores if users[store] == 1]
+                self.shared_stores[box.name] = [store for store in stores if users[store] > 1]
                 for topic in map(str, node["topics"]):
                     arrows.append((Box("input", topic), box) if box.kind == "source" else (box, Box("output", topic)))
             self.graphs[str(subtopology["id"])] = lay_out(arrows)
