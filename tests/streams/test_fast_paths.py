@@ -11,7 +11,15 @@ from typing import Any
 import pytest
 
 from ottla.client import ProducerRecord, serializers
-from ottla.streams import Materialized, StreamJoined, StreamsBuilder, StreamsConfig, serdes
+from ottla.streams import (
+    JoinWindows,
+    Materialized,
+    StreamJoined,
+    StreamsBuilder,
+    StreamsConfig,
+    TopologyTestDriver,
+    serdes,
+)
 from ottla.streams.core.task import Task
 from ottla.streams.records import InputRecord
 from ottla.streams.runtime.disk import TaskDatabase
@@ -53,6 +61,21 @@ def test_generic_classes_can_be_created_with_their_parameters() -> None:
     assert Materialized[str, int](name="a") == Materialized(name="a")
     assert StreamJoined[str, int, int]() == StreamJoined()
     assert ProducerRecord[str, int](1) == ProducerRecord(1)
+
+
+@pytest.mark.parametrize("step", ["none", "mapped", "changed by a sibling"])
+def test_a_join_keeps_the_bytes_of_its_input_only_if_nothing_can_change_the_value(step: str) -> None:
+    builder = StreamsBuilder()
+    left = builder.stream("a")
+    if step == "mapped":
+        left = left.map_values(lambda value: [*value, 2])
+    elif step != "none":
+        left.foreach(lambda _, value: value.append(2))
+    left.join(builder.stream("b"), lambda one, _: one, JoinWindows(time_difference_ms=10)).to("out")
+    with TopologyTestDriver(builder.build()) as driver:
+        for topic in "ab":
+            driver.create_input_topic(topic, serdes.STRING, serdes.STRING).pipe_input("k", "[ 1 ]", timestamp=0)
+        assert driver.create_output_topic("out").read_key_values_to_list() == [("k", [1] if step == "none" else [1, 2])]
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from functools import partial
-from operator import attrgetter
 from typing import Any, Final
 
 from ottla.streams.config import log_and_fail
@@ -12,7 +11,7 @@ from ottla.streams.core.context import TaskContext
 from ottla.streams.core.error_handling import HandledError, handle_error
 from ottla.streams.core.sink import SinkNode
 from ottla.streams.errors import StreamsError
-from ottla.streams.node_specs import ProcessorSpec, SinkSpec
+from ottla.streams.node_specs import ProcessorSpec, SinkSpec, SourceSpec
 from ottla.streams.operators.foreign_key import SubscriptionSend
 from ottla.streams.operators.node import Node, PassThrough, Process
 from ottla.streams.operators.stateless import Branch
@@ -44,11 +43,20 @@ def build_nodes(topology: Topology, names: Collection[str], context: TaskContext
         for parent in spec.parents:
             nodes[parent].children.append(node)
     has_handler = config.processing_handler is not log_and_fail or config.dead_letter_topic is not None
-    for node in nodes.values():
-        node.link(partial(_guard, context) if has_handler else attrgetter("process"))
+    for node in reversed(nodes.values()):
+        node.link(partial(_guard, context) if has_handler else _entry_point)
+        if isinstance(source := topology.nodes[node.name], SourceSpec) and not config.kafka_exact:
+            match node.children:
+                case [JoinWindow() as window] if len(topology.nodes[window.name].parents) == 1:
+                    window.source_serde = source.value_serde or config.default_value_serde
         if config.kafka_exact and not (isinstance(node, _FORWARD_SAME_RECORD) and topology.nodes[node.name].parents):
             node.forward = _preserve_raw_bytes(context, node.forward)
     return nodes
+
+
+def _entry_point(node: Node) -> Process:
+    """The function to call for a node that has been linked. One that only forwards is skipped."""
+    return node.forward if type(node) is PassThrough else node.process
 
 
 def _guard(context: TaskContext, node: Node) -> Process:

@@ -8,6 +8,7 @@ from typing import Any, Final
 from ottla.streams.core.context import TaskContext
 from ottla.streams.operators.node import Node
 from ottla.streams.records import NO_TIMESTAMP, Headers, ValueAndTimestamp
+from ottla.streams.serdes import Serde
 from ottla.streams.stores.buffers import JoinClock, UnmatchedRecords
 from ottla.streams.windows import MAX_TIME, JoinWindows
 
@@ -17,19 +18,27 @@ _WRAP: Final = 1 << 64
 class JoinWindow(Node):
     """Forwards each record to its side of the join, then stores it for the other side to find."""
 
-    __slots__ = ("_store", "store_name")
+    __slots__ = ("_store", "source_serde", "store_name")
 
     def __init__(self, store_name: str) -> None:
         self.store_name = store_name
+        self.source_serde: Serde[Any] | None = None
+        """Set if this is the only child of a source. A store with the same serde can then keep the input's bytes."""
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
         self._store = context.store(self.store_name, self.name)
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
+        store, content = self._store, self.context.source.value
         self.forward(key, value, timestamp, headers)
-        if key is not None:
-            self._store.update(key, timestamp, value, timestamp, (), timestamp, headers)
+        if key is None:
+            return
+        if value is None or store.keeps_headers:
+            store.update(key, timestamp, value, timestamp, (), timestamp, headers)
+        else:
+            serde = store.value_serde
+            store.append(key, timestamp, content if serde is self.source_serde else serde.serialize(value))
 
 
 class StreamJoin(Node):

@@ -115,6 +115,8 @@ class RecentRows:
         elif (rows := self._rows.get(key)) is None:
             if value is not None:
                 self._rows[key] = [(time, second, value)]
+        elif value is not None and rows[-1][0] < time:
+            rows.append((time, second, value))
         else:
             at = bisect_left(rows, (time, second))
             if at < len(rows) and (old := rows[at])[0] == time and old[1] == second:

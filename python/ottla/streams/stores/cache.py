@@ -9,8 +9,9 @@ from __future__ import annotations
 import sys
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
+
+import msgspec
 
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Headers
 
@@ -25,8 +26,7 @@ ENTRY_MEMORY_BYTES: Final = 512 + _SOURCE_BYTES
 """Python's memory overhead for an entry, in addition to its counted size."""
 
 
-@dataclass(slots=True)
-class Entry:
+class Entry(msgspec.Struct, gc=False):
     value: bytes | None
     """None is a pending delete."""
     timestamp: int

@@ -166,13 +166,6 @@ class WindowStore(_Windows[K, V]):
     ) -> None:
         """Like `put`, with the current record's timestamp and headers given. For internal use."""
         data = self.key_serde.serialize(key)
-        if self._number is not None and value is not None and not self.keeps_headers:  # a join, inlined for speed
-            content = self.value_serde.serialize(value)
-            self._engine.put(data, start, _pack_time(value_timestamp) + content)
-            if self._log is not None:
-                self._number = number = (self._number + 1) & 0x7FFFFFFF
-                self._log(data + _START_AND_NUMBER.pack(start, number), content, value_timestamp, NO_HEADERS)
-            return
         new = (
             None
             if value is None
@@ -184,6 +177,14 @@ class WindowStore(_Windows[K, V]):
             self._write(data, start, new, timestamp)
         else:
             self._cache_put(data, start, new, timestamp, headers)
+
+    def append(self, key: K, timestamp: int, content: bytes) -> None:
+        """Add a serialized record to a join's store, which keeps duplicates and no headers. For internal use."""
+        data = self.key_serde.serialize(key)
+        self._engine.put(data, timestamp, _pack_time(timestamp) + content)
+        if self._log is not None:
+            self._number = number = ((self._number or 0) + 1) & 0x7FFFFFFF
+            self._log(data + _START_AND_NUMBER.pack(timestamp, number), content, timestamp, NO_HEADERS)
 
     def cached_aggregator(
         self, initializer: Callable[[], V], aggregator: Callable[[K, Any, V], V]
