@@ -182,6 +182,18 @@ def test_an_application_stops_when_its_input_no_longer_fits(lab: Lab, change: st
         streams.wait("ERROR", timeout_s=TIMEOUT_S)
 
 
+def test_a_global_table_reads_new_partitions(lab: Lab) -> None:
+    rows, builder = lab.topic("rows", 1), StreamsBuilder()
+    builder.global_table(rows, Materialized(name="rows"), **TEXT)
+    builder.stream(lab.topic("in"))
+    with Streams(builder.build(), lab.config(metadata_max_age_ms=200)) as streams, Admin(lab.servers) as admin:
+        streams.wait(timeout_s=TIMEOUT_S)
+        admin.topics.set_partition_count(rows, 2)
+        until(lambda: len(admin.topics.describe(rows)[0].partitions) == 2)
+        lab.write(rows, *[(key, "x") for key in "abcdefgh"])
+        until(lambda: len(contents(streams, "rows")) == 8)
+
+
 def test_commits_continue_after_the_wall_clock_goes_back(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     lines, counts, real = lab.topic("lines"), lab.topic("counts"), time.time
     with Streams(word_count(lines, counts), lab.config()) as streams:

@@ -37,7 +37,7 @@ class Edge(NamedTuple):
     @property
     def path(self) -> str:
         """The SVG path: a curve in each gap, and straight lines through the rows between them."""
-        parts = []
+        parts: list[str] = []
         for (x1, y1), (x2, y2) in zip(self.points[::2], self.points[1::2], strict=True):
             bend = (y1 + y2 - 6) // 2
             parts.append(f"{'L' if parts else 'M'}{x1} {y1}C{x1} {bend} {x2} {bend} {x2} {y2 - 6}")

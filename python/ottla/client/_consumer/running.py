@@ -253,6 +253,11 @@ class Runner:
             if self._stop.is_set:
                 return False
 
+    def _is_stale(self, at: TopicPartition, offset: int) -> bool:
+        """Whether an offset to commit comes from before the topic was recreated."""
+        state = self._consumer._subscription.partitions.get(at)
+        return state is not None and state.deleted_topic_id is not None and offset > (state.position or 0)
+
     async def _commit_regularly(self) -> None:
         while True:
             await anyio.sleep(self._commit_interval_s)
@@ -261,7 +266,7 @@ class Runner:
     async def _commit(self, partitions: list[_Partition]) -> None:
         """Commit progress. After a failure, the next commit covers it, or another member repeats the records."""
         done = {p.partition: p.progress.next_offset for p in partitions if p.progress.next_offset != p.committed}
-        offsets = {at: OffsetAndMetadata(offset) for at, offset in done.items() if offset is not None}
+        offsets = {at: OffsetAndMetadata(n) for at, n in done.items() if n is not None and not self._is_stale(at, n)}
         if not offsets:
             return
         if self._consumer._options.group_id is None:

@@ -65,7 +65,7 @@ class TaskDatabase:
         self._buffered: list[DiskKeyValues | DiskWindows | DiskSessions] = []
         self.stores: set[str] = set()
         """The names of the stores in this file."""
-        self._half_bytes = self.free_bytes = 0
+        self._row_bytes = self.free_bytes = 0
         self.resize(4 * 1024 * 1024)
 
     def execute(self, statement: str, values: Any = (), *, many: bool = False, one: bool = False) -> Any:
@@ -101,10 +101,10 @@ class TaskDatabase:
         return isinstance(self._failure, TaskCorruptedError)
 
     def resize(self, memory_bytes: int) -> None:
-        """Set the memory budget: half for SQLite's page cache, and half for buffered rows."""
-        if memory_bytes // 2 != self._half_bytes:
-            self._half_bytes = memory_bytes // 2
-            self.execute(f"PRAGMA cache_size=-{max(self._half_bytes // 1024, 1)}")
+        """Set the memory budget: a quarter for SQLite's page cache, and the rest for buffered rows."""
+        if memory_bytes * 3 // 4 != self._row_bytes:
+            self._row_bytes = memory_bytes * 3 // 4
+            self.execute(f"PRAGMA cache_size=-{max(memory_bytes // 4 // 1024, 1)}")
             self.evict_rows()
 
     def evict_rows(self) -> None:
@@ -112,8 +112,8 @@ class TaskDatabase:
         while True:
             for engine in self._buffered:
                 engine.evict()
-            self.free_bytes = self._half_bytes - sum(engine.size_bytes for engine in self._buffered)
-            if self.free_bytes >= self._half_bytes // 3:
+            self.free_bytes = self._row_bytes - sum(engine.size_bytes for engine in self._buffered)
+            if self.free_bytes >= self._row_bytes // 3:
                 return
 
     def flush(self, *, write: bool = True) -> None:

@@ -81,6 +81,7 @@ class GlobalThread:
                     try:
                         if ends is None:
                             ends = self._begin(bridge.call)
+                        self._add_partitions(bridge.call, ends)
                         self._read(bridge, ends)
                     except KafkaError as error:
                         if not error.retriable:
@@ -102,6 +103,16 @@ class GlobalThread:
         bounds = call(self._client.bounds, partitions)
         call(self._client.assign, {partition: found.first for partition, found in bounds.items()}, {})
         return {partition: found.end for partition, found in bounds.items()}
+
+    def _add_partitions(self, call: Callable[..., Any], ends: dict[TopicPartition, int]) -> None:
+        """Start to read the partitions that the stream threads have discovered since."""
+        environment = self._environment
+        counts = environment.layout.counts if hasattr(environment, "layout") else {}
+        known = {TopicPartition(t, p) for t in environment.topology.global_topics for p in range(counts.get(t, 0))}
+        if added := known - ends.keys():
+            bounds = call(self._client.bounds, added)
+            call(self._client.assign, dict.fromkeys(ends) | {p: found.first for p, found in bounds.items()}, {})
+            ends |= {partition: found.end for partition, found in bounds.items()}
 
     def _read(self, bridge: Bridge, ends: dict[TopicPartition, int]) -> None:
         task = self._task

@@ -28,6 +28,7 @@ IDLE_CHECKPOINT_MS: Final = 30_000
 """How often an idle task records that its stores are still current."""
 SAVE_INTERVAL_MS: Final = 5_000
 """The minimum time between commits of the local file. After a crash, the changelogs supply what it lacks."""
+RESTORE_SAVE_INTERVAL_MS: Final = 30_000
 _CURRENT: Final = "current at"
 _FAMILIES: Final = {"TimestampedKeyValueStore": "KeyValueStore", "LruStore": "KeyValueStore"}
 """Store types that can restore from the changelog of another type."""
@@ -280,7 +281,8 @@ class StreamTask:
         database, environment = self._database, self._environment
         if database is None or not self._is_unsaved or (if_due and not self._is_save_due(database)):
             return
-        self._is_unsaved, self._save_at_ms = False, now_ms() + SAVE_INTERVAL_MS
+        interval_ms = SAVE_INTERVAL_MS if self.is_running or self.is_standby else RESTORE_SAVE_INTERVAL_MS
+        self._is_unsaved, self._save_at_ms = False, now_ms() + interval_ms
         positions = {p.topic: position for p, position in self.positions.items() if self._is_on_disk(p.topic)}
         database.put_metadata({_CURRENT: self._current_ms})
         database.commit(positions)

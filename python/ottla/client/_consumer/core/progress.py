@@ -16,6 +16,8 @@ class Progress:
     """The offset to commit: all earlier records are complete. `None` until the first completes."""
 
     def begin(self, offset: int) -> None:
+        if self.next_offset is not None and offset < self.next_offset:  # the position was reset
+            self.next_offset = None
         self._begun.append(offset)
 
     def end(self, offset: int) -> None:
