@@ -12,6 +12,7 @@ import pytest
 
 from ottla.client.sync import Admin, Producer
 from ottla.streams import (
+    JoinWindows,
     Materialized,
     Restoration,
     Streams,
@@ -157,3 +158,23 @@ def test_keys_expire_after_a_restart(lab: Lab, state_dir: str) -> None:
         producer.send(keys, b"x", key=b"c", timestamp_ms=now + 100)
         with Streams(topology, lab.config(state_dir=lab.directory / state_dir)):
             lab.totals(counts, {"a": 0, "b": 1, "c": 1})
+
+
+def test_a_file_that_lags_behind_the_commits_is_completed_from_the_changelog(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ottla.streams.runtime.stream_task.SAVE_INTERVAL_MS", 3_600_000)
+    left, right, pairs, builder = lab.topic("left", 1), lab.topic("right", 1), lab.topic("pairs", 1), StreamsBuilder()
+    lefts = builder.stream(left, **TEXT).peek(lambda _, value: int(value))
+    lefts.join(builder.stream(right, **TEXT), str.__add__, JoinWindows(time_difference_ms=3_600_000)).to(pairs, **TEXT)
+    config = lab.config(processing_exception_handler=lambda *_: next(verdicts))
+    verdicts = iter(["fail", "continue"])
+    lab.write(right, ("k", "a"))
+    with Streams(builder.build(), config, uncaught_exception_handler=lambda _: "replace-thread"):
+        for count in (1, 2):
+            lab.write(left, ("k", str(count)))
+            lab.read(pairs, lambda records, count=count: len(records) >= count)
+        lab.write(left, ("k", "fails once"))  # the task closes without saving its file
+        lab.write(right, ("k", "b"), ("k", "c"))
+        found = lab.read(pairs, lambda records: b"2c" in [record.value for record in records])
+    assert [record.value for record in found] == [b"1a", b"2a", b"1b", b"2b", b"1c", b"2c"]

@@ -1,7 +1,7 @@
 """On-disk stores: one SQLite file per task.
 
-A task's writes between two commits form one SQLite transaction, which also records the changelog offsets. After a
-crash, the stores are therefore as of the last commit, and only the rest of each changelog has to be restored.
+A task's writes between two commits of the file form one SQLite transaction, which also records the changelog offsets.
+After a crash, the stores are as of the last such commit, and only the rest of each changelog has to be restored.
 """
 
 from __future__ import annotations
@@ -102,19 +102,23 @@ class TaskDatabase:
 
     def resize(self, memory_bytes: int) -> None:
         """Set the memory budget: a quarter for SQLite's page cache, and the rest for buffered rows."""
-        if memory_bytes * 3 // 4 != self._row_bytes:
-            self._row_bytes = memory_bytes * 3 // 4
+        if grown := memory_bytes * 3 // 4 - self._row_bytes:
+            self._row_bytes += grown
+            self.free_bytes += grown
             self.execute(f"PRAGMA cache_size=-{max(memory_bytes // 4 // 1024, 1)}")
-            self.evict_rows()
+            if self.free_bytes < 0:
+                self.evict_rows()
 
     def evict_rows(self) -> None:
-        """Write the buffered rows, and drop rows from memory until a third of the budget is free."""
-        while True:
-            for engine in self._buffered:
-                engine.evict()
-            self.free_bytes = self._row_bytes - sum(engine.size_bytes for engine in self._buffered)
-            if self.free_bytes >= self._row_bytes // 3:
-                return
+        """Write the buffered rows, and drop rows from memory until a third of the budget is free.
+
+        Key-value rows go first, because a missing window costs more to read.
+        """
+        for engine in self._buffered:
+            engine.evict() if isinstance(engine, DiskKeyValues) else engine.flush()
+        while (kept := sum(engine.size_bytes for engine in self._buffered)) > self._row_bytes * 2 // 3:
+            max(self._buffered, key=lambda engine: engine.size_bytes).evict()
+        self.free_bytes = self._row_bytes - kept
 
     def flush(self, *, write: bool = True) -> None:
         """Write the buffered rows, if `write`. Raises StorageError, also an earlier one that a processor caught."""
