@@ -22,7 +22,7 @@ def leaves(command: Any, name: str = "") -> Iterator[tuple[str, Any]]:
         yield from leaves(command.get_command(context, word), f"{name} {word}".strip())
 
 
-SERVERS = ("serve", "registry", "connect run", "connect worker", "console", "dev", "cluster up")
+SERVERS = ("serve", "registry", "connect run", "connect worker", "console", "dev", "cluster up", "streams run")
 JSON_ALWAYS = ("connect preview",)
 COMMANDS = dict(leaves(typer.main.get_command(app)))
 

@@ -14,9 +14,11 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
+
+from ottla.streams import Streams, Topology
 
 FAILURES_MAX: Final = 3
 """After this many consecutive failures of one instance, all instances are stopped."""
@@ -26,7 +28,12 @@ RESTART_DELAY_S: Final = 1.0
 STOP_TIMEOUT_S: Final = 75.0
 """Longer than the time that an instance gives its threads."""
 _CHECK_S: Final = 0.1
-_COMMAND: Final = (sys.executable, "-P", "-m", __name__)
+_COMMAND: Final = (
+    sys.executable,
+    "-P",
+    "-c",
+    f"import ottla.cli.streams as s, {__name__} as m; m.run_instance(s.load)",
+)
 
 
 def instance_settings(settings: Mapping[str, str], number: int) -> dict[str, str]:
@@ -119,11 +126,9 @@ class Supervisor:
         return not any(instance.process.returncode for instance in instances)
 
 
-def _run_instance() -> None:
+def run_instance(load: Callable[[str], Topology]) -> None:
+    """The main function of an instance. `load` finds the topology that a source names."""
     source, settings, number = json.loads(sys.stdin.buffer.readline())
-    from ottla.cli.streams import load
-    from ottla.streams import Streams
-
     topology = load(source)
     logging.basicConfig(format=f"instance {number}: %(levelname)s %(message)s")
     has_started = threading.Event()
@@ -141,7 +146,3 @@ def _run_instance() -> None:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # `run` handles it, and a late one must not change the exit status
     threading.Thread(target=stop_at_end_of_input, daemon=True).start()
     Streams(topology, settings, state_listener=on_state).run()
-
-
-if __name__ == "__main__":
-    _run_instance()
