@@ -136,7 +136,7 @@ class RecordQueue:
             limit -= 1
             if (head := queue._head) is None or not limit or clock() > until:
                 return
-            if head[2] >= other._head[2]:  # type: ignore[index]
+            if head[2] >= other._head[2]:
                 queue, other = other, queue
 
     def take_columns(self, limit: int) -> Columns | None:

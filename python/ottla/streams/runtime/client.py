@@ -236,13 +236,17 @@ class ThreadClient:
         Their ends are high watermarks, since committed records may follow an open transaction.
         """
         bounds = await self.bounds(partitions, stable=False)
-        topics: dict[str, tuple[str, int, tuple[str, int]]] = {}
+        found: dict[TopicPartition, Changelog] = {}
         for topic in await self.topics.describe({partition.topic for partition in partitions}) if partitions else ():
             if topic.name not in self._retention_ms:
                 self._retention_ms[topic.name] = await self._delete_retention_ms(topic.name)
             marker = changelog_marker(self.network.view.cluster_id, topic.name, topic.topic_id)
-            topics[topic.name] = str(topic.topic_id), self._retention_ms[topic.name], marker
-        return {partition: Changelog(*bounds[partition], *topics[partition.topic]) for partition in partitions}
+            for partition, (first, end) in bounds.items():
+                if partition.topic == topic.name:
+                    found[partition] = Changelog(
+                        first, end, str(topic.topic_id), self._retention_ms[topic.name], marker
+                    )
+        return found
 
     async def _delete_retention_ms(self, topic: str) -> int:
         try:
