@@ -15,6 +15,12 @@ from ottla.testing.embedded_broker import START_TIMEOUT_S, STOP_TIMEOUT_S
 
 __all__ = ["LocalCluster", "free_ports"]
 
+_INTERNAL_REPLICATION = [
+    f"{topic}.replication.factor"
+    for topic in ("offsets.topic", "transaction.state.log", "share.coordinator.state.topic")
+]
+"""With their default of 3, groups and transactions would never work on two brokers."""
+
 
 def free_ports(count: int) -> list[int]:
     """Return free loopback ports for servers that set SO_REUSEADDR.
@@ -80,6 +86,7 @@ class LocalCluster:
                     "process.roles": "broker,controller" if node_id <= controllers else "broker",
                     "controller.quorum.voters": voters,
                     "listeners": listeners,
+                    **(dict.fromkeys(_INTERNAL_REPLICATION, "2") if brokers == 2 else {}),
                     **(settings or {}),
                 },
             )
