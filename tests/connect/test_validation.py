@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import tomllib
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -12,6 +13,7 @@ from ottla.connect.api import DataError
 from ottla.connect.connectors.changes.config import TablesConfig, is_listed
 from ottla.connect.connectors.file_stream import FileStreamSinkConfig, FileStreamSinkTask
 from ottla.connect.convert.json import JsonConfig, JsonConverter
+from ottla.connect.plugin_versions import version_problem
 from ottla.connect.plugins import UnknownPlugin, find
 from ottla.connect.runtime.sink import Context
 from ottla.connect.secrets import masked, scrubbed
@@ -126,3 +128,29 @@ def test_an_envelope_with_a_known_schema_is_still_checked() -> None:
     for rest in (b'1,"more":2}', b"1", b'"text"}', b"\xff}"):
         with pytest.raises(DataError):
             converter.from_bytes("t", start + rest)
+
+
+@pytest.mark.parametrize(
+    ("wanted", "is_met"),
+    [
+        *((text, True) for text in ("", "latest", "1.2", "[1.2.0]", "[1.0,2.0)", "(,1.2]", "(,1.0],[1.2,)")),
+        *((text, False) for text in ("1.3", "[1.0]", "[1.0,1.2)", "(1.2,)", "[1.10,)", "[1.0", "x", ",")),
+    ],
+)
+def test_version_requirements(wanted: str, is_met: bool) -> None:
+    assert (version_problem(wanted, "1.2.0") is None) == is_met
+
+
+def test_validation_responds_as_kafka_does() -> None:
+    versions = {"connector.plugin.version": "99", "value.converter.plugin.version": "99"}
+    config = SINK | versions | {"value.converter": "JsonConverter", "tasks.max": "many", "batch.size": "0"}
+    response = validate(find("HttpSink"), config, {})
+    values = {entry["value"]["name"]: entry["value"]["value"] for entry in response["configs"]}
+    assert (response["name"], values["tasks.max"], values["batch.size"]) == ("HttpSink", None, "0")
+    assert dict(errors_of(response)).keys() == {*versions, "tasks.max", "batch.size"}
+
+
+def test_an_error_of_a_driver_is_a_validation_error() -> None:
+    config = {"name": "n", "connector.class": "HttpSink", "topics": "t", "url": "http://h"}
+    with patch.object(find("HttpSink").load(), "validate", side_effect=LookupError("no such name")):
+        assert "no such name" in dict(errors_of(validate(find("HttpSink"), config, {})))["connector.class"]

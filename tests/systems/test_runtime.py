@@ -65,7 +65,7 @@ def test_a_sink_reports_records_that_retention_deleted_unread(servers: str, tmp_
 
 def test_replay_reaches_a_sink_that_holds_records_back(servers: str, tmp_path: Path) -> None:
     sink = {"connector.class": "FilesSink", "topics": "t", "directory": tmp_path, "errors.tolerance": "all"}
-    sink |= {"errors.deadletterqueue.topic.name": "dead", "errors.deadletterqueue.context.headers.enable": True}
+    sink |= {"errors.deadletterqueue.topic.name": "dead"}
     with Producer(servers) as producer, distributed(servers, tmp_path) as worker:
         producer.send_many([b"1", b"2"], topic="t").wait()
         put(worker, "files", format="csv", flush_size=2, **sink)  # CSV rejects values without fields

@@ -328,15 +328,17 @@ def replay(
     def report(letter: DeadLetter, error: Exception) -> None:
         print(f"{letter.topic}-{letter.partition}@{letter.offset} failed again: {error}", file=sys.stderr)
 
-    async def main() -> tuple[int, int]:
+    async def main() -> tuple[int, int, int]:
         consumer = settings.consumer_settings({}, is_operator=True)
         return await send_again(parts, consumer, settings.producer_settings({}, is_operator=True), on_failure=report)
 
     try:
-        arrived, failed = trio.run(main)
+        arrived, failed, skipped = trio.run(main)
     except (ConnectError, ValueError) as error:
         raise typer.BadParameter(str(error)) from error
-    print_done(f"{arrived} sent, {failed} failed again", as_json=as_json, sent=arrived, failed=failed)
+    counts = {"sent": arrived, "failed": failed} | ({"skipped": skipped} if skipped else {})
+    more = f", {skipped} skipped (replaced by newer records, or from another connector)" if skipped else ""
+    print_done(f"{arrived} sent, {failed} failed again{more}", as_json=as_json, **counts)
     if failed:
         raise typer.Exit(1)
 

@@ -34,7 +34,7 @@ invalid setting, and `DataError` an invalid record.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from copy import copy
 from dataclasses import dataclass, field
@@ -298,6 +298,13 @@ class SinkContext(TaskContext, Protocol):
     def assignment(self) -> frozenset[TopicPartition]:
         """The partitions assigned to this task."""
 
+    @property
+    def topic_ids(self) -> Mapping[str, str]:
+        """The id of each consumed topic, by name (KIP-516). Store it with offsets: a recreated topic repeats them.
+
+        When a topic is recreated, its partitions are closed and opened again.
+        """
+
     def report(self, record: SinkRecord, error: Exception) -> None:
         """Report a record that the target system rejects (KIP-610).
 
@@ -481,6 +488,21 @@ class SinkTask(Generic[C]):
         Raises:
             RetriableError: The call should be retried after a backoff. Any other exception fails the task.
         """
+        return None
+
+    def target_key(self, record: SinkRecord) -> Hashable | None:
+        """Return what a record overwrites or deletes in the target, such as a row. `None` if it is only appended.
+
+        A replay skips a dead letter if the topics have a newer record with the same target key. Must not block.
+        """
+        return None
+
+    def time_ms_of(self, record: SinkRecord) -> int:
+        """Return a record's time. Override it to receive all partitions merged in this order. Must not block."""
+        return record.timestamp_ms or 0
+
+    def without_newer(self, record: SinkRecord, newer: SinkRecord) -> SinkRecord | None:
+        """Return the part of a dead letter that a newer record leaves in place, if the target merges records."""
         return None
 
     def stop(self) -> Awaitable[None] | None:

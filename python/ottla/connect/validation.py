@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ottla._config.definition import ANYTHING, HIDDEN, ConfigError, ConfigKey, ConfigType, InvalidConfig, Valid
+from ottla._config.definition import HIDDEN, ConfigError, ConfigKey, ConfigType, InvalidConfig, Valid, parse_type
 from ottla._config.providers import InvalidPlaceholder
 from ottla._config.reader import read
 from ottla.connect import plugins
@@ -17,6 +17,7 @@ from ottla.connect.api import ConnectError
 from ottla.connect.connector_config import ConnectorKind, connector_keys
 from ottla.connect.errors import RestError, bad_request
 from ottla.connect.pipeline import SIMPLE_HEADERS, below, names
+from ottla.connect.plugin_versions import version_problem
 from ottla.connect.plugins import Plugin, UnknownPlugin
 from ottla.connect.secrets import masked, scrubbed, without_provided
 from ottla.connect.settings import keys_of, read_config, refusals, to_text
@@ -81,6 +82,10 @@ def check(key: ConfigKey, text: str | None) -> Checked:
     try:
         (value,) = read({key.name: key}, {} if text is None else {key.name: text}).values()
     except InvalidConfig as invalid:
+        try:
+            parse_type(key.type, text)
+        except ValueError:  # Kafka shows an invalid value only if it has the right type
+            text = None
         return Checked(key, HIDDEN if key.is_sensitive and text else text, [str(invalid)])
     return Checked(key, to_text(key, value))
 
@@ -178,7 +183,9 @@ class _Validation:
     def _with_choices(self, key: ConfigKey) -> ConfigKey:
         """Add this worker's defaults and recommended values to a common key."""
         if key.name == "connector.plugin.version":
-            return key._replace(default=self._plugin.version, recommended=(self._plugin.version,))
+            return key._replace(
+                default=self._plugin.version, recommended=(self._plugin.version,), valid=_version(self._plugin.version)
+            )
         part, _, rest = key.name.partition(".")
         if part not in ("key", "value", "header"):
             return key
@@ -190,7 +197,7 @@ class _Validation:
             version = plugins.find(self.config.get(f"{part}.converter", default), kind).version
         except UnknownPlugin:
             return key
-        return key._replace(default=version, recommended=(version,))
+        return key._replace(default=version, recommended=(version,), valid=_version(version))
 
     def _steps(self, alias: str, setting: str, shown: str, kind: plugins.Kind) -> Iterator[ConfigKey]:
         """Yield the keys of one transform or predicate, as a separate group."""
@@ -224,7 +231,7 @@ class _Validation:
             display_name=f"{title} version for {alias}",
             recommended=(plugin.version,),
             required=False,
-            valid=ANYTHING,
+            valid=_version(plugin.version),
         )
         if kind == "transformation":
             own += self._conditions(prefix)
@@ -289,12 +296,18 @@ class _Validation:
             self.fail(error.name, error.message)
         except ConnectError as error:
             self.fail("connector.class", str(error))
+        except Exception as error:  # a driver has rejected a setting
+            self.fail("connector.class", f"the connector rejected its settings: {type(error).__name__}: {error}")
 
 
 def _matches(regex: str, topic: str) -> bool:
     from ottla.connect.transform.regex import compile_regex
 
     return compile_regex(regex).fullmatch(topic) is not None
+
+
+def _version(installed: str) -> Valid:
+    return Valid(lambda wanted: version_problem(wanted, installed))
 
 
 def _installed(kind: plugins.Kind) -> Valid:
@@ -322,7 +335,7 @@ def validate(
     found = list(validation.found.values())
     groups = dict.fromkeys(checked.key.group for checked in found if checked.key.group is not None)
     return {
-        "name": plugin.name,
+        "name": config.get("connector.class", plugin.name),
         "error_count": sum(len(checked.errors) for checked in found),
         "groups": list(groups),
         "configs": [checked.to_dict() for checked in found],

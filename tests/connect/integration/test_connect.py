@@ -98,6 +98,7 @@ def test_dead_letters_are_kept_and_sent_again(servers: str, tmp_path: Path) -> N
     headers = {name.removeprefix("__connect.errors."): text for name, text in letter.headers}
     assert (letter.key, letter.value, headers["topic"], headers["offset"]) == (b"k", b"no json", b"letters", b"1")
     assert headers["stage"] == b"VALUE_CONVERTER"
+    assert headers["exception.class.name"] == b"org.apache.kafka.connect.errors.DataException"
 
     def replay() -> subprocess.CompletedProcess[str]:
         command = [*OTTLA, "connect", "replay", str(config), "-b", servers]

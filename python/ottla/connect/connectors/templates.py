@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from ottla.connect.api import DataError, SinkRecord
+from ottla.connect.api import DataError, SinkContext, SinkRecord
 from ottla.connect.convert.text import text_of
 
 _PLACEHOLDER: Final = re.compile(r"\{(topic|key|value|partition|offset)(?:\.([^{}]+))?\}")
@@ -33,6 +33,13 @@ def filled(template: str, record: SinkRecord, escape: Callable[[str], str] = str
         return escape("" if value is None else text_of(value).encode(errors="replace").decode())
 
     return _PLACEHOLDER.sub(text, template)
+
+
+def record_id(record: SinkRecord, context: SinkContext, separator: str) -> str:
+    """Join a record's topic, partition, offset and topic id. Without the id, a recreated topic would repeat them."""
+    topic_id = context.topic_ids.get(record.original_topic)
+    place = f"{record.original_topic}{separator}{record.original_partition}{separator}{record.offset}"
+    return f"{place}{separator}{topic_id}" if topic_id else place
 
 
 def time_of(record: SinkRecord, field: str | None) -> datetime:

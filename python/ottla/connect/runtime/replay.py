@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from itertools import groupby
+from typing import Any, Final, NamedTuple
 
 import trio
 
@@ -17,12 +18,24 @@ from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.convert.text import parse_header
 from ottla.connect.pipeline import StageError
 from ottla.connect.runtime import sink
-from ottla.connect.runtime.calls import Calls
+from ottla.connect.runtime.calls import Calls, is_overridden
 from ottla.connect.runtime.clients import open_admin
+from ottla.connect.runtime.newer_records import Candidate, apply_newer_records
 from ottla.connect.runtime.parts import Parts
-from ottla.connect.runtime.tolerance import PREFIX
+from ottla.connect.runtime.tolerance import PREFIX, TOPIC_ID
 
 RECORDS_MAX: Final = 500
+KEYED_RECORDS_MAX: Final = 50_000
+"""The batch size for a sink that overwrites by key. Each batch costs a scan of the connector's topics."""
+BYTES_MAX: Final = 64 << 20
+
+
+class Replayed(NamedTuple):
+    """The numbers of dead letters. A skipped one is replaced by a newer record, or belongs to another connector."""
+
+    sent: int
+    failed: int
+    skipped: int
 
 
 @dataclass(slots=True)
@@ -38,24 +51,30 @@ class DeadLetter:
     timestamp_ms: int
     read: Any
     """The record as read from the dead letter queue."""
+    topic_id: str | None = None
+    connector: str | None = None
+    has_origin: bool = True
 
 
 def original(letter: Any) -> DeadLetter:
-    """Restore the original record. Without context headers, its origin is the dead letter queue."""
+    """Restore the original record. Without the headers that name it, its origin is the dead letter queue."""
     context = {name.removeprefix(PREFIX): text for name, text in letter.headers if name.startswith(PREFIX) and text}
 
     def number(name: str, default: int) -> int:
-        return int(context.get(name, b"%d" % default))
+        return int(text) if (text := context.get(name, b"")).isdigit() else default
 
     return DeadLetter(
-        topic=context.get("topic", letter.topic.encode()).decode(),
+        topic=context.get("topic", letter.topic.encode()).decode(errors="replace"),
         partition=number("partition", letter.partition),
         offset=number("offset", letter.offset),
         key=letter.key,
         value=letter.value,
-        headers=[(name, text) for name, text in letter.headers if not name.startswith(PREFIX)],
+        headers=[(name, text) for name, text in letter.headers if not name.startswith((PREFIX, TOPIC_ID))],
         timestamp_ms=letter.timestamp_ms,
         read=letter,
+        topic_id=(dict(letter.headers).get(TOPIC_ID) or b"").decode(errors="replace") or None,
+        connector=context.get("connector.name", b"").decode(errors="replace") or None,
+        has_origin="topic" in context,
     )
 
 
@@ -92,11 +111,11 @@ async def replay(
     producer_settings: Mapping[str, str],
     *,
     on_failure: Callable[[DeadLetter, Exception], None],
-) -> tuple[int, int]:
+) -> Replayed:
     """Replay the existing dead letters that no earlier replay has processed.
 
     Returns:
-        The number of records delivered, and the number that failed again.
+        The number of dead letters with each outcome.
 
     Raises:
         ConnectError: The connector has no dead letter queue.
@@ -111,19 +130,23 @@ async def replay(
         ends = await admin.offsets.list_offsets({TopicPartition(topic, n): LATEST for n in view.partitions})
         done = await admin.offsets.committed(group, list(ends))
     left = {p: end.offset for p, end in ends.items() if end.offset > (done[p].offset if p in done else 0)}
-    deliver: Any = _Sink(parts) if parts.kind == "sink" else _Source(parts, producer_settings)
+    is_sink = parts.kind == "sink"
+    deliver = (
+        _Sink(parts, consumer_settings, sink.topic_ids_of([view])) if is_sink else _Source(parts, producer_settings)
+    )
     settings = {**consumer_settings, "group.id": group, "auto.offset.reset": "earliest"}
-    arrived = failed = 0
+    sent = failed = skipped = 0
     async with (
         deliver,
         Producer(producer_settings) as producer,
         Consumer(settings, enable_auto_commit=False) as consumer,
     ):
         await consumer.assign(list(left))
-        while any((consumer.position(p) or 0) < end for p, end in left.items()):
-            records = await consumer.poll(1_000, max_records=RECORDS_MAX)
-            letters = [original(r) for r in records if r.offset < left[TopicPartition(r.topic, r.partition)]]
-            rejected = await deliver.send(letters)
+        while letters := await _read(consumer, left, deliver.records_max):
+            own = [letter for letter in letters if letter.connector in (None, parts.name)]
+            rejected, replaced = await deliver.send([letter for letter in own if letter.has_origin])
+            no_origin = f"it has no header {PREFIX}topic, so its origin is unknown: produce it to its topic again"
+            rejected += [(letter, ConnectError(no_origin)) for letter in own if not letter.has_origin]
             for letter, error in rejected:
                 # Append it to the queue again for the next replay, because this replay commits past it.
                 read = letter.read
@@ -135,11 +158,25 @@ async def replay(
                     timestamp_ms=known_timestamp(read.timestamp_ms),
                 )
                 on_failure(letter, error)
-            arrived, failed = arrived + len(letters) - len(rejected), failed + len(rejected)
+            sent, failed = sent + len(own) - len(rejected) - replaced, failed + len(rejected)
+            skipped += len(letters) - len(own) + replaced
             reached = {p: OffsetAndMetadata(min(at.offset, left[p])) for p, at in consumer.positions().items()}
             async with open_admin(consumer_settings) as admin:
                 await admin.groups.set_offsets(group, reached)
-    return arrived, failed
+    return Replayed(sent, failed, skipped)
+
+
+async def _read(consumer: Consumer, ends: Mapping[TopicPartition, int], records_max: int) -> list[DeadLetter]:
+    """Return the next batch of dead letters, or none at the end."""
+    letters: list[DeadLetter] = []
+    size = 0
+    while len(letters) < records_max and size < BYTES_MAX:
+        if all((consumer.position(p) or 0) >= end for p, end in ends.items()):
+            break
+        records = await consumer.poll(1_000, max_records=RECORDS_MAX)
+        letters += [original(r) for r in records if r.offset < ends[TopicPartition(r.topic, r.partition)]]
+        size += sum(len(r.value or b"") for r in records)
+    return letters
 
 
 Rejected = list[tuple[DeadLetter, Exception]]
@@ -148,51 +185,76 @@ Rejected = list[tuple[DeadLetter, Exception]]
 class _Sink:
     """Delivery of dead letters to a sink's target system."""
 
-    def __init__(self, parts: Parts) -> None:
-        self._parts, self._calls = parts, Calls()
+    def __init__(self, parts: Parts, settings: Mapping[str, str], queue_ids: Mapping[str, str]) -> None:
+        self._parts, self._settings, self._calls = parts, settings, Calls()
         self._context = sink.Context(parts.name, 0)
+        self._context.known_ids |= queue_ids
+        self._task: Any = parts.connector.task_type(parts.config, self._context)  # type: ignore[arg-type]
+        self.records_max = KEYED_RECORDS_MAX if is_overridden(self._task.target_key) else RECORDS_MAX
 
     async def __aenter__(self) -> None:
-        self._task: Any = self._parts.connector.task_type(self._parts.config, self._context)  # type: ignore[arg-type]
         await self._calls(self._task.start)
 
     async def __aexit__(self, *_: object) -> None:
         with trio.CancelScope(shield=True), trio.move_on_after(5):
             await self._calls(self._task.stop)
 
-    async def send(self, letters: Sequence[DeadLetter]) -> Rejected:
-        """Wait until each record is durable in the target or rejected, and return the rejected ones."""
-        task, calls = self._task, self._calls
-        # A target that stores offsets is already past the original offsets, so use the dead letter queue's.
-        queue = sorted({TopicPartition(letter.read.topic, letter.read.partition) for letter in letters})
-        kept = await calls(task.open, queue)
+    async def _restore(self, letters: Sequence[DeadLetter]) -> tuple[list[SinkRecord], Rejected, int]:
+        """Return the records to deliver, the rejected letters, and how many letters newer records have replaced."""
         rejected: Rejected = []
-        records: list[SinkRecord] = []
+        restored: list[Candidate] = []
+        by_key: dict[Hashable, list[Candidate]] = {}
         for letter in letters:
             try:
                 made = self._parts.transforms.apply(self._parts.converters.from_kafka(letter))
             except StageError as error:
                 rejected.append((letter, error))
                 continue
-            if made is not None and kept is not None:
-                read = letter.read
-                made = made.derive(original_topic=read.topic, original_partition=read.partition, offset=read.offset)
-            if made is not None and made.offset >= (kept or {}).get(made.origin, 0):
-                records.append(made)
+            if made is not None:
+                key = self._task.target_key(made)
+                restored.append(Candidate(letter, made, is_in_topic=key is None))
+                if key is not None:
+                    by_key.setdefault(key, []).append(restored[-1])
+        if by_key:
+            await apply_newer_records(self._parts, self._task, self._settings, by_key)
+        expired = ConnectError(
+            "its topic no longer has this record, so a newer value or a deletion of its key cannot be ruled out: "
+            "produce it to the topic again if it is still current"
+        )
+        rejected += [(found.letter, expired) for found in restored if found.record and not found.is_in_topic]
+        records = [found.record for found in restored if found.record and found.is_in_topic]
+        return records, rejected, sum(found.record is None for found in restored)
+
+    async def send(self, letters: Sequence[DeadLetter]) -> tuple[Rejected, int]:
+        """Wait until each record is durable in the target. Return the rejected ones, and how many were replaced."""
+        task, calls = self._task, self._calls
+        queue = sorted({TopicPartition(letter.read.topic, letter.read.partition) for letter in letters})
+        kept = await calls(task.open, queue)
+        records, rejected, replaced = await self._restore(letters)
+        if kept is not None:  # a target that stores offsets is already past the original ones, so use the queue's
+            records = [
+                r.derive(original_topic=read.topic, original_partition=read.partition, offset=read.offset)
+                for r in records
+                if (read := r.consumed.read).offset >= kept.get(TopicPartition(read.topic, read.partition), 0)
+            ]
         partitions = sorted({*queue, *(record.origin for record in records)})
         self._context.assignment = frozenset(partitions)
-        await calls(task.put, records)
+        for (topic, topic_id), alike in groupby(records, lambda r: (r.consumed.topic, r.consumed.topic_id)):
+            self._context.known_ids |= {topic: topic_id} if topic_id else {}
+            await calls(task.put, list(alike))
         await calls(task.finish, partitions)
         while await calls(task.flush):  # the task still holds records back: it is rate-limited or has no `finish`
             await trio.sleep(sink.POLL_MS / 1000)
             await calls(task.put, [])
         await calls(task.close, partitions)
         reported, self._context.reported = self._context.reported, []
-        return rejected + [(record.consumed, failure) for record, failure in reported]
+        return rejected + list({id(r.consumed): (r.consumed, failure) for r, failure in reported}.values()), replaced
 
 
 class _Source:
     """Delivery of a source's dead letters to their original topics."""
+
+    records_max = RECORDS_MAX
 
     def __init__(self, parts: Parts, settings: Mapping[str, str]) -> None:
         self._parts, self._producer = parts, Producer(settings)
@@ -203,7 +265,7 @@ class _Source:
     async def __aexit__(self, *details: Any) -> None:
         await self._producer.__aexit__(*details)
 
-    async def send(self, letters: Sequence[DeadLetter]) -> Rejected:
+    async def send(self, letters: Sequence[DeadLetter]) -> tuple[Rejected, int]:
         rejected: Rejected = []
         produced = []
         for letter in letters:
@@ -214,4 +276,4 @@ class _Source:
             except (StageError, ConnectError, ValueError) as error:
                 rejected.append((letter, error))
         await (await self._producer.send_many(produced)).wait()
-        return rejected
+        return rejected, 0

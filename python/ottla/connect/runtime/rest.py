@@ -25,6 +25,7 @@ from ottla.connect import plugins
 from ottla.connect.api import ConnectError
 from ottla.connect.convert.text import float_text
 from ottla.connect.errors import RestError, bad_request
+from ottla.connect.plugin_versions import version_problem
 from ottla.connect.plugins import UnknownPlugin
 from ottla.connect.runtime.loggers import LEVELS
 from ottla.connect.runtime.operations import Operations
@@ -122,7 +123,7 @@ class Pages:
         if (
             not isinstance(body, dict)
             or not isinstance(body.get("config"), dict)
-            or not isinstance(body.get("name"), str)
+            or not isinstance(body.get("name"), str | None)
         ):
             raise RestError(500, "the body has to have a name and a config")
         if unknown := body.keys() - {"name", "config", "initial_state"}:
@@ -130,7 +131,7 @@ class Pages:
         state = body.get("initial_state")
         if state is not None and str(state).upper() not in _INITIAL:
             raise RestError(500, f"initial_state is {state!r}: it is one of {', '.join(_INITIAL)}")
-        name, config = body["name"].strip(), config_of(body["config"])
+        name, config = (body.get("name") or "").strip(), config_of(body["config"])
         if config.setdefault("name", name) != name:
             text = (
                 f"Connector name configuration ({config['name']}) doesn't match connector name in the request ({name})"
@@ -197,7 +198,7 @@ class Pages:
         try:
             texts = await self._worker.resolve(name, config)
             with (access := self._worker.access_of(config)).applied():
-                sent, failed = await replay(
+                sent, failed, skipped = await replay(
                     await _in_thread(make_parts, texts, settings.texts),
                     settings.consumer_settings(texts, is_operator=access.is_operator),
                     settings.producer_settings(texts, is_operator=access.is_operator),
@@ -208,7 +209,7 @@ class Pages:
             raise RestError(status, without_provided(str(error), self._worker.provided(name))) from error
         finally:
             self._replaying.discard(name)
-        return json_response({"sent": sent, "failed": failed})
+        return json_response({"sent": sent, "failed": failed} | ({"skipped": skipped} if skipped else {}))
 
     async def tasks(self, request: Request) -> Response:
         return json_response(self._operations.tasks(_name(request)))
@@ -273,9 +274,11 @@ class Pages:
 
     async def plugin_config(self, request: Request) -> Response:
         try:
-            keys = plugin_keys(plugins.find(_name(request)))
+            keys = plugin_keys(plugin := plugins.find(_name(request)))
         except UnknownPlugin as error:
             raise RestError(404, f"Unknown plugin {_name(request)}: {error}") from None
+        if problem := version_problem(request.query_params.get("version", ""), plugin.version):
+            raise bad_request(f"Invalid version for {plugin.name}: {problem}")
         return json_response([definition(key) for key in keys])
 
     async def validate(self, request: Request) -> Response:

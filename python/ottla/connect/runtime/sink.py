@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import base64
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol
 
 import trio
 
-from ottla.client import Consumer, OffsetAndMetadata, TopicPartition
+from ottla.client import Consumer, OffsetAndMetadata, TopicPartition, TopicView
 from ottla.connect.api import SinkRecord, SinkTask
 from ottla.connect.pipeline import Converters, StageError, Transforms
-from ottla.connect.runtime.calls import Calls, Retries, stop_task
+from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.leave_group import leave_group
+from ottla.connect.runtime.time_merge import TimeMerge
 from ottla.connect.runtime.tolerance import Tolerance
 from ottla.connect.transform.regex import compile_regex
 from ottla.errors import ErrorCode, KafkaError
@@ -24,6 +26,7 @@ log = logging.getLogger("ottla.connect.sink")
 POLL_MS = 200
 RECORDS_MAX = 2_000
 TOPICS_REFRESH_S = 5.0
+TOPIC_IDS_REFRESH_S = 1.0
 REBALANCE_ERRORS = frozenset(
     {
         ErrorCode.ILLEGAL_GENERATION,
@@ -44,6 +47,11 @@ class Worker(Protocol):
     async def on_member(self, group_id: str, member_id: str) -> None: ...
 
 
+def topic_ids_of(views: Iterable[TopicView]) -> dict[str, str]:
+    """Return the topics' ids by name, in the form that Kafka's tools print. Brokers before Kafka 2.8 have none."""
+    return {v.name: base64.urlsafe_b64encode(v.topic_id.bytes).decode().rstrip("=") for v in views if v.topic_id}
+
+
 class Context:
     """The implementation of `ottla.connect.api.SinkContext`."""
 
@@ -54,6 +62,14 @@ class Context:
         self.sought: dict[TopicPartition, int] = {}
         self.assignment: frozenset[TopicPartition] = frozenset()
         self.wants_commit = False
+        self.known_ids: dict[str, str] = {}
+        self.uses_ids = False
+        """Whether the task has read `topic_ids`, which must then be right for every record."""
+
+    @property
+    def topic_ids(self) -> Mapping[str, str]:
+        self.uses_ids = True
+        return self.known_ids
 
     def request_commit(self) -> None:
         self.wants_commit = True
@@ -119,6 +135,10 @@ class SinkRunner:
         """Revoked partitions. The rebalance waits until the task has closed them."""
         self._closed: set[TopicPartition] = set()
         """Closed by the task, though the consumer may still list them during the rebalance."""
+        self._ids_due = 0.0
+        self._deleted_ids: set[str] = set()
+        """A broker with stale metadata may report these again."""
+        self._merge = TimeMerge(task.time_ms_of) if is_overridden(task.time_ms_of) else None
 
     def stop(self) -> None:
         """Stop after the current call of `put`."""
@@ -168,7 +188,8 @@ class SinkRunner:
             await self._refresh_subscription()
             records = await self._poll()
             positions = self._consumer.positions()
-            if sought := await self._open(records):
+            sought = await self._reopen_recreated(records, positions, is_due=trio.current_time() >= commit_at)
+            if sought := {*sought, *await self._open(records), *(positions.keys() - self._holds.keys())}:
                 records = [r for r in records if TopicPartition(r.topic, r.partition) not in sought]
             self._offsets |= {p: at for p, at in positions.items() if p in self._holds and p not in sought}
             await self._put(records)
@@ -182,7 +203,57 @@ class SinkRunner:
         if not self._subscribed:
             await self._pause(POLL_MS / 1000)
             return []
-        return await self._consumer.poll(POLL_MS, max_records=RECORDS_MAX)
+        if self._merge is None:
+            return await self._consumer.poll(POLL_MS, max_records=RECORDS_MAX)
+        self._consumer.resume()
+        if full := self._merge.full(RECORDS_MAX) & set(self._consumer.assignment()):
+            self._consumer.pause(*full)
+        return await self._consumer.poll(POLL_MS if self._merge.is_waiting else 0, max_records=RECORDS_MAX)
+
+    async def _request(self, request: Callable[[], Awaitable[Any]]) -> Any:
+        """Send a request to the brokers, retrying for as long as they are unavailable."""
+        while True:
+            try:
+                return await request()
+            except KafkaError as error:
+                if not error.retriable:
+                    raise
+                log.warning("trying again: %s", error)
+            await self._pause_and_poll(1)
+
+    async def _reopen_recreated(
+        self, records: Sequence[Any], positions: Mapping[TopicPartition, OffsetAndMetadata], *, is_due: bool
+    ) -> Collection[TopicPartition]:
+        """Update the topic ids. Restart the partitions of recreated topics at their beginning, and return them.
+
+        A check after the poll proves that its records came from the known topics.
+        """
+        context, network = self._context, self._consumer.network
+        is_assigned = not (self._holds.keys() | self._closed).issuperset(self._consumer.assignment())
+        is_due = is_due or is_assigned or trio.current_time() >= self._ids_due
+        is_due = is_due or any(at.offset < self._offsets.get(p, at).offset for p, at in positions.items())
+        if self._subscribed and (is_due or (records and context.uses_ids)):
+            await self._request(partial(network.refresh, self._subscribed))
+            self._ids_due = trio.current_time() + TOPIC_IDS_REFRESH_S
+        ids = topic_ids_of(view for name in self._subscribed if (view := network.view.topics.get(name)))
+        ids = {name: topic_id for name, topic_id in ids.items() if topic_id not in self._deleted_ids}
+        recreated = {name for name, topic_id in ids.items() if context.known_ids.get(name, topic_id) != topic_id}
+        self._deleted_ids.update(context.known_ids[name] for name in recreated)
+        if partitions := sorted(p for p in self._holds if p.topic in recreated):
+            log.warning("%s was deleted and created again: reading it from the beginning", ", ".join(sorted(recreated)))
+            if self._merge is not None and (rest := self._merge.remove(partitions)):
+                await self._call(self._task.put, rest)
+            await self._call(self._task.finish, partitions)
+            while (await self._call(self._task.flush) or {}).keys() & partitions:  # these cannot be read again
+                await self._pause_and_poll(POLL_MS / 1000)
+                await self._call(self._task.put, [])
+            await self._call(self._task.close, partitions)
+        context.known_ids |= ids
+        if partitions:
+            self._offsets = {p: at for p, at in self._offsets.items() if p.topic not in recreated}
+            self._committed = {}
+            self._seek(dict.fromkeys(partitions, 0) | (await self._call(self._task.open, partitions) or {}))
+        return partitions
 
     async def _pause(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
@@ -223,6 +294,8 @@ class SinkRunner:
         held = await self._commit()
         # Seek back to the held records, because the partition may be reassigned to this task immediately.
         self._seek({p: held[p] for p in partitions if p in held})
+        if self._merge is not None:
+            self._merge.remove(partitions)
         await self._call(self._task.close, partitions)
         for partition in partitions:
             self._holds.pop(partition).cancel()
@@ -235,6 +308,8 @@ class SinkRunner:
         for partition in offsets.keys() & self._holds.keys() & set(self._consumer.assignment()):
             self._consumer.seek(partition, offsets[partition])
             self._offsets[partition] = OffsetAndMetadata(offsets[partition])
+            if self._merge is not None:
+                self._merge.remove([partition])
 
     async def _call(self, method: Callable[..., Any], *args: Any) -> Any:
         """Call a task method with retries, then handle the errant records that it reported."""
@@ -242,11 +317,14 @@ class SinkRunner:
         reported, self._context.reported = self._context.reported, []
         name = f"{type(self._task).__module__}.{type(self._task).__qualname__}"
         for rejected, cause in {id(pair[0]): pair for pair in reported}.values():  # a retry may report a record again
-            await self._tolerance.on_error(StageError("TASK_PUT", name, cause), rejected.consumed)
+            await self._on_error(StageError("TASK_PUT", name, cause), rejected.consumed)
         if sought := self._context.sought:
             self._context.sought = {}
             self._seek(sought)
         return result
+
+    async def _on_error(self, error: StageError, record: Any) -> None:
+        await self._tolerance.on_error(error, record, self._context.known_ids.get(record.topic))
 
     async def _put(self, read: Sequence[Any]) -> None:
         records = []
@@ -258,13 +336,22 @@ class SinkRunner:
                 try:
                     made = await self._retries.convert(partial(self._process, record), self._pause_and_poll)
                 except StageError as error:
-                    await self._tolerance.on_error(error, record)
+                    await self._on_error(error, record)
                     continue
             if made is not None:
                 records.append(made)
+        if self._merge is not None:
+            records = await self._merged(self._merge, records)
         await self._call(self._task.put, records)
         if read:
             await self._worker.on_topics({record.topic for record in read})
+
+    async def _merged(self, merge: TimeMerge, records: Sequence[SinkRecord]) -> list[SinkRecord]:
+        """Return the records that no unread record precedes in time."""
+        merge.add(records)
+        if merge.needs_ends:  # the consumer's own figures are stale after a pause
+            merge.ends = await self._request(self._consumer.end_offsets)
+        return merge.take({p: self._offsets[p].offset if p in self._offsets else 0 for p in self._holds})
 
     def _process(self, record: Any) -> SinkRecord | None:
         """Convert and transform a record, or raise `StageError`."""
@@ -289,6 +376,8 @@ class SinkRunner:
     async def _commit(self) -> Mapping[TopicPartition, int]:
         """Commit the offsets of flushed records, and return the offsets that the task holds back."""
         held: Mapping[TopicPartition, int] = await self._call(self._task.flush) or {}
+        if self._merge is not None:
+            held = {**self._merge.held(), **held}
         self._context.wants_commit = False
         offsets = {p: OffsetAndMetadata(held[p]) if p in held else at for p, at in self._offsets.items()}
         offsets = {p: at for p, at in offsets.items() if at.offset > 0}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -22,10 +23,15 @@ from ottla.connect.runtime.tolerance import Tolerance, ToleranceExceeded
 from ottla.connect.worker.offsets import offset_record, partition_key
 from ottla.errors import ErrorCode, KafkaError
 
+log = logging.getLogger("ottla.connect.source")
+
 Offsets = list[tuple[Json, Json]]
 RECORD_ERRORS = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD, ErrorCode.INVALID_TIMESTAMP)
 POLLS_IN_FLIGHT_MAX = 8
 """Backpressure: a source that is faster than the brokers waits, which bounds its memory use."""
+LARGE_BYTES = 1_000_000
+"""A value that the brokers reject by default. It is sent alone, so that a failure does not write its successors."""
+LAST_COMMIT_TIMEOUT_S = 10
 
 
 class Worker(Protocol):
@@ -78,7 +84,7 @@ class _Sent:
     topics: set[str]
     deliveries: Deliveries | list[Delivery]
     advanced: Offsets | None = None
-    """Offsets that advanced without a record."""
+    """The offsets to commit in place of those of the records."""
 
 
 def last_offsets(records: Sequence[SourceRecord]) -> Offsets:
@@ -90,6 +96,14 @@ def last_offsets(records: Sequence[SourceRecord]) -> Offsets:
             seen.add(id(record.source_partition))  # most tasks have one partition object for all records
             newest.setdefault(partition_key(record.source_partition), (record.source_partition, record.source_offset))
     return list(newest.values())
+
+
+def offsets_before(records: Sequence[SourceRecord], failed: SourceRecord) -> Offsets:
+    """Return the offsets that resume at or before a record of a poll, whose records may share one offset."""
+    index = next(index for index, record in enumerate(records) if record is failed)
+    keys = [(partition_key(record.source_partition), partition_key(record.source_offset or {})) for record in records]
+    unsent = set(keys[index:])
+    return last_offsets([record for record, key in zip(records[:index], keys, strict=False) if key not in unsent])
 
 
 class SourceRunner:
@@ -189,8 +203,13 @@ class SourceRunner:
             await self._pause(0.05)  # avoid a busy loop if `poll` does not wait
         return records
 
-    async def _convert(self, records: Sequence[SourceRecord]) -> tuple[list[Produced], list[SourceRecord]]:
-        """Return the serialized records and their originals. Dropped records do not advance offsets, as in Kafka."""
+    async def _convert(
+        self, records: Sequence[SourceRecord]
+    ) -> tuple[list[Produced], list[SourceRecord], tuple[StageError, SourceRecord] | None]:
+        """Return the serialized records, their originals, and the failure that ended the poll, if it is not tolerated.
+
+        Dropped records do not advance offsets, as in Kafka.
+        """
         produced, kept, now_ms = [], [], time.time_ns() // 1_000_000
         make = self._process if self._transforms else self._converters.to_kafka
         for record in records:
@@ -200,12 +219,14 @@ class SourceRunner:
                 try:
                     made = await self._retries.convert(partial(make, record, now_ms), self._pause)
                 except StageError:
+                    if not self._tolerance.tolerates_all:
+                        return produced, kept, (error, record)
                     await self._on_error(error, record)
                     continue
             if made is not None:
                 produced.append(made)
                 kept.append(record)
-        return produced, kept
+        return produced, kept, None
 
     async def _on_error(self, error: StageError, record: SourceRecord) -> None:
         """Handle a failed record. This may raise `ToleranceExceeded` or `KafkaError`."""
@@ -225,15 +246,40 @@ class SourceRunner:
         """Pass the records to the producer. This may raise `KafkaError` or `ToleranceExceeded`."""
         # A task that tolerates errors has to know which records the broker rejects.
         one_by_one = self._tolerance.tolerates_all or self._can_reject or is_overridden(self._task.on_offsets_assigned)
-        if isinstance(records, SourceValues) and not (self._transforms or one_by_one):  # noqa: SIM102
-            if values := self._converters.values_to_kafka(records):
+        if isinstance(records, SourceValues) and not (self._transforms or one_by_one):
+            values = self._converters.values_to_kafka(records)
+            if values and max(map(len, filter(None, values)), default=0) < LARGE_BYTES:
                 await self._topics.prepare(topics := {records.topic})
                 return _Sent(records, records, topics, await self._producer.send_many(values, topic=records.topic))
-        produced, kept = await self._convert(records)
+        produced, kept, failure = await self._convert(polled := list(records))
         await self._topics.prepare(topics := {record[0] for record in produced})
-        if not one_by_one:
-            return _Sent(records, kept, topics, await self._producer.send_many(produced))
-        return _Sent(records, kept, topics, [await self._send_one(record) for record in produced])
+        deliveries: Deliveries | list[Delivery]
+        if one_by_one:
+            deliveries = [await self._send_one(record) for record in produced]
+        else:
+            deliveries, rejection = await self._send_many(produced, kept)
+            failure = rejection or failure
+        if failure is not None:  # as in Kafka, the records before the failed one are written
+            self._sent.append(_Sent((), kept, topics, deliveries, offsets_before(polled, failure[1])))
+            self._enqueued.set()
+            await self._on_error(*failure)
+        return _Sent(records, kept, topics, deliveries)
+
+    async def _send_many(
+        self, produced: Sequence[Produced], kept: Sequence[SourceRecord]
+    ) -> tuple[Deliveries | list[Delivery], tuple[StageError, SourceRecord] | None]:
+        """Send records, up to a large one that is rejected. Return the pending deliveries, and the rejection."""
+        start = 0
+        for index in [index for index, record in enumerate(produced) if len(record[3] or b"") >= LARGE_BYTES]:
+            await (deliveries := await self._producer.send_many(produced[start:index])).wait()
+            try:
+                await (await self._send_one(produced[index]))
+            except KafkaError as error:
+                if error.code not in RECORD_ERRORS:
+                    raise
+                return deliveries, (StageError("KAFKA_PRODUCE", "ottla.client.Producer", error), kept[index])
+            start = index + 1
+        return await self._producer.send_many(produced[start:] if start else produced), None
 
     async def _send_one(self, record: Produced) -> Delivery:
         topic, partition, key, value, timestamp_ms, headers = record
@@ -257,7 +303,8 @@ class SourceRunner:
                         raise
                     await self._on_error(StageError("KAFKA_PRODUCE", "ottla.client.Producer", error), record)
             await self._calls(self._task.on_offsets_assigned, written)
-        self._written |= {partition_key(pair[0]): pair for pair in sent.advanced or last_offsets(sent.kept)}
+        offsets = last_offsets(sent.kept) if sent.advanced is None else sent.advanced
+        self._written |= {partition_key(pair[0]): pair for pair in offsets}
         await self._calls(self._task.on_written, sent.records)
         await self._worker.on_topics(sent.topics)
 
@@ -272,19 +319,34 @@ class SourceRunner:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow)
             nursery.start_soon(self._commit_regularly)
-            while not self._stop.is_set():
-                records = await self._poll()
-                if not records:
-                    await self._advance()
-                    continue
-                self._sent.append(await self._send(records))
-                self._enqueued.set()
-                while len(self._sent) > POLLS_IN_FLIGHT_MAX:
-                    await self._drained.wait()
-            while self._sent:
-                await self._drained.wait()
-            await self._commit()
+            try:
+                await self._poll_and_send()
+            except Exception:
+                # Without a last commit, each automatic restart would write the same records again.
+                with trio.move_on_after(LAST_COMMIT_TIMEOUT_S):
+                    try:
+                        await self._drain_and_commit()
+                    except Exception as error:
+                        log.warning("the failed task's last commit failed too: %r", error)
+                raise
+            await self._drain_and_commit()
             nursery.cancel_scope.cancel()
+
+    async def _poll_and_send(self) -> None:
+        while not self._stop.is_set():
+            records = await self._poll()
+            if not records:
+                await self._advance()
+                continue
+            self._sent.append(await self._send(records))
+            self._enqueued.set()
+            while len(self._sent) > POLLS_IN_FLIGHT_MAX:
+                await self._drained.wait()
+
+    async def _drain_and_commit(self) -> None:
+        while self._sent:
+            await self._drained.wait()
+        await self._commit()
 
     async def _follow(self) -> None:
         """Wait for the in-flight records, in order."""

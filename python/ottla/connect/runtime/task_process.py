@@ -30,6 +30,8 @@ from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance
 
 PROGRESS_INTERVAL_S: Final = 1.0
+TOPICS_INTERVAL_S: Final = 0.01
+"""How long a reported topic is not reported again. A reset of the list takes longer to become visible."""
 LEAVE_GROUP_TIMEOUT_S: Final = 4.0
 """The time that a sink has to leave its consumer group after its worker has died."""
 
@@ -66,7 +68,7 @@ class WorkerLink:
 
     async def on_topics(self, topics: set[str]) -> None:
         if trio.current_time() > self._topics_due:  # a user may have reset the worker's list
-            self._topics, self._topics_due = set(), trio.current_time() + PROGRESS_INTERVAL_S
+            self._topics, self._topics_due = set(), trio.current_time() + TOPICS_INTERVAL_S
         if new := topics - self._topics:
             self._topics |= new
             await self._channel.send({"topics": sorted(new)})

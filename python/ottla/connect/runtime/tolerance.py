@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from ottla.client import NewTopic, Producer, ProducerRecord
 from ottla.client.lowlevel import known_timestamp
-from ottla.connect.api import ConnectError, SourceRecord
+from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError, SourceRecord
 from ottla.connect.pipeline import StageError
 from ottla.connect.runtime.clients import open_admin
 from ottla.errors import ErrorCode, KafkaError
@@ -17,7 +17,28 @@ from ottla.errors import ErrorCode, KafkaError
 log = logging.getLogger("ottla.connect.errors")
 
 PREFIX: Final = "__connect.errors."
+TOPIC_ID: Final = "__ottla.errors.topic.id"
+"""The header with the id of the topic that a sink's dead letter came from."""
 TOLERANCE_EXCEEDED: Final = "Tolerance exceeded in error handler"
+_JAVA_CLASSES: Final = {
+    DataError: "org.apache.kafka.connect.errors.DataException",
+    RetriableError: "org.apache.kafka.connect.errors.RetriableException",
+    ConfigError: "org.apache.kafka.common.config.ConfigException",
+    ConnectError: "org.apache.kafka.connect.errors.ConnectException",
+}
+_JAVA_CLASSES_BY_CODE: Final = {
+    ErrorCode.MESSAGE_TOO_LARGE: "org.apache.kafka.common.errors.RecordTooLargeException",
+    ErrorCode.INVALID_RECORD: "org.apache.kafka.common.InvalidRecordException",
+    ErrorCode.INVALID_TIMESTAMP: "org.apache.kafka.common.errors.InvalidTimestampException",
+}
+
+
+def exception_class(error: Exception) -> str:
+    """Return the name of Kafka's class for an error, by which tools sort dead letters, or else the Python name."""
+    if isinstance(error, KafkaError) and error.code in _JAVA_CLASSES_BY_CODE:
+        return _JAVA_CLASSES_BY_CODE[error.code]
+    names = (name for kind, name in _JAVA_CLASSES.items() if isinstance(error, kind))
+    return next(names, f"{type(error).__module__}.{type(error).__qualname__}")
 
 
 class ToleranceExceeded(ConnectError):
@@ -48,12 +69,13 @@ class Tolerance:
                 if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                     raise
 
-    async def on_error(self, error: StageError, record: Any) -> None:
+    async def on_error(self, error: StageError, record: Any, topic_id: str | None = None) -> None:
         """Handle a failed record.
 
         Args:
             error: The failure.
             record: The raw consumer record, or the source record.
+            topic_id: The id of a consumer record's topic.
 
         Raises:
             ToleranceExceeded: `errors.tolerance` is `none`.
@@ -72,20 +94,21 @@ class Tolerance:
             fate = f"went to {self.topic}" if self.topic else "were skipped"
             log.warning("%s: %d records %s, the last one %s: %s", self._connector, self._failures, fate, place, error)
         if self.topic and self.producer is not None:
-            letter = self.letter(error, record)
+            letter = self.letter(error, record, topic_id)
             await self.producer.send_and_wait(
                 self.topic, letter.value, key=letter.key, headers=letter.headers, timestamp_ms=letter.timestamp_ms
             )
 
-    def letter(self, error: StageError, record: Any) -> ProducerRecord:
-        """Build a dead letter: the original record, with the error context appended to its headers."""
+    def letter(self, error: StageError, record: Any, topic_id: str | None = None) -> ProducerRecord:
+        """Build a dead letter: the original record, with its origin and the error context appended to its headers."""
         headers: list[tuple[str, bytes | None]]
         if isinstance(record, SourceRecord):
             key, value, headers = written(record)
         else:
             key, value, headers = record.key, record.value, list(record.headers)
-        if self._with_context or isinstance(record, SourceRecord):  # replaying a source record needs its topic
-            headers += self._context(error, record)
+        if topic_id:
+            headers.append((TOPIC_ID, topic_id.encode()))
+        headers += self._context(error, record)
         return ProducerRecord(value, key=key, headers=headers, timestamp_ms=known_timestamp(record.timestamp_ms))
 
     def _context(self, error: StageError, record: Any) -> Sequence[tuple[str, bytes]]:
@@ -93,13 +116,16 @@ class Tolerance:
         context = {
             **{name: found for name, found in place.items() if found is not None},
             "connector.name": self._connector,
-            "task.id": self._task,
-            "stage": error.stage,
-            "class.name": error.class_name,
-            "exception.class.name": f"{type(error.error).__module__}.{type(error.error).__qualname__}",
-            "exception.message": str(error.error),
-            "exception.stacktrace": "".join(traceback.format_exception(error.error)),
         }
+        if self._with_context or isinstance(record, SourceRecord):  # a replay needs the headers above in any case
+            context |= {
+                "task.id": self._task,
+                "stage": error.stage,
+                "class.name": error.class_name,
+                "exception.class.name": exception_class(error.error),
+                "exception.message": str(error.error),
+                "exception.stacktrace": "".join(traceback.format_exception(error.error)),
+            }
         return [(PREFIX + name, str(found).encode(errors="replace")) for name, found in context.items()]
 
 

@@ -238,11 +238,16 @@ class Worker:
         return [*tasks, *(name for name in statuses.connectors if name not in configs.connectors)]
 
     async def _remove_statuses(self) -> None:
-        if suspects := self._obsolete():
+        def tombstones() -> list[StorageRecord]:
+            used = self.storage.statuses.topics.items()
+            unused = [(t, name) for name, topics in used if name not in self.storage.configs.connectors for t in topics]
+            return [topic_record(*pair, 0, None) for pair in unused] + [
+                status_record(s, None) for s in self._obsolete()
+            ]
+
+        if suspects := set(tombstones()):
             await self.storage.catch_up()  # a new connector's status may arrive before its configuration
-            await self._write_statuses(
-                [status_record(subject, None) for subject in self._obsolete() if subject in suspects]
-            )
+            await self._write_statuses([record for record in tombstones() if record in suspects])
 
     async def _repair_statuses(self) -> None:
         """Rewrite statuses that a late record from a former owner has overwritten."""

@@ -142,6 +142,8 @@ async def replay(site: Site, request: Request) -> Response:
             raise PageError(404, f"{error} Replay needs the connector on an Ottla worker.") from error
         raise
     message = f"Replayed {counted(outcome['sent'], 'dead letter')}; {outcome['failed']} failed again."
+    if skipped := outcome.get("skipped"):
+        message += f" Skipped {skipped} that newer records have replaced, or that another connector wrote."
     return site.done(request, message, status=409 if outcome["failed"] else 200)
 
 
