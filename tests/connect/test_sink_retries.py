@@ -1,4 +1,4 @@
-"""A repeated `put` sends nothing twice."""
+"""A repeated `put` sends nothing twice, and only a record's own error skips it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import httpx
 import pytest
 import trio
 
-from ottla.connect.api import RetriableError
+from ottla.connect.api import ConnectError, RetriableError
 from ottla.connect.connectors.email import EmailConfig, EmailTask
 from ottla.connect.connectors.http_sink import HttpSinkConfig, HttpSinkTask
 from ottla.connect.runtime.sink import Context
@@ -53,3 +53,31 @@ def test_email_resumes_at_the_failed_mail_and_keeps_its_rate(monkeypatch: pytest
     task.put([])
     bodies = [call.args[0].get_content().split() for call in server.send_message.call_args_list]
     assert (bodies, task.flush()) == ([["0"], ["1"], ["1"], ["2", "3", "4"]], {PARTITION: 5})
+
+
+@pytest.mark.parametrize(("status", "batch_size"), [(400, 2), (402, 1), (411, 1), (431, 1)])
+def test_http_does_not_blame_the_records_for_an_error_of_the_server(status: int, batch_size: int) -> None:
+    async def main() -> None:
+        await task.start()
+        task._client = httpx.AsyncClient(transport=httpx.MockTransport(lambda _: httpx.Response(status)))
+        with pytest.raises(ConnectError, match="check url"):
+            await task.put(records_of(range(4)))
+
+    task = HttpSinkTask(HttpSinkConfig(url="http://hook", batch_size=batch_size), context := Context("c", 0))
+    trio.run(main)
+    assert context.reported == []
+
+
+def test_http_keys_differ_in_a_recreated_topic() -> None:
+    keys = []
+
+    async def main() -> None:
+        await task.start()
+        transport = httpx.MockTransport(lambda r: keys.append(r.headers["Idempotency-Key"]) or httpx.Response(200))
+        task._client = httpx.AsyncClient(transport=transport)
+        for context.known_ids["t"] in "AB":
+            await task.put(records_of([1]))
+
+    task = HttpSinkTask(HttpSinkConfig(url="http://hook"), context := Context("c", 0))
+    trio.run(main)
+    assert keys == ["t-0-0-A", "t-0-0-B"]

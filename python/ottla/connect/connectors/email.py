@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import re
 import smtplib
 import ssl
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from email import policy
+from email.header import Header
 from email.message import EmailMessage
-from email.utils import formatdate
+from email.utils import formatdate, getaddresses
 from typing import Annotated
 
 from ottla._auth.tls import client_context
+from ottla._common.backoff import backoff
 from ottla.connect.api import (
     ConfigError,
     ConnectError,
@@ -28,13 +32,17 @@ from ottla.connect.api import (
     TopicPartition,
 )
 from ottla.connect.connectors.certificates import TRUSTED
-from ottla.connect.connectors.templates import filled
+from ottla.connect.connectors.templates import filled, record_id
 from ottla.connect.transform.headers import not_empty
 
 log = logging.getLogger("ottla.connect.email")
 
 DIGEST_RECORDS_MAX = 1_000
 """Maximum number of records per e-mail. The task stops consuming while this many are pending."""
+_POLICY = policy.SMTP.clone(refold_source="none", cte_type="7bit")
+"""Refolding would parse the subject again."""
+_CONTENT_ERROR = re.compile(rb"5\.(3\.4|2\.3|6\.\d+)\b")
+"""The enhanced status codes for a message that is too large or has unsupported content (RFC 3463)."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,11 +69,36 @@ class EmailConfig:
             raise ConfigError("security", "security must be starttls or tls to protect the password")
 
 
+def subject_header(text: str) -> str:
+    """Encode a subject so that readers show this text. Line breaks and other control characters become spaces."""
+    text = re.sub(r"[\x00-\x1f\x7f\x85\u2028\u2029]+", " ", text).strip()
+    if text.isascii() and "=?" not in text and len(text) <= 900:  # `=?` would start an encoded word (RFC 2047)
+        return text
+    return Header(text, "utf-8", header_name="Subject").encode()
+
+
+def _is_content_error(error: smtplib.SMTPResponseException) -> bool:
+    reply = error.smtp_error if isinstance(error.smtp_error, bytes) else error.smtp_error.encode()
+    return bool(_CONTENT_ERROR.match(reply)) if reply.startswith(b"5.") else error.smtp_code == 552
+
+
+@dataclass(slots=True)
+class _Deferred:
+    """An e-mail that the server has accepted for some recipients, and rejected temporarily for these."""
+
+    records: list[SinkRecord]
+    recipients: list[str]
+    retry_at: float
+    delays_ms: Iterator[int] = field(default_factory=lambda: backoff(2_000, 300_000))
+
+
 class EmailTask(SinkTask[EmailConfig]):
     """A sink task that commits offsets only for e-mails that the server has accepted."""
 
     def start(self) -> None:
         self._waiting: list[SinkRecord] = []
+        self._deferred: list[_Deferred] = []
+        self._recipients = [address for _, address in getaddresses([", ".join(self.config.to)])]
         self._since = 0.0
         self._sent_at: list[float] = []
         self._connect().quit()  # report a wrong password at startup, not at the first record
@@ -95,6 +128,9 @@ class EmailTask(SinkTask[EmailConfig]):
 
     def put(self, records: Sequence[SinkRecord]) -> None:
         # Send first and buffer the new records last, so that a retried call buffers nothing twice.
+        self._retry_deferred()
+        if sum(len(mail.records) for mail in self._deferred) >= DIGEST_RECORDS_MAX:
+            raise RetriableError(f"the mail server keeps deferring {', '.join(self._deferred[0].recipients)} (`to`)")
         is_full = len(self._waiting) >= DIGEST_RECORDS_MAX
         if is_full or time.monotonic() - self._since >= self.config.digest_interval_ms / 1000:
             self._send_some()
@@ -114,58 +150,100 @@ class EmailTask(SinkTask[EmailConfig]):
 
     def _send_some(self) -> None:
         """Send pending records up to the rate limit. After a RetriableError, sent records are not sent again."""
-        server = None
+        server, count_max = None, DIGEST_RECORDS_MAX
         try:
             while self._waiting and self._may_send():
                 # The last e-mail allowed in a minute carries all remaining records.
                 is_last = len(self._sent_at) + 1 >= self.config.max_per_minute
-                count = DIGEST_RECORDS_MAX if self.config.digest_interval_ms or is_last else 1
+                records = self._waiting[: count_max if self.config.digest_interval_ms or is_last else 1]
                 server = server or self._connect()
-                self._send(server, self._waiting[:count])
-                del self._waiting[:count]
-                self._sent_at.append(time.monotonic())
+                try:
+                    if recipients := self._send(server, records, self._recipients):
+                        self._deferred.append(_Deferred(records, recipients, time.monotonic() + 1))
+                    self._sent_at.append(time.monotonic())
+                except DataError as error:
+                    if len(records) > 1:  # the digest is at fault, and perhaps none of its records
+                        count_max = len(records) // 2
+                        continue
+                    self.context.report(records[0], error)
+                count_max = min(DIGEST_RECORDS_MAX, count_max * 2)
+                del self._waiting[: len(records)]
                 self.context.request_commit()
         finally:
             if server is not None:
                 server.close()
 
-    def _send(self, server: smtplib.SMTP, records: Sequence[SinkRecord]) -> None:
-        mail = EmailMessage()
-        subject = filled(self.config.subject, records[0])
-        if len(records) > 1:
-            subject += f" (and {len(records) - 1} more)"
-        mail["Subject"] = " ".join(subject.split())
+    def _retry_deferred(self) -> None:
+        """Resend the e-mails that are due. One greylisted or full mailbox must not delay the other recipients."""
+        if not (due := [mail for mail in self._deferred if mail.retry_at <= time.monotonic()]):
+            return
+        server = self._connect()
+        try:
+            for mail in due:
+                mail.recipients = self._send(server, mail.records, mail.recipients, is_retry=True)
+                mail.retry_at = time.monotonic() + next(mail.delays_ms) / 1000
+                self.context.request_commit()
+        finally:
+            self._deferred = [mail for mail in self._deferred if mail.recipients]
+            server.close()
+
+    def _mail(self, records: Sequence[SinkRecord]) -> EmailMessage:
+        mail = EmailMessage(_POLICY)
+        more = f" (and {len(records) - 1} more)" if len(records) > 1 else ""
+        mail.set_raw("Subject", subject_header(filled(self.config.subject, records[0]) + more))
         mail["From"], mail["To"] = self.config.sender, ", ".join(self.config.to)
         # Mailboxes drop an e-mail with a known Message-ID, so the id must be unique to these records.
-        named = repr([self.context.connector, *((*r.origin, r.offset, r.timestamp_ms) for r in records)])
+        named = repr([self.context.connector, *(record_id(r, self.context, "-") for r in records)])
         mail["Message-ID"] = f"<{hashlib.sha256(named.encode()).hexdigest()[:32]}@ottla>"
         mail["Date"] = formatdate()
         mail.set_content("\n".join(filled(self.config.body, record) for record in records))
+        return mail
+
+    def _send(
+        self, server: smtplib.SMTP, records: Sequence[SinkRecord], recipients: list[str], *, is_retry: bool = False
+    ) -> list[str]:
+        """Send one e-mail, and return the recipients for which it must be sent again.
+
+        Raises:
+            DataError: The server rejected its size or content.
+        """
         try:
-            if refused := server.send_message(mail):
-                log.error("the mail server rejected some addresses of `to`: %s", refused)
+            rejected = server.send_message(self._mail(records), to_addrs=recipients)
+            again = [address for address, (code, _) in rejected.items() if code < 500]
         except smtplib.SMTPRecipientsRefused as error:
-            kind = RetriableError if any(code < 500 for code, _ in error.recipients.values()) else ConnectError
-            raise kind(f"the mail server rejected the addresses of `to`: {error.recipients}") from error
+            rejected = error.recipients
+            again = [address for address in recipients if address not in rejected or rejected[address][0] < 500]
+            if not is_retry:
+                kind = RetriableError if again else ConnectError
+                raise kind(f"the mail server rejected the addresses of `to`: {rejected}") from error
         except (smtplib.SMTPSenderRefused, smtplib.SMTPDataError) as error:
             if error.smtp_code < 500:
                 raise RetriableError(f"the mail server cannot accept the e-mail now: {error}") from error
-            if isinstance(error, smtplib.SMTPSenderRefused) and error.smtp_code != 552:  # 552: the mail is too large
-                raise ConnectError(f"the mail server rejected the sender: {error}; check `from` and user") from error
-            for record in records:
-                self.context.report(record, DataError(f"the mail server rejected the e-mail: {error}"))
+            if _is_content_error(error) and not is_retry:
+                raise DataError(f"the mail server rejected the e-mail: {error}") from error
+            raise ConnectError(f"the mail server rejected the e-mail: {error}; check `from` and user") from error
         except (OSError, smtplib.SMTPException) as error:
             raise RetriableError(f"sending to the mail server failed: {error}") from error
+        for address, reply in rejected.items():
+            if address in again:
+                log.warning("the mail server deferred %s (`to`), so the e-mail will be resent: %s", address, reply)
+            else:
+                log.error("the mail server rejected %s (`to`): %s", address, reply)
+        return again
 
     def flush(self) -> Mapping[TopicPartition, int] | None:
         held: dict[TopicPartition, int] = {}
-        for record in self._waiting:
-            held.setdefault(record.origin, record.offset)
+        for records in (*(mail.records for mail in self._deferred), self._waiting):
+            for record in records:
+                held.setdefault(record.origin, record.offset)
         return held
 
     def close(self, partitions: Sequence[TopicPartition]) -> None:
         gone = set(partitions)
         self._waiting = [r for r in self._waiting if r.origin not in gone]
+        for mail in self._deferred:
+            mail.records = [r for r in mail.records if r.origin not in gone]
+        self._deferred = [mail for mail in self._deferred if mail.records]
 
 
 class EmailSink(Connector[EmailConfig]):

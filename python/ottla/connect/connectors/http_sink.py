@@ -24,6 +24,7 @@ from ottla.connect.api import (
     SinkTask,
 )
 from ottla.connect.connectors.certificates import TRUSTED
+from ottla.connect.connectors.templates import record_id
 from ottla.connect.convert.json_values import write_json
 
 
@@ -51,17 +52,26 @@ class HttpConfig:
 C = TypeVar("C", bound=HttpConfig)
 
 
+class Rejected(DataError):
+    """A response that blames the content of the request."""
+
+
 class HttpTask(SinkTask[C]):
     """A task that sends batches in order. A retried `put` resumes at the batch that failed.
 
-    A rejected batch is bisected to find the records at fault, and only those are reported.
+    A rejected batch is bisected to find the records at fault, and only those are reported. If the server accepts none
+    of them, and not even an empty batch, the server or a setting is at fault.
     """
 
     _batches: list[Sequence[SinkRecord]]
     """The unsent batches of the current `put`, in reverse order."""
+    _has_accepted = False
+    """Whether the server has accepted any record."""
 
     async def start(self) -> None:
         config, self._batches = self.config, []
+        self._rejected: list[tuple[SinkRecord, DataError]] = []
+        self._needs_probe = False
         headers = {name.strip(): text.strip() for name, text in (header.split(":", 1) for header in config.headers)}
         if config.token is not None:
             headers["Authorization"] = f"Bearer {config.token.reveal()}"
@@ -82,18 +92,34 @@ class HttpTask(SinkTask[C]):
 
     async def put(self, records: Sequence[SinkRecord]) -> None:
         size = self.config.batch_size
-        self._batches = self._batches or [records[at : at + size] for at in reversed(range(0, len(records), size))]
+        if not self._batches and not self._rejected:
+            self._batches = [records[at : at + size] for at in reversed(range(0, len(records), size))]
         while self._batches:
             batch, halves = self._batches[-1], []
             try:
                 await self.send(batch)
+                self._has_accepted |= any(record.value is not None for record in batch)
+                self._needs_probe = False
             except DataError as error:
+                self._needs_probe |= isinstance(error, Rejected)
                 if middle := len(batch) // 2:
                     halves = [batch[middle:], batch[:middle]]
                 else:
-                    self.context.report(batch[0], error)
+                    self._rejected.append((batch[0], error))
             self._batches[-1:] = halves
             self.context.request_commit()
+        if self._needs_probe:
+            try:
+                await self.probe()
+            except Rejected as error:
+                raise ConnectError(f"{error}, even without records: check url, headers and batch.size") from error
+        for record, cause in self._rejected:
+            self.context.report(record, cause)
+        self._rejected, self._needs_probe = [], False
+
+    async def probe(self) -> None:
+        """Send an empty batch, or raise `Rejected`."""
+        await self.send([])
 
     async def request(self, method: str, url: str, content: bytes, headers: Mapping[str, str]) -> httpx.Response:
         """Send a request and return the successful response.
@@ -101,7 +127,7 @@ class HttpTask(SinkTask[C]):
         Raises:
             RetriableError: The server is unreachable or has a transient error.
             ConnectError: A setting is wrong.
-            DataError: The server rejected the content.
+            Rejected: The server rejected the content.
         """
         host = urlsplit(url).netloc.rpartition("@")[2]  # the path of a webhook is often its secret
         try:
@@ -113,13 +139,13 @@ class HttpTask(SinkTask[C]):
         if response.is_success:
             return response
         message = f"{host} responded with {response.status_code} {response.text[:500].strip()}"
-        if response.status_code in (408, 429) or response.is_server_error:
+        if response.status_code in (408, 423, 425, 429) or response.is_server_error:
             raise RetriableError(message)
         if response.status_code in (401, 403, 407):
             raise ConnectError(f"{message}: check token, or user and password")
-        if response.status_code in (404, 405, 410, 415) or not response.is_client_error:
-            raise ConnectError(f"{message}: check url")
-        raise DataError(message)
+        if response.status_code in (400, 409, 413, 422):
+            raise Rejected(message)
+        raise ConnectError(f"{message}: check url and headers")
 
     async def stop(self) -> None:
         await self._client.aclose()
@@ -134,11 +160,16 @@ class HttpSinkConfig(HttpConfig):
 
 
 class HttpSinkTask(HttpTask[HttpSinkConfig]):
-    """The task of the HTTP sink. `Idempotency-Key` is `TOPIC-PARTITION-OFFSET`, or a hash of those for a list."""
+    """The task of the HTTP sink. `Idempotency-Key` is `TOPIC-PARTITION-OFFSET-TOPIC_ID`, hashed for a list."""
+
+    async def probe(self) -> None:
+        # Only arrays have an empty form, and a working server may reject that too.
+        if self.config.batch_size > 1 and not self._has_accepted:
+            await self.send([])
 
     async def send(self, records: Sequence[SinkRecord]) -> None:
-        key = ",".join(f"{r.original_topic}-{r.original_partition}-{r.offset}" for r in records)
-        value = records[0].value
+        key = ",".join(record_id(record, self.context, "-") for record in records)
+        value = records[0].value if records else None
         if self.config.batch_size > 1:
             key, value = hashlib.sha256(key.encode()).hexdigest(), [record.value for record in records]
         if isinstance(value, bytes):

@@ -71,12 +71,14 @@ class OpenTelemetryTask(HttpTask[OpenTelemetryConfig]):
             "messaging.destination.partition.id": str(record.original_partition),
             "messaging.kafka.offset": record.offset,
         }
+        if topic_id := self.context.topic_ids.get(record.original_topic):
+            origin["ottla.topic.id"] = topic_id
         return {
             "timeUnixNano": str(time_ms_of(record, self.config.timestamp_field) * 1_000_000),
             "severityText": severity,
             "severityNumber": SEVERITIES.get(severity.upper(), 0),
             "body": any_value(record.value),
-            "attributes": attributes(origin | labels_of(record, self.config)),
+            "attributes": attributes(labels_of(record, self.config) | origin),
         }
 
     def _gauges(self, records: Sequence[SinkRecord]) -> list[dict[str, Any]]:
@@ -99,7 +101,7 @@ class OpenTelemetryTask(HttpTask[OpenTelemetryConfig]):
         response = await self.request("POST", url, write_json(request), {"Content-Type": "application/json"})
         with suppress(ValueError):
             # OTLP does not identify the rejected items, and forbids retrying the request.
-            if partial := field_of(response.json(), "partialSuccess"):
+            if records and (partial := field_of(response.json(), "partialSuccess")):
                 log.error(
                     "the collector accepted only part of the batch from %s@%d: %s",
                     records[0].origin,

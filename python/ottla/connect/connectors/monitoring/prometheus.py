@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final
 from urllib.parse import urlencode, urljoin
 
 import cramjam
 
-from ottla.connect.api import Connector, DataError, Setting, SinkRecord
-from ottla.connect.connectors.http_sink import HttpConfig, HttpTask, check_url
+from ottla.connect.api import ConnectError, Connector, DataError, RetriableError, Setting, SinkRecord
+from ottla.connect.connectors.http_sink import HttpConfig, HttpTask, Rejected, check_url
 from ottla.connect.connectors.monitoring.samples import SampleConfig, Series, samples_of, series_of, write_request
+from ottla.connect.connectors.templates import time_ms_of
 
 HEADERS: Final = {
     "Content-Type": "application/x-protobuf",
@@ -20,6 +21,21 @@ HEADERS: Final = {
     "X-Prometheus-Remote-Write-Version": "0.1.0",
 }
 Samples = dict[Series, dict[int, float]]
+_SAME_TIME: Final = "set timestamp.field to a field with each sample's time, or check label.fields and metric.name"
+_TOO_OLD: Final = "check timestamp.field, or set storage.tsdb.out_of_order_time_window in Prometheus"
+_SAMPLE_ERRORS: Final = {
+    "duplicate sample": _SAME_TIME,
+    "repeated timestamp": _SAME_TIME,
+    "out of order": "give the records of a series the same key, and check timestamp.field",
+    "out-of-order": "give the records of a series the same key, and check timestamp.field",
+    "future": "check timestamp.field",
+    "out of bounds": _TOO_OLD,
+    "too old": _TOO_OLD,
+    "too far behind": _TOO_OLD,
+    "label": "check label.fields and metric.name",
+    "with 413": "check label.fields",
+}
+"""Advice, keyed by a fragment of each error that a sample causes. Others, such as a tenant's limits, fail the task."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,16 +51,23 @@ class PrometheusTask(HttpTask[PrometheusConfig]):
     a crash. The task therefore queries which rejected samples are already stored, and sends only the others.
     """
 
+    def time_ms_of(self, record: SinkRecord) -> int:
+        # Prometheus rejects samples that are an hour older than the newest one of any series.
+        return time_ms_of(record, self.config.timestamp_field)
+
+    async def probe(self) -> None:
+        """Do nothing, because `_write` recognizes the errors of samples."""
+
     async def send(self, records: Sequence[SinkRecord]) -> None:
         samples: Samples = {}
         for record in records:
             for sample in samples_of(record, self.config):
                 first = samples.setdefault(series_of(sample), {}).setdefault(sample.timestamp_ms, sample.value)
                 if repr(first) != repr(sample.value):  # Prometheus would drop the second value and respond with 204
-                    raise DataError(f"{sample.name} has two values at one time: check metric.name and label.fields")
+                    raise DataError(f"{sample.name} has two values in one millisecond: {_SAME_TIME}")
         try:
             await self._write(samples)
-        except DataError:
+        except Rejected:
             if not self.config.query_url:
                 raise
             await self._write({series: await self._missing(series, values) for series, values in samples.items()})
@@ -52,13 +75,26 @@ class PrometheusTask(HttpTask[PrometheusConfig]):
     async def _write(self, samples: Samples) -> None:
         if samples := {series: values for series, values in samples.items() if values}:
             content = bytes(cramjam.snappy.compress_raw(write_request(samples)))
-            await self.request("POST", self.config.url, content, HEADERS)
+            try:
+                await self.request("POST", self.config.url, content, HEADERS)
+            except Rejected as error:
+                for words, advice in _SAMPLE_ERRORS.items():
+                    if words in str(error) and "series limit" not in str(error):
+                        raise Rejected(f"{error}: {advice}") from error
+                raise ConnectError(f"{error}: check url, headers and the receiver's limits") from error
 
     async def _missing(self, series: Series, values: dict[int, float]) -> dict[int, float]:
         selector = ",".join(f"{name}={json.dumps(text, ensure_ascii=False)}" for name, text in series)
         query = {"query": f"{{{selector}}}[{max(values) - min(values) + 1}ms]", "time": max(values) / 1000}
         url = f"{urljoin(self.config.url, self.config.query_url)}?{urlencode(query, errors='replace')}"
-        found = (await self.request("GET", url, b"", {})).json()["data"]["result"]
+        try:
+            found = (await self.request("GET", url, b"", {})).json()["data"]["result"]
+        except RetriableError:
+            raise
+        except (ConnectError, ValueError, KeyError) as error:
+            raise ConnectError(
+                f"query.url cannot be queried: correct it, or set it to an empty text ({error})"
+            ) from error
         pairs = (pair for result in found if result["metric"] == dict(series) for pair in result["values"])
         stored = {round(seconds * 1000): float(text) for seconds, text in pairs}
         return {ms: value for ms, value in values.items() if repr(stored.get(ms)) != repr(value)}
@@ -69,3 +105,6 @@ class PrometheusSink(Connector[PrometheusConfig]):
 
     config_type = PrometheusConfig
     task_type = PrometheusTask
+
+    def task_configs(self, tasks_max: int) -> Sequence[Mapping[str, str]]:
+        return [{}]  # a single task, because all partitions must be merged by time

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Mapping
+from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 from ottla.connect.api import DataError, Setting, SinkRecord
 from ottla.connect.connectors.templates import field_of, filled, time_ms_of
@@ -23,7 +23,7 @@ class SampleConfig:
         "{topic}_{field}"
     )
     value_fields: Annotated[
-        tuple[str, ...], Setting("The fields to send as samples. Default: all other numeric fields.")
+        tuple[str, ...], Setting("The fields to send as samples. Default: all other numbers, also nested ones.")
     ] = ()
     label_fields: Annotated[
         tuple[str, ...], Setting("The fields to use as labels. A map gives one label per key.")
@@ -40,12 +40,21 @@ class Sample(NamedTuple):
 
 def labels_of(record: SinkRecord, config: SampleConfig) -> dict[str, str]:
     """Return the record's `label.fields`, except missing or empty ones."""
-    labels: dict[str, str] = {}
-    for name in config.label_fields:
-        found = field_of(record.value, name)
-        pairs = found.items() if isinstance(found, Mapping) else [(name, found)]
-        labels |= {str(key): text_of(value) for key, value in pairs if value not in (None, "")}
-    return labels
+    fields = {name: field_of(record.value, name) for name in config.label_fields}
+    pairs = [pair for found in fields.values() if isinstance(found, Mapping) for pair in found.items()]
+    pairs += [pair for pair in fields.items() if not isinstance(pair[1], Mapping)]  # a map's key cannot replace these
+    return {str(key): text_of(value) for key, value in pairs if value not in (None, "")}
+
+
+def _numbers(value: Any, path: str, excluded: Container[str | None]) -> Iterator[tuple[str, Any]]:
+    """Yield the numbers in a value, with paths such as `cpu.user` and `loads.0`."""
+    if path in excluded:
+        return
+    if isinstance(value, int | float | Decimal):
+        yield path, value
+    elif isinstance(value, Mapping | list):
+        for key, part in value.items() if isinstance(value, Mapping) else enumerate(value):
+            yield from _numbers(part, f"{path}.{key}" if path else str(key), excluded)
 
 
 def samples_of(record: SinkRecord, config: SampleConfig) -> list[Sample]:
@@ -57,18 +66,18 @@ def samples_of(record: SinkRecord, config: SampleConfig) -> list[Sample]:
     if record.value is None:
         return []
     if not isinstance(record.value, Mapping):
-        values = {"value": record.value}
+        values = [("value", record.value)]
     elif config.value_fields:
-        values = {name: field_of(record.value, name) for name in config.value_fields}
+        values = [(name, field_of(record.value, name)) for name in config.value_fields]
     else:
-        others = (*config.label_fields, config.timestamp_field)
-        values = {k: v for k, v in record.value.items() if isinstance(v, int | float | Decimal) and k not in others}
-    name, labels = filled(config.metric_name, record), labels_of(record, config)
+        values = list(_numbers(record.value, "", (*config.label_fields, config.timestamp_field or None)))
+    name_parts = [filled(part, record) for part in config.metric_name.split("{field}")]
+    labels = labels_of(record, config)
     timestamp_ms, samples = time_ms_of(record, config.timestamp_field), []
-    for field, value in values.items():
+    for field, value in values:
         try:
             if value is not None:
-                samples.append(Sample(name.replace("{field}", str(field)), labels, float(value), timestamp_ms))
+                samples.append(Sample(field.join(name_parts), labels, float(value), timestamp_ms))
         except (TypeError, ValueError, OverflowError):
             raise DataError(f"the field {field} is not a number: check value.fields") from None
     if not samples:
@@ -77,8 +86,14 @@ def samples_of(record: SinkRecord, config: SampleConfig) -> list[Sample]:
 
 
 def series_of(sample: Sample) -> Series:
-    """Return the sample's series, with `_` for characters that Prometheus does not allow in names."""
+    """Return the sample's series, with `_` for characters that Prometheus does not allow in names.
+
+    Raises:
+        DataError: Two labels get the same name.
+    """
     labels = {re.sub(r"[^A-Za-z0-9_]|^(?=\d|$)", "_", name): text for name, text in sample.labels.items()}
+    if len(labels) < len(sample.labels):
+        raise DataError(f"two of the labels {sorted(sample.labels)} have one name in Prometheus: check label.fields")
     return tuple(sorted((labels | {"__name__": re.sub(r"[^A-Za-z0-9_:]|^(?=\d|$)", "_", sample.name)}).items()))
 
 
