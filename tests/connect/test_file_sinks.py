@@ -15,7 +15,9 @@ from ottla.connect import api
 from ottla.connect.connectors.files.commits import Commits
 from ottla.connect.connectors.files.local import LocalConfig, LocalStore, LocalTask
 from ottla.connect.runtime.sink import Context
+from ottla.connect.settings import InvalidConfig
 from tests.kit.sinks import PARTITION, records_of, rows_of
+from tests.systems.pipes import connector
 
 
 def written(directory: Path, records: list[api.SinkRecord], **settings: Any) -> tuple[dict[str, bytes], list[int]]:
@@ -104,3 +106,54 @@ def test_each_record_is_in_one_file_whichever_step_is_interrupted(
         assert sorted(rows_of({str(f): f.read_bytes() for f in root.glob("*/*.json")})) == list(range(last.next_offset))
         assert len(list(root.glob(".log/*"))) == 1
     assert store.left > 0, "some steps were never interrupted"
+
+
+def test_a_recreated_topic_is_written_from_its_beginning_under_new_names(tmp_path: Path) -> None:
+    for topic_id, first, resumes_at in (("A", 0, None), ("B", 0, 0), ("B", 2, 2)):
+        task = LocalTask(LocalConfig(directory=str(tmp_path)), context := Context("c", 0))
+        context.known_ids["t"] = topic_id
+        task.start()
+        assert task.open([PARTITION]).get(PARTITION) == resumes_at
+        task.put(records_of([topic_id] * 4)[first : first + 2])
+        task.finish([PARTITION])
+        task.flush()
+    files = {file.name: file.read_bytes() for file in tmp_path.glob("t+*")}
+    assert sorted(rows_of(files)) == list("AABBBB")
+    assert "t+0+0000000002+0000000003+B.jsonl" in files
+
+
+@pytest.mark.parametrize("suffix", ["avro", "parquet"])
+def test_files_agree_on_the_type_of_a_column_that_is_null_in_one(tmp_path: Path, suffix: str) -> None:
+    empty = {"n": 1, "a": None, "b": {"c": None}, "d": []}
+    full = {"n": 0.5, "a": 2, "b": {"c": True}, "d": [3]}
+    files, rejected = written(tmp_path, records_of([{"a": None}, empty, full, empty]), format=suffix, flush_size=1)
+    assert (rows_of(files)[1:], rejected) == ([{"n": 1}, full, empty], [])
+    if suffix == "parquet":
+        polars = pytest.importorskip("polars")
+        first, _, third, fourth = (polars.read_parquet(data).schema for _, data in sorted(files.items()))
+        assert third == fourth
+        assert polars.Null not in first.values()
+
+
+def test_a_value_cannot_hide_its_directory(tmp_path: Path) -> None:
+    files, _ = written(tmp_path, records_of([{"a": "_temporary"}]), path="{value.a}")
+    assert [path.partition("/")[0] for path in files] == ["%5Ftemporary"]
+
+
+def test_confluents_class_names_bring_their_defaults() -> None:
+    hdfs = {"hdfs.url": "http://h", "partitioner.class": "DailyPartitioner", "timestamp.field": "at"}
+    (record,) = records_of([{"at": "2001-02-03"}])
+    for name, extractor, suffix, year in (
+        ("HdfsSink", {}, "jsonl", "2001"),
+        ("HdfsSinkConnector", {"timestamp.extractor": "Record"}, "avro", "1970"),
+        ("HdfsSinkConnector", {"timestamp.extractor": "RecordField"}, "avro", "2001"),
+    ):
+        config = connector(hdfs | extractor, connector_class=name).config
+        assert (config.suffix, config.directory_of(record)[:11]) == (suffix, f"t/year={year}")
+    s3 = {"connector.class": "io.confluent.connect.s3.S3SinkConnector", "s3.bucket.name": "b"}
+    assert (connector(s3).config.behavior_on_null_values, connector(s3).config.timestamp_extractor) == (
+        "fail",
+        "Wallclock",
+    )
+    with pytest.raises(InvalidConfig, match=r"s3\.compression\.type is not supported"):
+        connector(s3, s3_compression_type="gzip")

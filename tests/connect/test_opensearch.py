@@ -7,55 +7,118 @@ from typing import Any
 
 import pytest
 
-from ottla.connect.api import INT64, ConnectError, DataError, SinkRecord
+from ottla.connect.api import INT64, ConnectError, DataError, SinkRecord, TopicPartition
 from ottla.connect.connectors.changes.types import named
-from ottla.connect.connectors.opensearch.bulk import action, document, document_id, outcome
+from ottla.connect.connectors.opensearch.bulk import action, document, document_id, outcome, without_fields
+from ottla.connect.connectors.opensearch.versions import Versions
+from ottla.connect.plugins import find
+from ottla.connect.validation import errors_of, validate
+from tests.systems.pipes import connector
+
+NOW_MS = 1_800_000_000_000
+AIVEN = "io.aiven.kafka.connect.opensearch.OpensearchSinkConnector"
+CONFLUENT = "io.confluent.connect.elasticsearch.ElasticsearchSinkConnector"
 
 
-def record(key: Any, value: Any, offset: int = 7) -> SinkRecord:
-    return SinkRecord(topic="T", key=key, value=value, offset=offset, original_topic="T", original_partition=3)
+def record(offset: int = 7, age_ms: int = 0, topic: str = "t", partition: int = 0) -> SinkRecord:
+    place = {"topic": topic, "original_topic": topic, "original_partition": partition, "offset": offset}
+    return SinkRecord(value={}, timestamp_ms=NOW_MS - age_ms, **place)
 
 
-def test_the_newest_record_of_a_key_is_its_document() -> None:
-    made = action(record({"id": 1, "part": "a"}, {"n": 1}), "t", by_key=True, method="insert")
-    assert made is not None
+def test_an_action_has_a_head_and_a_document() -> None:
+    made = action(record(), "index", "t", "k", {"n": "a\nb"}, 7).with_version(8)
     head, body = map(json.loads, made.lines.splitlines())
-    assert head == {"index": {"_index": "t", "_id": "1_a", "version": 7, "version_type": "external"}}
-    assert body == {"n": 1}
-    deletion = action(record(b"k", None), "t", by_key=True, method="insert")
-    assert deletion is not None
-    assert json.loads(deletion.lines)["delete"]["_id"] == "k"
+    assert head == {"index": {"_index": "t", "_id": "k", "version": 8, "version_type": "external_gte"}}
+    assert body == {"n": "a\nb"}
+    with pytest.raises(DataError):
+        action(record(), "index", "t", "k", {"n": "\ud800"})
 
 
-def test_without_keys_each_record_is_a_document() -> None:
-    made = action(record(None, {"n": 1}), "t", by_key=False, method="insert")
-    assert made is not None
-    assert json.loads(made.lines.splitlines()[0])["index"]["_id"] == "T+3+7"
-    assert action(record(None, None), "t", by_key=False, method="insert") is None
+@pytest.mark.parametrize("key", [None, "k" * 513, "", [1]])
+def test_an_invalid_key_is_an_error(key: Any) -> None:
+    with pytest.raises(DataError):
+        document_id(key)
+
+
+def response(*errors: tuple[int, str, str]) -> Any:
+    items = [{"index": {"status": status, "error": {"type": kind, "reason": text}}} for status, kind, text in errors]
+    return {"errors": True, "items": items}
+
+
+def test_bulk_results_are_classified() -> None:
+    sent = [action(record(), "index", "t", name, {}, 1) for name in "abcdc"]
+    conflict = "[version conflict, current version [5]]: version conflict, current version [9] is higher"
+    found = outcome(
+        sent,
+        response(
+            (201, "", ""),
+            (409, "version_conflict_engine_exception", conflict),
+            (429, "rejected_execution_exception", "busy"),
+            (400, "mapper_parsing_exception", "failed to parse"),
+            (200, "", ""),
+        ),
+    )
+    assert found.conflicts == [(sent[1], 9)]
+    assert found.rejected == [(sent[3], "failed to parse")]
+    assert list(map(id, found.again)) == [id(sent[2]), id(sent[4])]
 
 
 @pytest.mark.parametrize(
-    ("key", "value"), [(None, {}), ("k" * 513, {}), ("k", [1]), ("k", "text"), ("k", {"n": "\ud800"})]
+    "error",
+    [
+        (400, "index_closed_exception", "closed"),
+        (400, "illegal_argument_exception", "no write index is defined for alias [t]"),
+        (400, "illegal_argument_exception", "pipeline with id [p] does not exist"),
+        (400, "mapper_parsing_exception", "Failed to parse mapping [_doc]: analyzer [a] not found"),
+        (400, "an_error_of_a_future_version", ""),
+        (429, "cluster_block_exception", "index [t] blocked by: [TOO_MANY_REQUESTS/12/disk usage exceeded]"),
+    ],
 )
-def test_a_record_that_is_not_a_document_is_an_error(key: Any, value: Any) -> None:
-    with pytest.raises(DataError):
-        action(record(key, value), "t", by_key=True, method="insert")
+def test_only_a_known_error_is_blamed_on_the_record(error: tuple[int, str, str]) -> None:
+    with pytest.raises(ConnectError, match="accepts no documents"):
+        outcome([action(record(), "index", "t", "k", {})], response(error))
 
 
-def test_bulk_results_are_classified_as_rejected_stale_or_retriable() -> None:
-    statuses = [201, 409, 404, 429, 400]
-    sent = [action(record(str(n), None if n == 2 else {}), "t", by_key=True, method="insert") for n in range(5)]
-    actions = [one for one in sent if one is not None]
-    kinds = ["index", "index", "delete", "index", "index"]
-    error = {"reason": "failed to parse", "caused_by": {"reason": "not a date"}}
-    items = [{kind: {"status": status, "error": error}} for kind, status in zip(kinds, statuses, strict=True)]
-    found = outcome(actions, {"errors": True, "items": items})
-    assert list(found.again) == [actions[3]]
-    assert list(found.rejected) == [(actions[4], "failed to parse: not a date")]
-    assert list(found.outdated) == [actions[1]]
-    error["type"] = "index_closed_exception"
-    with pytest.raises(ConnectError, match=r"index\.name"):
-        outcome(actions, {"errors": True, "items": items})
+@pytest.mark.parametrize(
+    ("first", "second", "second_id", "wins"),
+    [
+        (record(0, 10), record(1, 90), "A", True),  # an earlier timestamp at a later offset
+        (record(5, 10), record(0, 90), "A", False),  # redelivered, or written by a stalled task
+        (record(5, 10), record(0, 90), "recreated", True),
+        (record(5, 90), record(0, 10, partition=1), "A", True),
+        (record(5, 10), record(0, 90, partition=1), "A", False),
+        (record(5, 10, partition=1), record(0, 10), "A", True),
+        (record(5, 90), record(0, 10, topic="u"), "A", True),
+        (record(5, -(10**10)), record(0, 0, topic="u"), "A", True),  # a timestamp in the future
+    ],
+)
+def test_which_record_of_a_key_wins(first: SinkRecord, second: SinkRecord, second_id: str, wins: bool) -> None:
+    versions, ids = Versions(), {"t": second_id, "u": "B"}
+    stored = Versions().of(first, {"t": "A"}, NOW_MS)
+    versions.on_opened([TopicPartition("t", 0), TopicPartition("t", 1)])
+    version = versions.of(second, ids, NOW_MS)
+    if version < stored:
+        version = versions.override(second, version, stored, ids) or 0
+    assert (version >= stored) == wins
+
+
+def test_an_update_keeps_the_fields_that_newer_updates_have_not_set() -> None:
+    older = {"a": 1, "b": {"c": 1, "d": 1}, "e": {"f": 1}, "g": 1}
+    assert without_fields(older, {"a": None, "b": {"c": 2}, "e": {"f": 2}}) == {"b": {"d": 1}, "g": 1}
+
+
+@pytest.mark.parametrize(("name", "tombstones"), [("OpenSearchSink", "delete"), (AIVEN, "ignore"), (CONFLUENT, "fail")])
+def test_a_peers_settings_are_applied_or_rejected_by_name(name: str, tombstones: str) -> None:
+    settings = {"connector.class": name, "name": "n", "topics": "t", "connection.url": "http://h"}
+    config = connector(settings, index_write_method="UPSERT").config
+    assert (config.behavior_on_null_values, config.write_method) == (tombstones, "upsert")
+    streams = connector(settings, data_stream_type="LOGS", data_stream_dataset="app").config
+    assert (streams.index_of("T"), config.index_of("_T")) == ("logs-app-t", "t")
+    with pytest.raises(ConnectError, match="not a topic name"):
+        config.index_of("<t-{now/d}>")
+    rejected = {"external.version.header": "v", "connection.ssl.keystore.type": "JKS", "compact.map.entries": "false"}
+    found = validate(find(name), settings | rejected | {"use.autogenerated.ids": "false", "linger.ms": "5"}, {})
+    assert dict(errors_of(found)).keys() == rejected.keys()
 
 
 def test_two_keys_never_share_a_document() -> None:

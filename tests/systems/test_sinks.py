@@ -194,7 +194,6 @@ def test_search_engine_and_http(feed: Feed, tmp_path: Path, kind: type[OpenSearc
         feed.add("search", {"connector.class": f"{kind.__name__}Sink"}, connection_url=server.url, batch_size=20)
         feed.add("hook", {"connector.class": "HttpSink"}, url=f"{server.url}/posts/_doc")
         feed.through_kills(server, numbers, lambda: set(numbers("posts")))
-        assert server.get("/events/_doc/20")["_version"] == 10
         block(True)
         feed.write(10)
         feed.fails("search", "lift the block")
@@ -241,3 +240,19 @@ def test_email_logs_in_over_tls(tmp_path: Path) -> None:
     finally:
         server.stop()
     assert [mail["Subject"] for mail in handler.mailbox] == ["two lines?"]
+
+
+def test_prometheus_catches_up_on_several_partitions(feed: Feed, tmp_path: Path) -> None:
+    """Each host has a partition and three hours of backlog, and Prometheus accepts only the last hour."""
+    first_ms, count = int(time.time() * 1000) - 3 * 3_600_000, 5400
+    with Prometheus(tmp_path / "prometheus") as server, Producer(feed.pipe.broker.bootstrap_servers) as producer:
+        for partition in (0, 1):
+            for n in range(count):
+                value = {"cpu": {"n": n}, "host": partition, "at": first_ms + n * 2000}
+                producer.send("events", json.dumps(value).encode(), partition=partition)
+            producer.flush()
+        settings = server.settings | {"label.fields": "host", "timestamp.field": "at", "tasks.max": 2}
+        feed.add("metrics", settings, consumer_override_max_partition_fetch_bytes=20_000)
+        feed.pipe.until(lambda: len(server.values("events_cpu_n")) == 2 * count)
+        producer.send_and_wait("events", json.dumps(value | {"cpu": {"n": -1}}).encode(), partition=1)
+        feed.fails("metrics", "set timestamp.field")

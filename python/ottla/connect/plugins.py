@@ -148,13 +148,15 @@ _CONNECTORS: Final[Sequence[tuple[Kind, str, str, tuple[str, ...]]]] = (
     ("sink", "ottla.HttpSink", "http_sink:HttpSink", ()),
     ("sink", "ottla.EmailSink", "email:EmailSink", ()),
     ("sink", "ottla.FilesSink", "files.local:FilesSink", ()),
+    ("sink", "ottla.HdfsSink", "files.hdfs:HdfsSink", ()),
     (
         "sink",
-        "ottla.HdfsSink",
-        "files.hdfs:HdfsSink",
-        ("io.confluent.connect.hdfs.HdfsSinkConnector", "io.confluent.connect.hdfs3.Hdfs3SinkConnector"),
+        "io.confluent.connect.hdfs.HdfsSinkConnector",
+        "files.hdfs:ConfluentHdfsSink",
+        ("io.confluent.connect.hdfs3.Hdfs3SinkConnector",),
     ),
-    ("sink", "ottla.S3Sink", "files.s3:S3Sink", ("io.confluent.connect.s3.S3SinkConnector",)),
+    ("sink", "ottla.S3Sink", "files.s3:S3Sink", ()),
+    ("sink", "io.confluent.connect.s3.S3SinkConnector", "files.s3:ConfluentS3Sink", ()),
     ("sink", "ottla.PrometheusSink", "monitoring.prometheus:PrometheusSink", ()),
     ("sink", "ottla.OpenTelemetrySink", "monitoring.otlp:OpenTelemetrySink", ()),
     ("source", KAFKA + "mirror.MirrorSourceConnector", "mirror.connectors:MirrorSource", ()),
@@ -175,17 +177,17 @@ _CONNECTORS: Final[Sequence[tuple[Kind, str, str, tuple[str, ...]]]] = (
         ("io.aiven.connect.jdbc.JdbcSinkConnector",),
     ),
     ("source", "io.debezium.connector.mariadb.MariaDbConnector", "mysql:MariaDbConnector", ()),
+    ("sink", "ottla.OpenSearchSink", "opensearch:OpenSearchSink", ("ElasticsearchSink", "ottla.ElasticsearchSink")),
     (
         "sink",
         "io.aiven.kafka.connect.opensearch.OpensearchSinkConnector",
-        "opensearch:OpenSearchSinkConnector",
+        "opensearch:AivenSink",
         (
-            "OpenSearchSink",
-            "ElasticsearchSink",
-            "io.confluent.connect.elasticsearch.ElasticsearchSinkConnector",
+            "io.aiven.kafka.connect.opensearch.OpenSearchSinkConnector",
             "io.aiven.connect.elasticsearch.ElasticsearchSinkConnector",
         ),
     ),
+    ("sink", "io.confluent.connect.elasticsearch.ElasticsearchSinkConnector", "opensearch:ConfluentSink", ()),
 )
 """Kind, name, location and aliases. A missing driver is reported when the connector is used."""
 
@@ -243,7 +245,7 @@ def find(name: str, *kinds: Kind) -> Plugin:
         if name == plugin.name or name in plugin.also:
             return plugin
     if found := [p for p in candidates if name in _short_names(p)]:
-        return found[0]
+        return next((p for p in found if p.name == f"ottla.{name}"), found[0])  # S3Sink is not S3SinkConnector
     kind = None if set(kinds) & {"source", "sink"} else (kinds or (None,))[0]
     if ":" in name and (described := _described(name, kind, is_registered=False)) is not None:
         return described

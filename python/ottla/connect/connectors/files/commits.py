@@ -2,7 +2,7 @@
 
 Each Kafka partition has a hidden directory with numbered commits. A writer uploads its files there, creates the next
 commit, and then moves the files to their final paths. Only one writer can create a commit with a given number. The next
-writer repeats the moves of the last commit and resumes at its offset.
+writer repeats the moves of the last commit and resumes at its offset, or at the beginning if the topic id differs.
 """
 
 from __future__ import annotations
@@ -44,14 +44,25 @@ class Fenced(ConnectError):
 
 
 class Commits:
-    """The commits of one partition."""
+    """The commits of one partition.
 
-    def __init__(self, store: Store, directory: str) -> None:
+    Attributes:
+        next_offset: The offset at which to resume, or None if there is no commit.
+        name_suffix: What the names of new files must include: the topic id, if the topic has been recreated.
+    """
+
+    def __init__(self, store: Store, directory: str, topic_id: str | None = None) -> None:
         """Complete the last commit."""
         self._store, self._directory = store, directory
         self._writer = uuid.uuid4().hex
         self._number, last = self._last()
         self.next_offset: int | None = last.get("next_offset")
+        self._topic_id = topic_id or last.get("topic_id")
+        is_recreated = last.get("topic_id") not in (None, self._topic_id)
+        self._has_suffix = is_recreated or bool(last.get("has_suffix"))
+        self.name_suffix = f"+{topic_id}" if self._has_suffix else ""
+        if is_recreated:
+            self.next_offset = 0
         self._complete(self._number, last)
 
     def _path(self, number: int, name: str) -> str:
@@ -86,6 +97,7 @@ class Commits:
         number = self._number + 1
         moves = {f"{self._writer}-{index}": path for index, path in enumerate(files)}
         commit = {"writer": self._writer, "next_offset": next_offset, "moves": moves}
+        commit |= {"topic_id": self._topic_id, "has_suffix": self._has_suffix}
         if (number, COMMIT) not in self._entries():
             for name, path in moves.items():
                 self._store.write(self._path(number, name), files[path])

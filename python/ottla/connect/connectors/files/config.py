@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import UTC, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import cache, cached_property
 from importlib.util import find_spec
-from typing import Annotated, Final
+from typing import Annotated, ClassVar, Final
 from urllib.parse import quote
 from zoneinfo import ZoneInfo
 
@@ -19,19 +20,50 @@ FORMATS: Final = ("jsonl", "json", "avro", "parquet", "csv", "txt")
 _FORMAT_CLASSES: Final = {"JsonFormat": "json", "AvroFormat": "avro", "ParquetFormat": "parquet", "StringFormat": "txt"}
 _TIME: Final = re.compile(r"\{time:([^{}]+)\}")
 _DAY: Final = "'year'=yyyy/'month'=MM/'day'=dd"
+_HIDING: Final = re.compile(r"^[._]")
+"""Hadoop, Spark and Arrow skip directories with these prefixes."""
+_NO_VALUE: Final = "__HIVE_DEFAULT_PARTITION__"
 _date_format: Final = cache(JavaDateFormat)
+
+
+FORMAT: Final = Setting("The file format. json and jsonl both write one line per record.", choices=FORMATS)
+NULL_VALUES: Final = Setting("How to handle a tombstone.", choices=("write", "ignore", "fail"), any_case=True)
+EXTRACTOR: Final = Setting(
+    "The source of the times in path. If it is not set: timestamp.field, or else the record timestamp.",
+    choices=("Wallclock", "Record", "RecordField"),
+)
 
 
 def _escaped(text: str) -> str:
     """Escape a value for use in a directory name, so that it cannot traverse or hide directories."""
-    return re.sub(r"^\.", "%2E", quote(text, safe="", errors="replace")) or "__HIVE_DEFAULT_PARTITION__"
+    return _HIDING.sub(lambda found: f"%{ord(found[0]):X}", quote(text, safe="", errors="replace")) or _NO_VALUE
 
 
 @dataclass(frozen=True, kw_only=True)
 class FilesConfig:
-    format: Annotated[
-        str, Setting("The file format. json and jsonl both write one line per record.", choices=FORMATS)
-    ] = "jsonl"
+    unsupported: ClassVar[Mapping[str, tuple[str, ...]]] = {
+        "avro.codec": ("deflate",),
+        "directory.delim": ("/",),
+        "file.delim": ("+",),
+        "filename.offset.zero.pad.width": ("10",),
+        "hadoop.conf.dir": (),
+        "hdfs.authentication.kerberos": ("false",),
+        "hive.integration": ("false",),
+        "parquet.codec": ("snappy",),
+        "s3.acl.canned": (),
+        "s3.compression.type": ("none",),
+        "s3.credentials.provider.class": ("com.amazonaws.auth.DefaultAWSCredentialsProviderChain",),
+        "s3.object.tagging": ("false",),
+        "s3.proxy.url": (),
+        "s3.schema.partition.affix.type": ("NONE",),
+        "s3.wan.mode": ("false",),
+        "schema.compatibility": ("NONE",),
+        "store.kafka.headers": ("false",),
+        "store.kafka.keys": ("false",),
+        "topic.capture.groups.regex": (),
+    }
+
+    format: Annotated[str, FORMAT] = "jsonl"
     path: Annotated[
         str, Setting("A record's directory, with `{topic}`, `{partition}`, `{value.FIELD}`, `{time:yyyy-MM-dd}`.")
     ] = "{topic}/partition={partition}"
@@ -45,6 +77,8 @@ class FilesConfig:
     )
     max_age_ms: Annotated[int, Setting("Age at which a file is finished.", minimum=1)] = 60_000
     # The settings of Confluent's connectors.
+    behavior_on_null_values: Annotated[str, NULL_VALUES] = "write"
+    timestamp_extractor: Annotated[str | None, EXTRACTOR] = None
     format_class: Annotated[str | None, Setting("Confluent's name for format.")] = None
     partitioner_class: Annotated[str | None, Setting("One of Confluent's partitioners, instead of path.")] = None
     partition_field_name: Annotated[tuple[str, ...], Setting("The fields of the FieldPartitioner.")] = ()
@@ -101,6 +135,13 @@ class FilesConfig:
         text = f"partitioner.class must end in one of {', '.join(known)}; FieldPartitioner needs partition.field.name"
         raise ConfigError("partitioner.class", text)
 
+    def _time_of(self, record: SinkRecord) -> datetime:
+        if self.timestamp_extractor == "Wallclock":
+            return datetime.now(UTC)
+        if self.timestamp_extractor == "RecordField":
+            return time_of(record, self.timestamp_field or "timestamp")
+        return time_of(record, None if self.timestamp_extractor else self.timestamp_field)
+
     def directory_of(self, record: SinkRecord) -> str:
         """Return the record's directory relative to the sink's root.
 
@@ -110,7 +151,7 @@ class FilesConfig:
         path = filled(self.template, record, _escaped)
         if "{" in path:
             zone = UTC if self.timezone == "UTC" else ZoneInfo(self.timezone)
-            local = time_of(record, self.timestamp_field).astimezone(zone).replace(tzinfo=UTC)
+            local = self._time_of(record).astimezone(zone).replace(tzinfo=UTC)
             local -= (local - EPOCH) % timedelta(milliseconds=max(1, self.partition_duration_ms))
             path = _TIME.sub(lambda found: _date_format(found[1]).format(local), path)
         if ".." in path.split("/"):  # a time pattern can hold literal text

@@ -17,6 +17,8 @@ from ottla.connect.convert.text import text_of
 
 _UNKNOWN: Final = optional(schemas.STRING)
 """The schema of a field that has only been null so far. It differs from the string schema by identity."""
+_COLUMNS_MAX: Final = 10_000
+"""The number of column types that are remembered, for records whose field names never repeat."""
 _INFERRED: Final[dict[type, Schema]] = {
     bool: optional(schemas.BOOLEAN),
     int: optional(schemas.INT64),
@@ -54,6 +56,29 @@ def widened(schema: Schema, value: Any) -> Schema:
     raise DataError(f"a {type(value).__name__} does not fit a column of type {schema.type}: format jsonl can hold it")
 
 
+def _completed(schema: Schema, earlier: Schema | None) -> Schema | None:
+    """Fill in unknown types from earlier files, and drop the fields that remain unknown: a guess would disagree."""
+    if schema is _UNKNOWN or (schema is _INFERRED[int] and earlier is _INFERRED[float]):
+        return earlier
+    if schema.type is SchemaType.STRUCT:
+        before = earlier.field_schemas if earlier else {}
+        fields = {f.name: found for f in schema.fields if (found := _completed(f.schema, before.get(f.name)))}
+        if not fields:
+            return earlier if before else None
+        return optional(struct(fields))
+    if schema.element is not None:
+        element = _completed(schema.element, earlier.element if earlier else None)
+        return optional(array(element)) if element else None
+    return schema
+
+
+def _union(earlier: Schema | None, schema: Schema) -> Schema:
+    if earlier is None or earlier.type is not SchemaType.STRUCT or schema.type is not SchemaType.STRUCT:
+        return schema
+    fields = {f.name: _union(earlier.field_schemas.get(f.name), f.schema) for f in schema.fields}
+    return optional(struct({**earlier.field_schemas, **fields} if len(earlier.fields) < _COLUMNS_MAX else fields))
+
+
 class Content:
     """The records of one file."""
 
@@ -80,6 +105,16 @@ class Content:
             if record.value_schema is None:
                 self._inferred = widened(self._inferred, record.value)
         self.records.append(record)
+
+    def complete_types(self, earlier: dict[str, Schema]) -> None:
+        """Make the inferred column types agree with those of earlier files, by topic, and add this file's to them."""
+        if self._inferred is _UNKNOWN:
+            return
+        topic = self.records[0].topic
+        if found := _completed(self._inferred, earlier.get(topic)):
+            self._inferred, earlier[topic] = found, _union(earlier.get(topic), found)
+        elif self._inferred.type is SchemaType.STRUCT:
+            self._inferred = struct({})
 
     def encode(self, records: Sequence[SinkRecord]) -> bytes:
         """Encode previously added records as a file.
@@ -134,10 +169,10 @@ def _avro(schema: Schema, rows: Sequence[Any]) -> bytes:
 def _arrow_type(schema: Schema | None) -> Any:
     import pyarrow as pa
 
-    if schema is None or schema is _UNKNOWN:
+    if schema is None:
         return pa.null()
     if schema.type is SchemaType.STRUCT:  # Parquet has no struct without fields
-        return pa.struct([(f.name, _arrow_type(f.schema)) for f in schema.fields] or [("_", pa.null())])
+        return pa.struct([(f.name, _arrow_type(f.schema)) for f in schema.fields] or [("_", pa.string())])
     if schema.type is SchemaType.ARRAY:
         return pa.list_(_arrow_type(schema.element))
     if schema.type is SchemaType.MAP:

@@ -17,7 +17,7 @@ from ottla._auth.tls import client_context
 from ottla._http.client import blocking_client
 from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, Setting
 from ottla.connect.connectors.certificates import TRUSTED
-from ottla.connect.connectors.files.config import FilesConfig
+from ottla.connect.connectors.files.config import EXTRACTOR, FORMAT, FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
 
 _SCHEMES: Final = {"http": "http", "https": "https", "webhdfs": "http", "swebhdfs": "https"}
@@ -45,6 +45,12 @@ class HdfsConfig(FilesConfig):
     hdfs_delegation_token: Annotated[Secret | None, Setting("The delegation token for a cluster with Kerberos.")] = None
     topics_dir: Annotated[str, Setting("The root directory of all files.")] = "topics"
     ssl_ca: Annotated[str | None, TRUSTED] = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class ConfluentHdfsConfig(HdfsConfig):
+    format: Annotated[str, FORMAT] = "avro"
+    timestamp_extractor: Annotated[str | None, EXTRACTOR] = "Wallclock"
 
 
 class WebHdfs:
@@ -139,3 +145,9 @@ class HdfsSink(Connector[HdfsConfig]):
 
     config_type = HdfsConfig
     task_type = HdfsTask
+
+
+class ConfluentHdfsSink(HdfsSink):
+    """Writes records to files in HDFS, with the defaults of Confluent's connector."""
+
+    config_type = ConfluentHdfsConfig

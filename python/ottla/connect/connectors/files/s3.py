@@ -12,7 +12,7 @@ from obstore import exceptions
 from obstore.store import S3Store
 
 from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, Setting
-from ottla.connect.connectors.files.config import FilesConfig
+from ottla.connect.connectors.files.config import EXTRACTOR, NULL_VALUES, FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
 
 _REMEDIES: Final = {
@@ -37,6 +37,12 @@ class S3Config(FilesConfig):
     ] = None
     aws_secret_access_key: Annotated[Secret | None, Setting("The secret access key.")] = None
     topics_dir: Annotated[str, Setting("The prefix of all objects.")] = "topics"
+
+
+@dataclass(frozen=True, kw_only=True)
+class ConfluentS3Config(S3Config):
+    behavior_on_null_values: Annotated[str, NULL_VALUES] = "fail"
+    timestamp_extractor: Annotated[str | None, EXTRACTOR] = "Wallclock"
 
 
 @contextmanager
@@ -102,3 +108,9 @@ class S3Sink(Connector[S3Config]):
 
     config_type = S3Config
     task_type = S3Task
+
+
+class ConfluentS3Sink(S3Sink):
+    """Writes records to objects in S3, with the defaults of Confluent's connector."""
+
+    config_type = ConfluentS3Config

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 from urllib.parse import quote
 
-from ottla.connect.api import ConnectError, DataError, SinkRecord, SinkTask, TopicPartition
+from ottla.connect.api import ConnectError, DataError, Schema, SinkRecord, SinkTask, TopicPartition
 from ottla.connect.connectors.files.commits import Commits, Store
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.formats import Content
@@ -52,12 +52,15 @@ class FilesTask(SinkTask[C]):
         self._batches: dict[TopicPartition, _Batch] = {}
         self._sealed: deque[_Sealed] = deque()
         self._size_bytes = 0
+        self._inferred: dict[str, Schema] = {}
+        """By topic: the column types of earlier files without a schema."""
 
     def _directory(self, partition: TopicPartition) -> str:
         return f".ottla/{quote(self.context.connector, safe='')}+{partition.topic}+{partition.partition}"
 
     def open(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:
-        self._commits |= {partition: Commits(self._store, self._directory(partition)) for partition in partitions}
+        ids = self.context.topic_ids
+        self._commits |= {p: Commits(self._store, self._directory(p), ids.get(p.topic)) for p in partitions}
         found = {p: offset for p in partitions if (offset := self._commits[p].next_offset) is not None}
         self._next_offsets |= dict.fromkeys(partitions, 0) | found
         return found
@@ -72,12 +75,15 @@ class FilesTask(SinkTask[C]):
         if record.offset < self._next_offsets[partition]:
             raise ConnectError(
                 f"{partition} is back at offset {record.offset}, and its files reach {self._next_offsets[partition]}: "
-                f"if the topic was re-created, move its files and {self._directory(partition)} away"
+                f"if its log was truncated or restored, move its files and {self._directory(partition)} away"
             )
         self._next_offsets[partition] = record.offset + 1
         batch = self._batches.get(partition) or self._batches.setdefault(partition, _Batch(record.offset))
         try:
-            self._add(record, batch.contents.setdefault(self.config.directory_of(record), []))
+            if record.value is not None or self.config.behavior_on_null_values.lower() == "write":
+                self._add(record, batch.contents.setdefault(self.config.directory_of(record), []))
+            elif self.config.behavior_on_null_values.lower() == "fail":
+                raise DataError("the record has no value (behavior.on.null.values=fail)")
         except DataError as error:
             self.context.report(record, error)
         size_bytes = len(record.consumed.value or b"")
@@ -109,6 +115,7 @@ class FilesTask(SinkTask[C]):
 
     def _file(self, directory: str, content: Content) -> dict[str, bytes]:
         records = content.records
+        content.complete_types(self._inferred)
         try:
             data = content.encode(records)
         except DataError:
@@ -116,7 +123,8 @@ class FilesTask(SinkTask[C]):
                 return {}
             data = content.encode(records)
         (topic, partition), first, last = records[0].origin, records[0].offset, records[-1].offset
-        return {f"{directory}/{topic}+{partition}+{first:010}+{last:010}.{self.config.suffix}".lstrip("/"): data}
+        name = f"{topic}+{partition}+{first:010}+{last:010}{self._commits[records[0].origin].name_suffix}"
+        return {f"{directory}/{name}.{self.config.suffix}".lstrip("/"): data}
 
     def _encodable(self, content: Content, records: list[SinkRecord]) -> list[SinkRecord]:
         """Bisect to find the records that cannot be encoded, report them, and return the others."""

@@ -3,187 +3,202 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Annotated, Any, Final
+import time
+from collections.abc import Hashable, Sequence
+from contextlib import suppress
+from typing import Any
 
-import anyio
-import httpx
-
-from ottla._auth.tls import client_context
-from ottla._common.backoff import backoff
-from ottla._http.client import async_client
 from ottla.connect.api import (
-    ConfigError,
-    ConnectError,
     Connector,
     DataError,
     RetriableError,
-    Secret,
-    Setting,
+    SchemaType,
     SinkRecord,
     SinkTask,
+    TopicPartition,
 )
-from ottla.connect.connectors.certificates import TRUSTED
-from ottla.connect.connectors.opensearch.bulk import Action, Method, action, outcome
-
-_REQUEST_MAX: Final = 8 << 20
+from ottla.connect.connectors.opensearch.bulk import Action, action, document, document_id, mapping, without_fields
+from ottla.connect.connectors.opensearch.cluster import Cluster
+from ottla.connect.connectors.opensearch.config import AivenConfig, ConfluentConfig, OpenSearchConfig
+from ottla.connect.connectors.opensearch.versions import Versions
+from ottla.connect.connectors.templates import field_of, record_id
 
 log = logging.getLogger("ottla.connect.opensearch")
 
-
-@dataclass(frozen=True, kw_only=True)
-class OpenSearchConfig:
-    connection_url: Annotated[tuple[str, ...], Setting("Addresses of the cluster, http://host:9200, tried in turn.")]
-    connection_username: Annotated[str | None, Setting("The user name for authentication.")] = None
-    connection_password: Annotated[Secret | None, Setting("The password.")] = None
-    ssl_ca: Annotated[str | None, TRUSTED] = None
-    index_name: Annotated[str, Setting("The target index. ${topic} is the topic name in lower case.")] = "${topic}"
-    key_ignore: Annotated[
-        bool, Setting("false: the key is the document id and the newest record wins. true: one document per record.")
-    ] = False
-    write_method: Annotated[
-        str, Setting("insert: replace the document. upsert: update its fields.", choices=("insert", "upsert"))
-    ] = "insert"
-    behavior_on_null_values: Annotated[
-        str, Setting("How to handle a tombstone.", choices=("delete", "ignore", "fail"))
-    ] = "delete"
-    behavior_on_malformed_documents: Annotated[
-        str,
-        Setting(
-            "How to handle a record that the index rejects. fail: errors.tolerance applies.",
-            choices=("fail", "ignore", "warn"),
-        ),
-    ] = "fail"
-    batch_size: Annotated[int, Setting("Maximum number of records per request.", minimum=1)] = 2000
-    connection_timeout_ms: Annotated[int, Setting("Maximum time to wait for a connection.", minimum=1)] = 3000
-    read_timeout_ms: Annotated[int, Setting("Maximum time to wait for a response.", minimum=1)] = 30000
-    max_retries: Annotated[int, Setting("Maximum retries of a request before the task fails.", minimum=0)] = 5
-    retry_backoff_ms: Annotated[int, Setting("The initial retry backoff. It doubles with each retry.", minimum=0)] = 100
-
-    def __post_init__(self) -> None:
-        for url in self.connection_url:
-            if not url.startswith(("http://", "https://")):
-                raise ConfigError("connection.url", f"Invalid value {url} for connection.url: http:// or https://")
+Conflicts = dict[tuple[str, str | None], tuple[Action, int]]
+"""By document: its last action, if that had a version conflict, and the stored version."""
 
 
 class OpenSearchTask(SinkTask[OpenSearchConfig]):
     """A task whose `put` returns once the cluster has accepted all records."""
 
     async def start(self) -> None:
-        config = self.config
-        credentials = None
-        if config.connection_username is not None:
-            password = config.connection_password
-            credentials = httpx.BasicAuth(config.connection_username, "" if password is None else password.reveal())
-        self._client = async_client(
-            client_context(config.ssl_ca),
-            auth=credentials,
-            timeout=httpx.Timeout(config.read_timeout_ms / 1000, connect=config.connection_timeout_ms / 1000),
-        )
-        self._url = 0
+        self._cluster, self._versions = Cluster(self.config), Versions()
+        self._data_streams: set[str] = set()
+        self._mapped: set[str] = set()
 
     async def stop(self) -> None:
-        if client := getattr(self, "_client", None):
-            await client.aclose()
+        if hasattr(self, "_cluster"):
+            await self._cluster.aclose()
+
+    async def open(self, partitions: Sequence[TopicPartition]) -> None:
+        self._versions.on_opened(partitions)
+        self._data_streams |= await self._cluster.data_streams()
+
+    def _is_keyed(self, topic: str, index: str) -> bool:
+        is_appended = self.config.creates_data_streams or index in self._data_streams
+        return not is_appended and self.config.id_strategy(topic) == "record.key"
+
+    def target_key(self, record: SinkRecord) -> Hashable | None:
+        index = self.config.index_of(record.topic)
+        has_effect = record.value is not None or self.config.behavior_on_null_values == "delete"
+        with suppress(DataError):
+            if has_effect and self._is_keyed(record.topic, index):
+                return index, document_id(record.key)
+        return None
+
+    def without_newer(self, record: SinkRecord, newer: SinkRecord) -> SinkRecord | None:
+        if self.config.write_method == "upsert" and record.value is not None and newer.value is not None:
+            with suppress(DataError):
+                if rest := without_fields(self._document(record), self._document(newer)):
+                    return record.derive(value=rest, value_schema=None)
+        return None
 
     async def put(self, records: Sequence[SinkRecord]) -> None:
-        batch: list[Action] = []
-        size = 0
-        for record in records:
-            made = self._action(record)
-            if made is None:
-                continue
-            batch.append(made)
-            size += len(made.lines)
-            if len(batch) == self.config.batch_size or size > _REQUEST_MAX:
-                await self._send(batch)
-                batch, size = [], 0
-        if batch:
-            await self._send(batch)
+        if not records:
+            return
+        await self._prepare(records)
+        now_ms = time.time_ns() // 1_000_000
+        conflicts = await self._send([made for record in records if (made := self._action(record, now_ms))])
+        for _ in range(self.config.max_retries + 1):
+            if not conflicts:
+                break
+            conflicts = await self._send(self._overrides(conflicts))
+        if conflicts:
+            raise RetriableError(f"Another writer keeps changing {len(conflicts)} documents: check index.name")
+        self.context.request_commit()
 
-    def _action(self, record: SinkRecord) -> Action | None:
+    async def _prepare(self, records: Sequence[SinkRecord]) -> None:
         config = self.config
-        if record.value is None and config.behavior_on_null_values != "delete":
+        for topic, record in {r.topic: r for r in reversed(records) if r.value is not None}.items():
+            index, schema = config.index_of(topic), record.value_schema
+            if config.creates_data_streams and index not in self._data_streams:
+                await self._cluster.create_data_stream(index)
+                self._data_streams.add(index)
+            has_mapping = index in self._mapped or index in self._data_streams
+            ignores_schema = config.schema_ignore or topic in config.topic_schema_ignore
+            if not (has_mapping or ignores_schema) and schema is not None and schema.type is SchemaType.STRUCT:
+                await self._cluster.create_mapping(index, mapping(schema, converts_times=not config.is_compatible))
+                self._mapped.add(index)
+
+    def _document(self, record: SinkRecord) -> dict[str, Any]:
+        source = document(record.value, None if self.config.is_compatible else record.value_schema)
+        if not isinstance(source, dict):
+            raise DataError(f"A document is an object, and this record's value is of type {type(source).__name__}")
+        return source
+
+    def _action(self, record: SinkRecord, now_ms: int) -> Action | None:
+        config, index = self.config, self.config.index_of(record.topic)
+        is_keyed = self._is_keyed(record.topic, index)
+        if record.value is None and not (is_keyed and config.behavior_on_null_values == "delete"):
             if config.behavior_on_null_values == "fail":
                 self.context.report(record, DataError("The record has no value (behavior.on.null.values=fail)"))
             return None
-        index = config.index_name.replace("${topic}", record.topic.lower())
-        method: Method = "upsert" if config.write_method == "upsert" else "insert"
         try:
-            return action(record, index, by_key=not config.key_ignore, method=method)
+            source = None if record.value is None else self._document(record)
+            if is_keyed and config.write_method == "upsert":
+                return action(record, "delete" if source is None else "update", index, document_id(record.key), source)
+            if is_keyed:
+                version = self._versions.of(record, self.context.topic_ids, now_ms)
+                operation = "delete" if source is None else "index"
+                return action(record, operation, index, document_id(record.key), source, version)
+            if source is not None and index in self._data_streams:
+                return action(record, "create", index, self._record_id(record), self._timed(record, source, now_ms))
+            return action(record, "index", index, self._record_id(record), source)
         except DataError as error:
-            self._reject(record, error)
+            if config.drop_invalid_message:
+                log.warning("%s@%d is skipped (drop.invalid.message): %s", record.origin, record.offset, error)
+            elif config.is_compatible:
+                self.context.report(record, error)
+            else:
+                self._reject(record, error)
             return None
 
+    def _record_id(self, record: SinkRecord) -> str | None:
+        strategy = self.config.id_strategy(record.topic)
+        if strategy == "topic.partition.offset":
+            return f"{record.original_topic}+{record.original_partition}+{record.offset}"
+        return None if strategy == "none" else record_id(record, self.context, "+")
+
+    def _timed(self, record: SinkRecord, source: dict[str, Any], now_ms: int) -> dict[str, Any]:
+        """Add the field `@timestamp`, which a data stream requires."""
+        times = (field_of(source, name) for name in (*self.config.data_stream_timestamp_field, "@timestamp"))
+        default = now_ms if record.timestamp_ms is None or record.timestamp_ms < 0 else record.timestamp_ms
+        return source | {"@timestamp": next((found for found in times if found is not None), default)}
+
     def _reject(self, record: SinkRecord, error: DataError) -> None:
-        if self.config.behavior_on_malformed_documents == "fail":
+        if self.config.behavior_on_malformed_documents in ("fail", "report"):
             self.context.report(record, error)
         elif self.config.behavior_on_malformed_documents == "warn":
-            place = f"{record.original_topic}-{record.original_partition}@{record.offset}"
-            log.warning("%s is skipped: %s", place, error)
+            log.warning("%s@%d is skipped: %s", record.origin, record.offset, error)
 
-    async def _send(self, batch: Sequence[Action]) -> None:
-        delays_ms = backoff(self.config.retry_backoff_ms)
-        for attempt in range(self.config.max_retries + 1):
-            if attempt:
-                await anyio.sleep(next(delays_ms) / 1000)
-            try:
-                answer = await self._post(batch)
-            except RetriableError:
-                if attempt == self.config.max_retries:
-                    raise
-                continue
-            result = outcome(batch, answer)
-            if result.outdated:
-                log.warning(
-                    "%d records are no newer than their documents and change nothing, the last one %s@%d. That is "
-                    "normal after a restart. If the topic was re-created or has more partitions, set a new index.name.",
-                    len(result.outdated),
-                    result.outdated[-1].record.origin,
-                    result.outdated[-1].record.offset,
-                )
+    def _overrides(self, conflicts: Conflicts) -> list[Action]:
+        """Return the actions that must win their conflicts, with sufficient versions."""
+        overrides, outdated = [], []
+        for sent, stored in conflicts.values():
+            version = self._versions.override(sent.record, sent.version or 0, stored, self.context.topic_ids)
+            if version is None:
+                outdated.append(sent.record)
+            else:
+                overrides.append(sent.with_version(version))
+        if outdated:
+            text = "%d records change nothing, because their documents come from newer records; the last one is %s@%d"
+            log.warning(text, len(outdated), outdated[-1].origin, outdated[-1].offset)
+        return overrides
+
+    async def _send(self, actions: Sequence[Action]) -> Conflicts:
+        conflicts: Conflicts = {}
+        first, size, size_max = 0, 0, self.config.bulk_size_bytes
+        for end, made in enumerate(actions, 1):
+            size += len(made.lines)
+            if end in (first + self.config.batch_size, len(actions)) or 0 <= size_max < size:
+                await self._send_batch(actions[first:end], conflicts)
+                first, size = end, 0
+        return conflicts
+
+    async def _send_batch(self, batch: Sequence[Action], conflicts: Conflicts) -> None:
+        stored: dict[int, int] = {}
+        rejected: set[int] = set()
+        for result in await self._cluster.bulk(batch):
+            stored |= {id(sent): version for sent, version in result.conflicts}
             for sent, reason in result.rejected:
-                if "cluster_block" in reason or "blocked by" in reason:
-                    raise ConnectError(f"The index accepts no documents: {reason}. Free disk space, or lift the block.")
-                if "no permissions for" in reason or "is unauthorized for" in reason:
-                    raise ConfigError("connection.username", f"Grant connection.username the right to write: {reason}")
+                rejected.add(id(sent))
                 self._reject(sent.record, DataError(f"The index rejected the document: {reason}"))
-            if not result.again:
-                return
-            batch = result.again
-        raise RetriableError(f"The cluster is too busy: {len(batch)} documents were rejected {attempt + 1} times")
-
-    async def _post(self, batch: Sequence[Action]) -> Any:
-        urls = self.config.connection_url
-        url = urls[self._url % len(urls)].rstrip("/")
-        content = b"\n".join([*(sent.lines for sent in batch), b""])
-        try:
-            response = await self._client.post(
-                f"{url}/_bulk", content=content, headers={"content-type": "application/x-ndjson"}
-            )
-        except httpx.HTTPError as error:
-            if "CERTIFICATE_VERIFY_FAILED" in str(error):
-                raise ConfigError("ssl.ca", f"The certificate of {url} is not trusted: set ssl.ca") from error
-            self._url += 1
-            raise RetriableError(f"{url} (connection.url) does not respond: {error or type(error).__name__}") from error
-        if response.status_code in (401, 403):
-            raise ConfigError("connection.username", f"{url} rejected connection.username and connection.password")
-        if response.status_code == 429 or response.status_code >= 500:
-            self._url += 1
-            raise RetriableError(f"{url} responded with {response.status_code}: {response.text[:200]}")
-        if response.status_code != 200:
-            raise ConnectError(f"{url} (connection.url) responded with {response.status_code}: {response.text[:200]}")
-        return response.json()
+            if result.for_data_streams:
+                self._data_streams |= {sent.index for sent in result.for_data_streams}
+                now_ms = time.time_ns() // 1_000_000
+                await self._send([made for s in result.for_data_streams if (made := self._action(s.record, now_ms))])
+        for sent in batch if stored or conflicts else ():
+            if id(sent) in stored:
+                conflicts[sent.index, sent.id] = sent, stored[id(sent)]
+            elif id(sent) not in rejected:
+                conflicts.pop((sent.index, sent.id), None)
 
 
-class OpenSearchSinkConnector(Connector[OpenSearchConfig]):
+class OpenSearchSink(Connector[OpenSearchConfig]):
     """Writes records to OpenSearch or Elasticsearch, one document per key."""
 
     config_type = OpenSearchConfig
     task_type = OpenSearchTask
-    class_names = (
-        "io.aiven.kafka.connect.opensearch.OpensearchSinkConnector",
-        "io.confluent.connect.elasticsearch.ElasticsearchSinkConnector",
-        "io.aiven.connect.elasticsearch.ElasticsearchSinkConnector",
-    )
+
+
+class AivenSink(OpenSearchSink):
+    """Writes records to OpenSearch or Elasticsearch, with the defaults of Aiven's connectors."""
+
+    config_type = AivenConfig
+
+
+class ConfluentSink(OpenSearchSink):
+    """Writes records to OpenSearch or Elasticsearch, with the defaults of Confluent's connector."""
+
+    config_type = ConfluentConfig

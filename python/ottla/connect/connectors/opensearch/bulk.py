@@ -5,24 +5,49 @@ from __future__ import annotations
 import base64
 import json
 import math
+import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any, Final, Literal
+from typing import Any, Final
 from urllib.parse import quote
 
-from ottla.connect.api import ConnectError, DataError, Schema, SchemaType, SinkRecord
+from ottla.connect import schema as schemas
+from ottla.connect.api import ConfigError, ConnectError, DataError, Schema, SchemaType, SinkRecord
 from ottla.connect.connectors.changes.types import clock_text
-
-Method = Literal["insert", "upsert"]
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _DEBEZIUM: Final = "io.debezium.time."
 _UNITS: Final = {"Timestamp": 1000, "MicroTimestamp": 1, "MicroTime": 1, "Time": 1000, "Date": 86_400_000_000}
 """The unit of each Debezium time type, in microseconds."""
-_INDEX_ERRORS: Final = ("index_closed_exception", "index_not_found_exception", "validation_exception")
-"""Item errors caused by the index rather than the record. The last one means the cluster has no free shard."""
+_DOCUMENT_ERRORS: Final = (
+    "document_parsing_exception",
+    "json_parse_exception",
+    "mapper_parsing_exception",
+    "not_x_content_exception",
+    "strict_dynamic_mapping_exception",
+    "x_content_parse_exception",
+)
+"""Item errors that are known to be the document's. Any other error fails the task, so that nothing is skipped."""
+_DOCUMENT_REASONS: Final = re.compile(
+    r"immense term|cannot be changed from type|of different type|can't merge a non object mapping|Limit of "
+    r"|startOffset must be non-negative|failed to parse|data stream timestamp field|field name cannot|object field"
+)
+"""The same for `illegal_argument_exception`, which has causes of every kind."""
+_STORED_VERSION: Final = re.compile(r".*version conflict, current version \[(\d+)\]", re.DOTALL)
+"""It matches the last occurrence, because the reason begins with the document's id."""
+_FIELD_TYPES: Final = {
+    "int8": "byte",
+    "int16": "short",
+    "int32": "integer",
+    "int64": "long",
+    "bytes": "binary",
+    schemas.DECIMAL_NAME: "double",
+    schemas.DATE_NAME: "date",
+    schemas.TIMESTAMP_NAME: "date",
+    schemas.TIME_NAME: "keyword",
+}
 
 
 def document(value: Any, schema: Schema | None) -> Any:
@@ -109,93 +134,146 @@ def _bytes_id(key: bytes) -> str:
         return quote(key)
 
 
+def without_fields(older: Mapping[str, Any], newer: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a partial document that a newer update has not set. Updates merge objects."""
+    rest = {name: part for name, part in older.items() if name not in newer}
+    for name in older.keys() & newer.keys():
+        if isinstance(older[name], dict) and isinstance(newer[name], dict):
+            rest |= {name: part} if (part := without_fields(older[name], newer[name])) else {}
+    return rest
+
+
+def mapping(schema: Schema, *, converts_times: bool) -> dict[str, Any]:
+    """Return the index mapping for a schema. `converts_times` means that Debezium's times are written as text."""
+    if schema.type is SchemaType.STRUCT:
+        return {"properties": {f.name: mapping(f.schema, converts_times=converts_times) for f in schema.fields}}
+    if schema.type is SchemaType.ARRAY and schema.element is not None:
+        return mapping(schema.element, converts_times=converts_times)
+    if schema.type is SchemaType.MAP:
+        return {"type": "object"}
+    if schema.type is SchemaType.STRING:
+        return {"type": "text", "fields": {"keyword": {"type": "keyword", "ignore_above": 256}}}
+    if converts_times and (kind := (schema.name or "").removeprefix(_DEBEZIUM)) in _UNITS:
+        return {"type": "keyword" if kind.endswith("Time") else "date"}
+    plain = {SchemaType.FLOAT32: "float", SchemaType.FLOAT64: "double"}.get(schema.type, schema.type.value)
+    return {"type": _FIELD_TYPES.get(schema.name or "") or _FIELD_TYPES.get(plain, plain)}
+
+
 @dataclass(frozen=True, slots=True)
 class Action:
-    """The bulk request lines of one record, without the final line feed."""
+    """One operation of a bulk request. `lines` has no final line feed."""
 
     record: SinkRecord
+    operation: str
+    index: str
+    id: str | None
+    version: int | None
     lines: bytes
 
+    def with_version(self, version: int) -> Action:
+        _, newline, body = self.lines.partition(b"\n")
+        head = _head(self.operation, self.index, self.id, version)
+        return replace(self, version=version, lines=head + newline + body)
 
-def action(record: SinkRecord, index: str, *, by_key: bool, method: Method) -> Action | None:
-    """Return the bulk action for a record, or None if it has no effect.
 
-    The document version is the record's offset, so a duplicate or late record changes nothing. Without `by_key`, the id
-    is the record's topic, partition and offset.
+def _head(operation: str, index: str, name: str | None, version: int | None) -> bytes:
+    target: dict[str, Any] = {"_index": index} if name is None else {"_index": index, "_id": name}
+    if version is not None:
+        target |= {"version": version, "version_type": "external_gte"}
+    return json.dumps({operation: target}).encode()
+
+
+def action(
+    record: SinkRecord, operation: str, index: str, name: str | None, source: Any, version: int | None = None
+) -> Action:
+    """Encode a bulk action.
+
+    Args:
+        record: The record that it stands for.
+        operation: `index`, `create`, `update` or `delete`.
+        index: The index, alias or data stream.
+        name: The document id, or None to let the cluster choose one.
+        source: The document, or None for a deletion.
+        version: The external version, if any.
 
     Raises:
-        DataError: The key is not a valid id, or the value is not a JSON object.
+        DataError: The document cannot be written as JSON.
     """
-    target: dict[str, Any] = {"_index": index}
-    if by_key:
-        target["_id"] = document_id(record.key)
-        if method == "insert":
-            target |= {"version": record.offset, "version_type": "external"}
-    else:
-        if record.value is None:
-            return None
-        target["_id"] = f"{record.original_topic}+{record.original_partition}+{record.offset}"
-    if record.value is None:
-        return Action(record, json.dumps({"delete": target}).encode())
-    source = document(record.value, record.value_schema)
-    if not isinstance(source, dict):
-        raise DataError(f"A document is an object, and this record's value is of type {type(record.value).__name__}")
-    if method == "upsert" and by_key:
-        head, body = {"update": target}, {"doc": source, "doc_as_upsert": True}
-    else:
-        head, body = {"index": target}, source
-    try:
-        return Action(record, f"{json.dumps(head)}\n{json.dumps(body, ensure_ascii=False, allow_nan=False)}".encode())
-    except (TypeError, ValueError) as error:
-        raise DataError(f"The record's value cannot be written as JSON: {error}") from None
+    lines = _head(operation, index, name, version)
+    if source is not None:
+        body = {"doc": source, "doc_as_upsert": True} if operation == "update" else source
+        try:
+            lines += b"\n" + json.dumps(body, ensure_ascii=False, allow_nan=False).encode()
+        except (TypeError, ValueError) as error:
+            raise DataError(f"The record's value cannot be written as JSON: {error}") from None
+    return Action(record, operation, index, name, version, lines)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """The actions of a bulk request that were not applied: to be retried, rejected with a reason, or outdated."""
+    """The actions of a bulk request that were not applied.
 
-    again: Sequence[Action]
-    rejected: Sequence[tuple[Action, str]]
-    outdated: Sequence[Action]
-    """Actions for which the index has a document of the same or a higher version."""
+    Attributes:
+        again: Those to retry.
+        rejected: Those whose documents are at fault, with the reason.
+        conflicts: Those whose documents have a higher version, with that version.
+        for_data_streams: Those whose target turned out to be a data stream.
+    """
+
+    again: list[Action] = field(default_factory=list)
+    rejected: list[tuple[Action, str]] = field(default_factory=list)
+    conflicts: list[tuple[Action, int]] = field(default_factory=list)
+    for_data_streams: list[Action] = field(default_factory=list)
 
 
 def outcome(actions: Sequence[Action], response: Mapping[str, Any]) -> Outcome:
     """Interpret a bulk response, which has one item per action.
 
     Raises:
-        ConnectError: An index accepts no documents.
+        ConnectError: An error is neither transient nor known to be a document's own.
+        ConfigError: The user may not write.
     """
-    again, rejected, outdated = [], [], []
-    if response.get("errors"):
-        for sent, item in zip(actions, response["items"], strict=True):
-            (kind, result) = next(iter(item.items()))
-            status = result.get("status", 200)
-            if kind == "update" and status == 409:
-                again.append(sent)  # a concurrent update changed the document
-                continue
-            if status < 300 or (kind == "delete" and status == 404):
-                continue
-            reason = _reason(error := result.get("error"))
-            if status == 409:
-                outdated.append(sent)
-            elif isinstance(error, dict) and error.get("type") in _INDEX_ERRORS:
-                remedy = "Create or open it, add shard capacity to the cluster, or change index.name."
-                raise ConnectError(f"The index {result.get('_index')} accepts no documents: {reason}. {remedy}")
-            elif (status == 429 or status >= 500) and "blocked by: [TOO_MANY" not in reason:
-                again.append(sent)
-            else:
-                rejected.append((sent, reason))
-    # Upserts are not versioned, so later actions on a document must be resent after a retried one.
-    repeated, failed, waiting = {id(sent) for sent in again}, {id(sent) for sent, _ in rejected}, set()
-    again = []
-    for sent, item in zip(actions, response["items"] if repeated else (), strict=False):
+    found, retried = Outcome(), set[tuple[str, str | None]]()
+    for sent, item in zip(actions, response["items"], strict=True) if response.get("errors") else ():
         (result,) = item.values()
-        target = result.get("_index"), result.get("_id", id(sent))
-        if id(sent) in repeated or (target in waiting and id(sent) not in failed):
-            waiting.add(target)
-            again.append(sent)
-    return Outcome(again, rejected, outdated)
+        status, error = result.get("status", 200), result.get("error")
+        kind, reason = error.get("type") if isinstance(error, dict) else None, _reason(error)
+        is_conflict = kind == "version_conflict_engine_exception"
+        if _is_document_error(error, reason):
+            found.rejected.append((sent, reason))
+        elif "op_type of create" in reason and sent.operation != "create":
+            found.for_data_streams.append(sent)
+        elif (
+            ((status == 429 or status >= 500) and "blocked by: [TOO_MANY" not in reason)
+            or (is_conflict and sent.operation == "update")  # a concurrent update changed the document
+            or (sent.id is not None and (sent.index, sent.id) in retried)  # keep the order of a document's actions
+        ):
+            found.again.append(sent)
+            retried.add((sent.index, sent.id))
+        elif is_conflict and sent.version is not None and (stored := _STORED_VERSION.match(reason)):
+            found.conflicts.append((sent, int(stored[1])))
+        elif not (status < 300 or (sent.operation, status) in (("delete", 404), ("create", 409))):
+            raise _target_error(sent.index, kind, reason)
+    return found
+
+
+def _is_document_error(error: Any, reason: str) -> bool:
+    if not isinstance(error, dict) or reason.startswith("Failed to parse mapping"):  # that is an index template's
+        return False
+    if error.get("type") == "illegal_argument_exception" and _DOCUMENT_REASONS.search(reason):
+        return True
+    return error.get("type") in _DOCUMENT_ERRORS or "processor_type" in error.get("header", ())  # an ingest pipeline
+
+
+def _target_error(index: str, kind: str | None, reason: str) -> Exception:
+    if kind == "security_exception":
+        return ConfigError("connection.username", f"Grant connection.username the right to write: {reason}")
+    remedy = "Create or open it, add shard capacity to the cluster, or change index.name."
+    if kind == "cluster_block_exception":
+        remedy = "Free disk space, or lift the block."
+    elif "no write index" in reason:
+        remedy = "Set is_write_index for one index of the alias, or change index.name."
+    return ConnectError(f"The index {index} accepts no documents: {reason} ({kind}). {remedy}")
 
 
 def _reason(error: Any) -> str:

@@ -1,0 +1,69 @@
+"""External document versions that survive recreated, grown and shared topics. Sans-I/O.
+
+A version holds the record's time and a tag of its topic id and partition. The cluster settles most races by comparing
+versions, and `Versions.override` settles the rest. See docs/decisions/document-versions.md.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from ottla.connect.api import SinkRecord, TopicPartition
+
+_EPOCH_MS: Final = 10**12
+"""September 2001. The 41 bits of a version's time last until 2071."""
+_PARTITION_BITS: Final = 6
+_TOPIC_MASK: Final = (1 << 15) - 1
+_RAISED: Final = 1 << 21
+"""Marks a version whose time was raised above another version, and is no longer its record's."""
+_TIME_SHIFT: Final = 22
+_VERSION_MAX: Final = (1 << 63) - 1
+
+
+def _topic_tag(topic_id: str) -> int:
+    return zlib.crc32(topic_id.encode()) & _TOPIC_MASK
+
+
+class Versions:
+    """The versions of one task's records."""
+
+    def __init__(self) -> None:
+        self._opened: set[TopicPartition] = set()
+        self._newest: dict[TopicPartition, int] = {}
+        """An upper bound for the times of a partition's records up to the last one seen."""
+
+    def on_opened(self, partitions: Iterable[TopicPartition]) -> None:
+        for partition in partitions:
+            self._opened.add(partition)
+            self._newest.pop(partition, None)
+
+    def of(self, record: SinkRecord, topic_ids: Mapping[str, str], now_ms: int) -> int:
+        """Return a record's version. A missing or future timestamp counts as `now_ms`."""
+        partition, time_ms = record.origin, record.timestamp_ms
+        time = max(0, (time_ms if time_ms is not None and 0 <= time_ms < now_ms else now_ms) - _EPOCH_MS)
+        if (newest := self._newest.get(partition)) is None:
+            newest = 0 if record.offset == 0 and partition in self._opened else now_ms - _EPOCH_MS
+        self._newest[partition] = max(newest, time)
+        tag = _topic_tag(topic_ids.get(partition.topic, partition.topic))
+        return time << _TIME_SHIFT | tag << _PARTITION_BITS | partition.partition % (1 << _PARTITION_BITS)
+
+    def override(self, record: SinkRecord, version: int, stored: int, topic_ids: Mapping[str, str]) -> int | None:
+        """Return the version with which to resend a record after a conflict, or None if the document is newer.
+
+        Args:
+            record: The record.
+            version: The result of `of` for it.
+            stored: The version of the document.
+            topic_ids: The ids of all topics that the connector consumes.
+        """
+        tag, stored_tag, stored_time = version % _RAISED, stored % _RAISED, stored >> _TIME_SHIFT
+        if stored_tag == tag:
+            # Offsets order a partition, whatever its timestamps say. Only a later offset can explain a later time.
+            return stored if stored & _RAISED or stored_time <= self._newest[record.origin] else None
+        is_consumed = stored_tag >> _PARTITION_BITS in map(_topic_tag, topic_ids.values())
+        if is_consumed and not stored & _RAISED and stored_time > version >> _TIME_SHIFT:
+            return None
+        # A tie, a deleted topic or another writer.
+        return min(_VERSION_MAX, (stored_time + 1) << _TIME_SHIFT | _RAISED | tag)
