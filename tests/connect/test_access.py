@@ -15,7 +15,7 @@ from ottla.connect.access import Access, load_named
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.files.commits import Commits
 from ottla.connect.connectors.files.local import LocalStore
-from ottla.connect.connectors.log_files import _Log, _matches
+from ottla.connect.connectors.log_files.rotation import Tracker
 from ottla.connect.paths import client_paths
 from ottla.connect.plugins import UnknownPlugin, find, plugins
 from ottla.connect.settings import ConfigType, InvalidConfig, describe
@@ -31,7 +31,7 @@ NOT_LOCAL = {
     *("oauthbearer.jwks.endpoint.url", "bearer.auth.issuer.endpoint.url"),  # HTTP only
     "schema.registry.ssl.keystore.password",
     *("ssl.keystore.password", "ssl.key.password", "schema.registry.ssl.key.password"),
-    "OpensearchSinkConnector connection.url",
+    *(f"{name} connection.url" for name in ("OpenSearchSink", "OpensearchSinkConnector", "ElasticsearchSinkConnector")),
 }
 
 
@@ -103,10 +103,8 @@ def test_paths_are_checked_again_at_use(allowed: Path) -> None:
     assert not (allowed.parent / "new").exists()
     (allowed.parent / "other").touch()
     (allowed / "a.log.1").symlink_to(allowed.parent / "other")
-    assert _Log(str(allowed / "a.log"), None, may_lose=True).family() == {}
-    assert _matches("logs/a.log", "logs/*.log")
-    assert not _matches("/elsewhere/a.log", "*.log")
-    assert not _matches("logs/../a.log", "logs/*/a.log")
+    (tracker := Tracker([str(allowed / "a.log")], [], print)).scan()
+    assert tracker.logs == {}
 
 
 @pytest.mark.parametrize(("paths", "plugin_path"), [("/a", "/a"), ("/a", "/a/b"), ("/c,/a/b", "/a")])

@@ -7,7 +7,6 @@ from datetime import UTC, datetime
 import pytest
 
 from ottla.connect.connectors.log_files.formats import FORMATS
-from ottla.connect.connectors.log_files.rotation import FoundFile, Place, Plan, plan
 from ottla.connect.connectors.syslog.format import SCHEMA, Frames, FramingError, parse
 from ottla.connect.convert.json_values import encoder
 
@@ -62,33 +61,6 @@ def test_an_unparsable_line_is_kept_whole_and_fits_the_schema(name: str) -> None
         encoder(schema)(found)
 
 
-def seen(path: str, *, inode: int, size: int, modified: int, head: int = 1) -> FoundFile:
-    return FoundFile(path=path, inode=inode, size=size, modified_ns=modified, head=head, is_current=path == "log")
-
-
-STOPPED = Place(position=50, inode=7, head=1, head_bytes=50)
-
-
-def test_reading_continues_in_the_renamed_file_and_all_later_files() -> None:
-    files = [
-        seen("log", inode=9, size=10, modified=4, head=3),
-        seen("log.1", inode=8, size=99, modified=3, head=2),
-        seen("log.2", inode=7, size=80, modified=2),
-        seen("log.3", inode=6, size=80, modified=1, head=4),
-    ]
-    assert plan(STOPPED, files) == Plan((("log.2", 50), ("log.1", 0), ("log", 0)))
-
-
-def test_a_log_that_was_copied_and_truncated_is_found_in_its_copy() -> None:
-    files = [seen("log", inode=7, size=10, modified=4, head=3), seen("log.1", inode=8, size=60, modified=3)]
-    assert plan(STOPPED, files) == Plan((("log.1", 50), ("log", 0)))
-
-
-def test_data_loss_is_reported() -> None:
-    assert plan(STOPPED, [seen("log", inode=7, size=10, modified=4, head=3)]) == Plan((("log", 0),), is_lost=True)
-    assert plan(STOPPED, [seen("log", inode=7, size=60, modified=4)]) == Plan((("log", 50),))
-
-
 def test_syslog_in_both_forms() -> None:
     modern = b'<165>1 2026-12-20T12:00:01Z web app 42 ID7 [ex@1 k="a\\"b"][o@1 x="1"] \xef\xbb\xbfhello'
     found = parse(modern, sender="::1", year=2026)
@@ -116,8 +88,3 @@ def test_length_and_line_framing_accept_any_chunking() -> None:
         assert [m for i in range(len(stream)) for m in frames.feed(stream[i : i + 1])] == wanted
     with pytest.raises(FramingError):
         Frames().feed(b"99999999999 x")
-
-
-def test_an_offset_that_identifies_no_file_applies_to_the_current_log_alone() -> None:
-    files = [seen("log", inode=7, size=3, modified=4, head=0), seen("log.key", inode=8, size=60, modified=1, head=0)]
-    assert plan(Place(position=6, inode=0, head=0, head_bytes=0), files) == Plan((("log", 0),), is_lost=True)

@@ -56,6 +56,7 @@ for name in "$@"; do
       make --no-print-directory .venv/.group-kerberos
       ;;
     collector) go build -C "$here/collector" -o "$tools/collector/collector" . ;;
+    logrotate) package logrotate logrotate ;;
     minio) conda minio minio-server=2025.01.20.14.49.07 ;;
     mariadb) package mariadbd mariadb-server ;;
     mongodb) conda mongodb mongodb=8.0 ;;

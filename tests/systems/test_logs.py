@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import itertools
 import socket
+import subprocess
 import time
 from collections import Counter
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from tests.systems.applications import Nginx, Rsyslog, Tomcat, WebServer
 from tests.systems.pipes import Pipe, Source
-from tests.systems.servers import free_port, wait_until
+from tests.systems.servers import free_port, install, program, wait_until
 
 pytestmark = pytest.mark.systems
 
@@ -90,3 +92,54 @@ def test_rsyslog_reconnects_after_each_kill(tmp_path: Path) -> None:
         pipe.through_kills(lambda: since.append(next(numbers)), has_arrived, rsyslog)
     assert set(Counter(value["message"] for value in pipe.values).values()) == {1}
     assert {value["host"] for value in pipe.values} == {"web"}
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize(
+    "directives",
+    [
+        "create",
+        "create,compress,delaycompress",
+        "nocreate,compress",
+        "create,extension .log",
+        "create,dateext,dateformat -%Y%m%d-%s,compress",
+        "create,compress,compresscmd /usr/bin/xz,compressext .xz",
+        "copytruncate",
+        "copytruncate,compress,delaycompress",
+        "copy",
+    ],
+)
+def test_logrotate(tmp_path: Path, directives: str, is_running: bool) -> None:
+    """Each file begins with the same long header, and the writer does not append."""
+    install("logrotate")
+    log, header, written, found = tmp_path / "app.log", "#" * 5000, list[str](), list[str]()
+    (config := tmp_path / "conf").write_text("\n".join([f"{log} {{", "rotate 9", *directives.split(","), "}\n"]))
+    config.chmod(0o644)
+
+    def read() -> bool:
+        found.extend(text for record in source.poll() if (text := record.value["message"]) != header)
+        return len(found) >= len(written)
+
+    source = Source(LOGS, files=tmp_path / "*.log", format="text", on_data_loss="fail")
+    file = log.open("wb", 0)
+    for is_last in (False, False, True):
+        with source:
+            wait_until(read, found.copy)
+        with source if is_running else nullcontext():
+            for _ in range(2):
+                lines = [f"{n:0200}" for n in range(len(written), len(written) + 1000)]
+                file.write("\n".join([header, *lines, ""]).encode())
+                written += lines
+                if is_running:
+                    read()
+                time.sleep(1 if "dateext" in directives else 0)  # the names have whole seconds
+                subprocess.run([program("logrotate"), "-f", "-s", tmp_path / "state", config], check=True)
+                if "copy" not in directives:
+                    file.close()
+                    file = log.open("wb", 0)
+            if is_last:
+                file.close()
+    with source:
+        wait_until(read, found.copy)
+        read()
+    assert found == written

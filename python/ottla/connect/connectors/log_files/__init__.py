@@ -2,37 +2,35 @@
 
 from __future__ import annotations
 
-import glob
 import logging
-import os
 import re
 import time
-import zlib
-from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
-from pathlib import Path
-from typing import IO, Annotated, Any
+from typing import Annotated, Any
 
-from ottla.connect.access import path_problem
 from ottla.connect.api import ConfigError, ConnectError, Connector, Json, Setting, SourceRecord, SourceTask
 from ottla.connect.connectors.log_files.formats import FORMATS, LogFormat, regex_format
-from ottla.connect.connectors.log_files.rotation import HEAD_BYTES, FoundFile, Place, is_rotation, place_of, plan
-from ottla.connect.paths import allowed_path, local_path
+from ottla.connect.connectors.log_files.lines import character_boundary, record_ends
+from ottla.connect.connectors.log_files.log_file import LogFile, Moved
+from ottla.connect.connectors.log_files.names import origins
+from ottla.connect.connectors.log_files.rotation import Place, Tracker, checksum, places_of
+from ottla.connect.connectors.record_size import CONTINUED, MessageSplitter, record_bytes_max
+from ottla.connect.paths import local_path
 
 log = logging.getLogger("ottla.connect.log_files")
 
-COMPRESSED = (".gz", ".xz", ".zst", ".bz2")
 READ_BYTES = 256 * 1024
-LINE_BYTES_MAX = 1024 * 1024
+LINE_BYTES_MAX = 8 * 1024 * 1024
+"""Longer lines are split even if the topic would accept them."""
 PAUSE_S = 0.2
-SCAN_INTERVAL_S = 1.0
 GRACE_S = 2.0
-"""How long a server may keep writing to a renamed log before it opens the new one."""
+"""How long a server may keep writing to a renamed log after it has opened the new one."""
 MULTILINE_TIMEOUT_S = 1.0
 """How long the last record waits for continuation lines."""
+IDLE_S = 60.0
+"""The time without changes after which a rotated or dated file is closed."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,199 +63,6 @@ class LogFileConfig:
             raise ConfigError("pattern", "format=regex needs a pattern")
 
 
-class _Log:
-    """One log, followed through its rotations."""
-
-    def __init__(self, path: str, begins: re.Pattern[str] | None, *, may_lose: bool) -> None:
-        self.path, self._may_lose = path, may_lose
-        self._moved_at: float | None = None
-        self._begins = begins
-        self._file: IO[bytes] | None = None
-        self._next: deque[tuple[IO[bytes], int]] = deque()
-        """The files to read next. They are already open, since another rotation may rename them first."""
-        self._position = self._read_to = 0
-        self._head = (0, 0)
-        self._rest = b""
-        self._held = b""
-        """A record that the next line may continue."""
-        self._held_since = self._data_at = 0.0
-
-    # files
-
-    def family(self) -> dict[str, int]:
-        """Return the inodes of the log and its rotated files, by path."""
-        found = {}
-        for path in glob.glob(glob.escape(self.path) + "*"):
-            with suppress(FileNotFoundError):
-                if Path(path).is_file() and not path.endswith(COMPRESSED) and not path_problem(path):
-                    found[path] = Path(path).stat().st_ino
-        return found
-
-    def _seen(self, path: str, head_bytes: int) -> FoundFile:
-        with allowed_path(path).open("rb") as file:
-            status, head = os.fstat(file.fileno()), file.read(head_bytes)
-        return FoundFile(
-            path=path,
-            inode=status.st_ino,
-            size=status.st_size,
-            modified_ns=status.st_mtime_ns,
-            head=zlib.crc32(head),
-            is_current=path == self.path,
-        )
-
-    def resume(self, place: Place, *, is_read: bool = False) -> None:
-        """Open the file where reading stopped, and all newer ones. `is_read` means that file was read to its end."""
-        while True:  # retry if the log is rotated meanwhile
-            self.close()
-            with suppress(FileNotFoundError):
-                family = self.family()
-                made = plan(place, [self._seen(path, place.head_bytes) for path in sorted(family)])
-                self._next.extend((allowed_path(path).open("rb"), position) for path, position in made.files)
-                if self.family() == family:
-                    break
-        if made.is_lost and not is_read:
-            lost = f"{self.path} was truncated, removed or compressed: lines after byte {place.position} may be lost"
-            if not self._may_lose:
-                raise ConnectError(f"{lost}. Restore the file to the log's directory, or set on.data.loss=warn.")
-            log.warning("%s", lost)
-        if is_read and made.files and made.files[0][0] != self.path:
-            self._next.popleft()[0].close()
-
-    def begin(self, *, at_end: bool) -> Place | None:
-        """Open the log at its beginning or after its last complete line. Return None if it no longer exists."""
-        with suppress(FileNotFoundError):
-            self._next.append((allowed_path(self.path).open("rb"), 0))
-        if not self._open():
-            return None
-        assert self._file is not None
-        if at_end:
-            tail = self._file.seek(max(0, os.fstat(self._file.fileno()).st_size - LINE_BYTES_MAX))
-            self._position = self._read_to = self._file.seek(tail + self._file.read().rfind(b"\n") + 1)
-        return self.place
-
-    @property
-    def is_gone(self) -> bool:
-        return self._file is None and not self._next
-
-    def _open(self) -> bool:
-        if self._file is None and self._next:
-            self._file, position = self._next.popleft()
-            self._moved_at = None
-            self._position = self._read_to = position
-            self._head = (0, 0)
-            self._file.seek(position)
-        return self._file is not None
-
-    def _close(self) -> None:
-        if self._file is not None:
-            self._file.close()
-        self._file = None
-
-    def close(self) -> None:
-        self._close()
-        while self._next:
-            self._next.pop()[0].close()
-
-    @property
-    def place(self) -> Place:
-        assert self._file is not None
-        if self._head[0] < HEAD_BYTES:
-            data = os.pread(self._file.fileno(), HEAD_BYTES, 0)
-            # Extend the checksum only if the old one still matches. A mismatch means that the file was truncated.
-            if zlib.crc32(data[: self._head[0]]) == self._head[1]:
-                self._head = len(data), zlib.crc32(data)
-        length, head = self._head
-        inode = os.fstat(self._file.fileno()).st_ino
-        return Place(position=self._position, inode=inode, head=head, head_bytes=length)
-
-    def _was_truncated(self) -> bool:
-        assert self._file is not None
-        (length, head), file = self._head, self._file.fileno()
-        return os.fstat(file).st_size < self._read_to or zlib.crc32(os.pread(file, length, 0)) != head
-
-    def _has_moved_on(self) -> bool:
-        """Return whether the server switched to a newer file at least `GRACE_S` ago. An empty file does not count."""
-        assert self._file is not None
-        own = os.fstat(self._file.fileno())
-        if self._moved_at is None:
-            with suppress(FileNotFoundError):  # the new file may not exist yet
-                if (
-                    own.st_nlink == 0
-                    or any(os.fstat(file.fileno()).st_size for file, _ in self._next)
-                    or ((new := Path(self.path).stat()).st_ino != own.st_ino and new.st_size)
-                ):
-                    self._moved_at = time.monotonic()
-        return self._moved_at is not None and time.monotonic() - max(self._moved_at, self._data_at) > GRACE_S
-
-    # records
-
-    def read(self) -> list[tuple[str, dict[str, Any]]]:
-        """Return complete records, each with the offset after it."""
-        if not self._open():
-            return []
-        assert self._file is not None
-        data = self._file.read(READ_BYTES)
-        if self._was_truncated():  # the unread lines are in a copy, if there is one
-            self._rest = self._held = b""
-            self.resume(self.place)
-            return []
-        self._read_to += len(data)
-        lines = (self._rest + data).split(b"\n")
-        self._rest = lines.pop()
-        place = self.place
-        found = self._join([line + b"\n" for line in lines], place)
-        if len(self._rest) > LINE_BYTES_MAX:
-            found += self._join([self._rest], place)
-            self._rest = b""
-        if data:
-            self._data_at = time.monotonic()
-        elif self._has_moved_on():
-            found += self._finish(place)
-        elif self._held and time.monotonic() - self._held_since > MULTILINE_TIMEOUT_S:
-            found.append(self._take_held(place))
-        return found
-
-    def _finish(self, place: Place) -> list[tuple[str, dict[str, Any]]]:
-        """Flush the incomplete line and record of a file that no longer grows, and move to the next file."""
-        found = self._join([self._rest], place) if self._rest else []
-        self._rest = b""
-        if self._held:
-            found.append(self._take_held(place))
-        if self._next:
-            self._close()
-        else:
-            self.resume(self.place, is_read=True)
-        return found
-
-    def _join(self, lines: list[bytes], place: Place) -> list[tuple[str, dict[str, Any]]]:
-        found = []
-        for line in lines:
-            if self._begins is None:
-                self._held = line
-                found.append(self._take_held(place))
-                continue
-            if self._held and (self._begins.match(line.decode(errors="replace")) or len(self._held) > LINE_BYTES_MAX):
-                found.append(self._take_held(place))
-            self._held += line
-            self._held_since = time.monotonic()
-        return found
-
-    def _take_held(self, place: Place) -> tuple[str, dict[str, Any]]:
-        self._position += len(self._held)
-        text = self._held.decode(errors="replace").rstrip("\r\n")
-        self._held = b""
-        return text, place.to_offset() | {"position": self._position}
-
-
-def _matches(path: str, pattern: str) -> bool:
-    """Return whether `glob` could return this path. An offset set through the REST API can name any file."""
-    parts, wanted = Path(path).parts, Path(pattern).parts
-    return len(parts) == len(wanted) and all(
-        part == want or (part not in ("..", "/") and fnmatchcase(part, want))
-        for part, want in zip(parts, wanted, strict=True)
-    )
-
-
 @contextmanager
 def _explained() -> Iterator[None]:
     try:
@@ -273,71 +78,153 @@ class LogFileTask(SourceTask[LogFileConfig]):
         config = self.config
         self._format: LogFormat = regex_format(config.pattern) if config.format == "regex" else FORMATS[config.format]
         self._begins = re.compile(config.begins) if config.begins else self._format.begins
-        self._logs: dict[str, _Log] = {}
-        self._skipped: set[str] = set()
-        at_end = config.start == "end" and not self.context.offsets()
+        bytes_max = record_bytes_max(self.context.client_settings, config.topic)
+        self._splitter = MessageSplitter(config.topic, self._format.schema, bytes_max)
+        self._line_bytes_max = max(READ_BYTES, min(bytes_max, LINE_BYTES_MAX))
+        offsets = {str(p["file"]): offset for p, offset in self.context.offsets() if "file" in p}
+        places = [place for name, offset in offsets.items() for place in places_of(name, offset)]
+        self._tracker = Tracker(config.files, places, self._on_loss)
         with _explained():
-            self._resume_renamed()
-            for path, place in self._scan(at_end=at_end):
-                self.context.begin_at({"file": path}, place.to_offset())
-        if not self._logs:
+            while True:
+                with suppress(Moved):
+                    self._tracker.scan()
+                    self._begin(offsets)
+                    break
+        self._started_at = time.monotonic()
+        self._stored = {name: self._tracker.offset(name) for name in self._tracker.logs}
+        """By log: the state that its last offset stands for."""
+        for name, offset in self._stored.items():
+            if offset != offsets.get(name):
+                self.context.begin_at({"file": name}, offset)
+        if not self._stored:
             log.warning("no file matches %s yet", ", ".join(config.files))
-            if at_end:  # record that the first startup has happened
-                self.context.begin_at({"start": "end"}, {"done": True})
+            self.context.begin_at({"start": config.start}, {"patterns": checksum(",".join(config.files))})
 
-    def _resume_renamed(self) -> None:
-        """Resume logs that were renamed and have no new file yet, so their old files are not mistaken for new logs."""
-        for partition, offset in self.context.offsets():
-            path, place = partition.get("file"), place_of(offset)
-            if path and place and not Path(path).exists() and any(_matches(path, p) for p in self.config.files):
-                made = _Log(path, self._begins, may_lose=self.config.on_data_loss == "warn")
-                if any(is_rotation(found, [path]) for found in made.family()):
-                    self._logs[path] = made
-                    made.resume(place)
+    def _begin(self, offsets: dict[str, Json]) -> None:
+        """Set the positions in logs that no earlier task can have seen, or for which a user has set `position`."""
+        known = self.context.offsets()
+        has_seen = any(offset.get("patterns") == checksum(",".join(self.config.files)) for _, offset in known)
+        for name, files in self._tracker.logs.items():
+            offset = offsets.get(name, {})
+            if "others" in offset or (has_seen and not offset):
+                continue
+            for file in files:
+                if file.is_compressed or not file.listed.is_matched or (offset and file is not files[-1]):
+                    file.skip()
+                elif isinstance(position := offset.get("position"), int) and 0 <= position <= file.listed.size:
+                    file.seek(position)
+                elif self.config.start == "end" and not known:
+                    file.skip_complete_lines(self._line_bytes_max)
+                file.close()
 
-    def _scan(self, *, at_end: bool = False) -> list[tuple[str, Place]]:
-        """Scan for new logs. Return those without a stored offset, each with its start position."""
-        self._scan_at, begun = time.monotonic() + SCAN_INTERVAL_S, []
-        self._logs = {path: followed for path, followed in self._logs.items() if not followed.is_gone}
-        paths = {path for pattern in self.config.files for path in glob.glob(pattern)} | self._logs.keys()
-        for path in sorted(paths - self._logs.keys()):
-            if not Path(path).is_file() or path.endswith(COMPRESSED) or is_rotation(path, paths):
-                continue
-            if problem := path_problem(path):
-                if path not in self._skipped:
-                    log.warning("%s is skipped: %s", path, problem)
-                self._skipped.add(path)
-                continue
-            self._logs[path] = made = _Log(path, self._begins, may_lose=self.config.on_data_loss == "warn")
-            if place := place_of(self.context.offset({"file": path})):
-                made.resume(place)
-            elif place := made.begin(at_end=at_end):
-                begun.append((path, place))
-        return begun
+    def _on_loss(self, place: Place) -> None:
+        lost = f"a file of {place.log} was truncated or removed: lines after byte {place.position} may be lost"
+        if self.config.on_data_loss == "fail":
+            raise ConnectError(f"{lost}. Restore the file to the log's directory, or set on.data.loss=warn.")
+        log.warning("%s", lost)
 
     @_explained()
     def poll(self) -> list[SourceRecord]:
-        if time.monotonic() >= self._scan_at:
-            self._scan()
         records: list[SourceRecord] = []
-        for path, followed in self._logs.items():
-            partition: Json = {"file": path}
-            for text, offset in followed.read():
-                record = SourceRecord(
-                    topic=self.config.topic,
-                    value=self._format.parse(text),
-                    value_schema=self._format.schema,
-                    source_partition=partition,
-                    source_offset=offset,
-                )
-                records.append(record)
+        has_more = False
+        try:
+            self._tracker.scan()
+            for files in self._tracker.logs.values():
+                has_more |= self._read_log(files, records)
+        except Moved:
+            return records
         if not records:
-            time.sleep(PAUSE_S)
+            self._store_changes()
+            time.sleep(0 if has_more else PAUSE_S)
+        return records
+
+    def _store_changes(self) -> None:
+        """Advance the offsets that changed without a record, as they do in a rotation."""
+        for name in self._stored.keys() | self._tracker.logs.keys():
+            if (offset := self._tracker.offset(name)) != self._stored.get(name):
+                self._stored[name] = offset
+                self.context.advance({"file": name}, offset)
+            if name not in self._tracker.logs:
+                del self._stored[name]
+
+    def _read_log(self, files: list[LogFile], records: list[SourceRecord]) -> bool:
+        """Read a log's files from the oldest. Return whether more can be read at once."""
+        now, follows_plain = time.monotonic(), False
+        for file in list(files):
+            is_replaced = self._tracker.is_replaced(file)
+            is_final = file.is_compressed or (is_replaced and now - file.changed_at >= GRACE_S)
+            if file.has_unread and not file.is_copy:
+                if follows_plain and file.position == 0 and max(self._started_at, now - GRACE_S) < file.data_at:
+                    return False
+                if self._read_file(file, records, is_final=is_final):
+                    return True
+                if is_replaced and file.has_unread:  # its last line comes before those of the next file
+                    return False
+            elif not file.is_listed:
+                if is_final:
+                    self._tracker.remove(file)
+            elif not origins(file.listed.path):
+                file.open()  # the descriptor follows the file even if it is deleted or moved elsewhere
+            elif is_final or now - file.changed_at > IDLE_S:
+                file.close()
+            follows_plain |= not file.is_compressed
+        return False
+
+    def _read_file(self, file: LogFile, records: list[SourceRecord], *, is_final: bool) -> bool:
+        """Read the next complete records of a file. Return whether the file has more bytes than were inspected."""
+        is_idle = is_final or time.monotonic() - file.changed_at >= MULTILINE_TIMEOUT_S
+        for count in (READ_BYTES, self._line_bytes_max):
+            data = file.peek(count)
+            is_full = len(data) == count
+            # A writer that does not append leaves a hole after copytruncate.
+            if hole := len(data) - len(data.lstrip(b"\0")):
+                file.consume(hole)
+                return True
+            ends = record_ends(
+                data, self._begins, ends_line=is_final and not is_full, ends_record=is_idle and not is_full
+            )
+            if ends or not is_full:
+                break
+        is_cut = is_full and not ends and b"\n" not in data
+        if is_full and not ends:
+            ends = [data.rfind(b"\n") + 1 or character_boundary(data)]
+        if ends:
+            position = file.position
+            file.consume(ends[-1])
+            records += self._records(file, data, position, ends, is_cut=is_cut)
+        if file.is_compressed and not is_full:
+            file.skip()
+        return is_full
+
+    def _records(
+        self, file: LogFile, data: bytes, position: int, ends: list[int], *, is_cut: bool
+    ) -> list[SourceRecord]:
+        records, partition, offset = [], {"file": file.log}, self._tracker.offset(file.log, file)
+        self._stored[file.log] = self._tracker.offset(file.log)
+
+        def add(value: Any, end: int, headers: Any = ()) -> None:
+            record = SourceRecord(
+                topic=self.config.topic,
+                value=value,
+                value_schema=self._format.schema,
+                headers=headers,
+                source_partition=partition,
+                source_offset=offset | {"position": position + end},
+            )
+            records.append(record)
+
+        for start, end in zip([0, *ends], ends, strict=False):
+            text = data[start:end].lstrip(b"\0").decode(errors="replace").rstrip("\r\n")
+            if is_cut or not self._splitter.fits(value := self._format.parse(text), text):
+                *parts, value = self._splitter.split(text)
+                for part in parts:
+                    add(part, start, CONTINUED)
+            add(value, end, CONTINUED if is_cut else ())
         return records
 
     def stop(self) -> None:
-        for followed in getattr(self, "_logs", {}).values():
-            followed.close()
+        if hasattr(self, "_tracker"):
+            self._tracker.close()
 
 
 class LogFileSource(Connector[LogFileConfig]):

@@ -11,6 +11,7 @@ import trio
 
 from ottla.connect.api import ConnectError, Connector, Setting, SourceRecord, SourceTask
 from ottla.connect.connectors.ports import check_open_host
+from ottla.connect.connectors.record_size import CONTINUED, MessageSplitter, record_bytes_max
 from ottla.connect.connectors.syslog.format import SCHEMA, Frames, FramingError, parse
 
 log = logging.getLogger("ottla.connect.syslog")
@@ -36,6 +37,8 @@ class SyslogTask(SourceTask[SyslogConfig]):
         config = self.config
         self._send, self._receive = trio.open_memory_channel[SourceRecord](MESSAGES_MAX)
         self._ended = trio.Event()
+        bytes_max = await trio.to_thread.run_sync(record_bytes_max, self.context.client_settings, config.topic)
+        self._splitter = MessageSplitter(config.topic, SCHEMA, bytes_max)
         try:
             listeners = []
             if "tcp" in config.protocols:
@@ -82,6 +85,12 @@ class SyslogTask(SourceTask[SyslogConfig]):
 
     async def _take(self, message: bytes, sender: str) -> None:
         value = parse(message, sender=sender, year=datetime.now(UTC).year)
+        if not self._splitter.fits(value, text := message.decode(errors="replace")):
+            *parts, value = self._splitter.split(text)
+            for part in parts:
+                await self._send.send(
+                    SourceRecord(topic=self.config.topic, value=part, value_schema=SCHEMA, headers=CONTINUED)
+                )
         await self._send.send(SourceRecord(topic=self.config.topic, value=value, value_schema=SCHEMA))
 
     async def poll(self) -> list[SourceRecord]:

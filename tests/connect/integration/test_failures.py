@@ -1,0 +1,128 @@
+"""Recreated topics, records that fail a source, and details of the REST API, on one worker."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ottla.client import NewTopic, TopicPartition
+from ottla.client.sync import Admin, Consumer, Producer
+from ottla.errors import KafkaError
+from tests.kit.connect_worker import ConnectWorker, distributed, lines_of, make_source
+from tests.kit.waiting import wait_until
+from tests.systems.pipes import texts
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def worker(servers: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConnectWorker]:
+    with distributed(servers, tmp_path_factory.mktemp("worker"), ottla_task_restarts_max="0") as made:
+        yield made
+
+
+def put(worker: ConnectWorker, name: str, **settings: Any) -> None:
+    status, _, response = worker.rest.ask("PUT", f"/connectors/{name}/config", texts(settings))
+    assert status in (200, 201), response
+
+
+def records_in(servers: str, topic: str) -> list[Any]:
+    with Consumer(servers, auto_offset_reset="earliest") as consumer:
+        consumer.assign([partition := TopicPartition(topic, 0)])
+        end, records = consumer.end_offsets()[partition], []
+        while (consumer.position(partition) or 0) < end:
+            records += consumer.poll(100)
+        return records
+
+
+def test_a_file_sink_reads_a_recreated_topic_from_its_beginning(
+    servers: str, worker: ConnectWorker, tmp_path: Path
+) -> None:
+    sent: list[str] = []
+
+    def recreate(count: int) -> None:
+        with Admin(servers) as admin, Producer(servers) as producer:
+            if sent:
+                admin.topics.delete("again")
+            with suppress(KafkaError):  # the sink's consumer may have created it
+                admin.topics.create([NewTopic(name="again")])
+            sent.extend(values := [str(n) for n in range(len(sent), len(sent) + count)])
+            producer.send_many([value.encode() for value in values], topic="again").wait()
+
+    def check() -> None:
+        def found() -> list[str]:
+            return sorted((line for file in tmp_path.glob("*.txt") for line in lines_of(file)), key=int)
+
+        wait_until(lambda: len(found()) >= len(sent), found)
+        assert found() == sent
+
+    recreate(5)
+    put(worker, "files", connector_class="FilesSink", topics="again", directory=tmp_path, format="txt", max_age_ms=50)
+    for count in (5, 8):
+        check()
+        recreate(count)
+    check()
+    worker.rest.ask("PUT", "/connectors/files/stop")
+    worker.rest.until("/connectors/files/status", lambda found: found["connector"]["state"] == "STOPPED")
+    recreate(9)
+    worker.rest.ask("PUT", "/connectors/files/resume")
+    check()
+    worker.rest.ask("DELETE", "/connectors/files")
+
+
+@pytest.mark.parametrize("cause", ["transform", "size"])
+def test_the_records_before_a_failed_one_are_written_once(
+    servers: str, worker: ConnectWorker, tmp_path: Path, cause: str
+) -> None:
+    (file := tmp_path / "in").write_text(f"1\n2\n{'x' * 1_500_000 if cause == 'size' else 'x'}\n3\n")
+    cast = {"transforms": "a", "transforms_a_type": "Cast$Value", "transforms_a_spec": "int32"}
+    make_source(worker, file, cause, **(cast if cause == "transform" else {}))
+    worker.rest.until(f"/connectors/{cause}/status", lambda found: "Tolerance exceeded" in str(found))
+    assert [record.value for record in records_in(servers, cause)] == [b"1", b"2"]
+    assert worker.rest.ask("GET", f"/connectors/{cause}/offsets")[2]["offsets"][0]["offset"] == {"position": 4}
+
+
+def test_log_lines_fit_a_topic_with_a_low_limit(servers: str, worker: ConnectWorker, tmp_path: Path) -> None:
+    (log := tmp_path / "a.log").write_text(f"before\n{'x' * 50_000}\nafter\n")
+    with Admin(servers) as admin:
+        admin.topics.create([NewTopic(name="small", configs={"max.message.bytes": "5000"})])
+    put(worker, "logs", connector_class="LogFileSource", files=log, topic="small", value_converter="JsonConverter")
+    worker.rest.until("/connectors/logs/offsets", lambda found: f"'position': {log.stat().st_size}" in str(found))
+    parts = [json.loads(r.value)["payload"]["message"] + "\n" * (not r.headers) for r in records_in(servers, "small")]
+    assert "".join(parts) == log.read_text()
+    worker.rest.ask("DELETE", "/connectors/logs")
+
+
+def test_a_reset_topic_returns_and_a_deletion_leaves_no_status(
+    servers: str, worker: ConnectWorker, tmp_path: Path
+) -> None:
+    def until_topics(topics: list[str]) -> None:
+        worker.rest.until("/connectors/used/topics", lambda found: found["used"]["topics"] == topics)
+
+    def keys() -> list[bytes]:
+        last = {record.key: record.value for record in records_in(servers, "connect-status")}
+        return [key for key, value in last.items() if b"used" in key and value is not None]
+
+    (file := tmp_path / "in").write_text("1\n")
+    make_source(worker, file, "used")
+    until_topics(["used"])
+    worker.rest.ask("PUT", "/connectors/used/topics/reset")
+    until_topics([])
+    with file.open("a") as more:
+        more.write("2\n")
+    until_topics(["used"])
+    assert len(keys()) == 3
+    worker.rest.ask("DELETE", "/connectors/used")
+    wait_until(lambda: not keys(), keys, pause_s=0.5)
+
+
+def test_a_missing_name_or_version_is_a_bad_request(worker: ConnectWorker) -> None:
+    config = {"connector.class": "FileStreamSource", "topic": "t"}
+    assert worker.rest.ask("POST", "/connectors", {"config": config})[0] == 400
+    assert worker.rest.ask("PUT", "/connectors/v/config", config | {"connector.plugin.version": "99"})[0] == 400
+    assert worker.rest.ask("GET", "/connector-plugins/FileStreamSource/config?version=99")[0] == 400

@@ -1,0 +1,165 @@
+"""LogFileSource reads each line once and in order, through random writes, stops and rotations in each common style."""
+
+from __future__ import annotations
+
+import gzip
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from tests.systems.pipes import Source
+
+STYLES = [
+    "rename",
+    "rename compress",
+    "rename delaycompress",
+    "rename dateext compress",
+    "rename infix",
+    "rename infix compress",
+    "copytruncate",
+    "copytruncate compress",
+    "copytruncate delaycompress noappend",
+    "copytruncate dateext noappend",
+    "dated",
+    "dated compress",
+]
+
+
+class Application:
+    """A writer of numbered lines, and a rotation of its log that advances one system call at a time."""
+
+    def __init__(self, directory: Path, style: str, header: str) -> None:
+        self._directory, self._style, self._header = directory, style.split(), header
+        self.count, self._rotations, self._is_copying = 0, 0, False
+        self._steps: Iterator[None] = iter(())
+        self._open()
+
+    def _open(self) -> None:
+        self._path = self._rotated(self._rotations + 1) if "dated" in self._style else self._directory / "app.log"
+        self.file = self._path.open("wb" if "noappend" in self._style else "ab", buffering=0)
+        self.file.write(self._header.encode())
+
+    def _rotated(self, number: int) -> Path:
+        if "dateext" in self._style:
+            return self._directory / f"app.log-202612{number:02}"
+        return self._directory / (f"app.log.{number}" if self._is_numbered else f"app.2026-12-{number:02}.log")
+
+    @property
+    def _is_numbered(self) -> bool:
+        return {"dateext", "infix", "dated"}.isdisjoint(self._style)
+
+    def write(self, count: int) -> None:
+        if not self._is_copying:  # copytruncate itself loses such lines
+            self.file.write(b"".join(b"%d %b\n" % (n, b"." * 300) for n in range(self.count, self.count + count)))
+            self.count += count
+
+    def step(self) -> None:
+        if next(self._steps, True):
+            self._steps = self._rotate()
+
+    def finish_rotation(self) -> None:
+        list(self._steps)
+
+    def rotate(self) -> None:
+        self.finish_rotation()
+        list(self._rotate())
+
+    def _rotate(self) -> Iterator[None]:
+        self._rotations += 1
+        if "delaycompress" in self._style and self._rotations > 1:
+            yield from self._compress(self._rotated(1))
+        for number in range(self._rotations - 1, 0, -1) if self._is_numbered else ():
+            for suffix in ("", ".gz"):
+                if (old := Path(f"{self._rotated(number)}{suffix}")).exists():
+                    old.rename(f"{self._rotated(number + 1)}{suffix}")
+                    yield
+        target = self._rotated(1 if self._is_numbered else self._rotations)
+        if "copytruncate" in self._style:
+            target.write_bytes(self._path.read_bytes()[: self._path.stat().st_size // 2])
+            yield
+            self._is_copying = True
+            shutil.copyfile(self._path, target)
+            yield
+            os.truncate(self._path, 0)
+            self._is_copying = False
+            self.file.write(self._header.encode())
+        else:
+            self._path.rename(target)
+            yield
+            self.file.close()
+            self._open()
+        yield
+        if "compress" in self._style:
+            yield from self._compress(target)
+
+    def _compress(self, path: Path) -> Iterator[None]:
+        data = gzip.compress(path.read_bytes(), 1)
+        for part in (data[: len(data) // 2], data):
+            Path(f"{path}.gz").write_bytes(part)
+            yield
+        path.unlink()
+
+
+EVENTS = [1, 1, 20, "poll", "poll", "partial poll", "step", "step", "step", "rotate", "restart"]
+CASES = {
+    "header": st.sampled_from(["", "#" * 300 + "\n", "#" * 5000 + "\n"]),
+    "pattern": st.sampled_from(["app.log", "*.log", "app*"]),
+    "events": st.lists(st.sampled_from(EVENTS), min_size=15, max_size=60),
+}
+
+
+@pytest.mark.parametrize("examples", [8, pytest.param(200, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("style", STYLES)
+def test_each_line_is_read_once(style: str, examples: int) -> None:
+    settings(max_examples=examples)(given(style=st.just(style), **CASES)(check))()
+
+
+def check(style: str, header: str, pattern: str, events: list[int | str]) -> None:
+    found: list[str] = []
+
+    def poll() -> None:
+        found.extend(record.value["message"] for record in source.poll())
+
+    def restart() -> None:
+        source.__exit__()
+        source.__enter__()
+
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        patch.multiple("ottla.connect.connectors.log_files", GRACE_S=0, PAUSE_S=0, READ_BYTES=6000),
+    ):
+        application = Application(Path(directory), style, header)
+        options = {"files": f"{directory}/{pattern}", "on.data.loss": "fail"}
+        with Source({"connector.class": "LogFileSource", "topic": "logs"} | options) as source:
+            try:
+                for event in events:
+                    if isinstance(event, int):
+                        application.write(event)
+                    elif event == "partial poll":  # the task fails after the first record
+                        for record in source.task.poll()[:1]:
+                            found.append(record.value["message"])
+                            source.context.on_offsets([(record.source_partition, record.source_offset)])
+                        source.context.advanced.clear()
+                        restart()
+                    else:
+                        {"poll": poll, "step": application.step, "rotate": application.rotate, "restart": restart}[
+                            event
+                        ]()
+                application.finish_rotation()
+                for _ in range(application.count // 5 + 4 * len(events)):
+                    poll()
+                    if sum(line[0] != "#" for line in found) == application.count:
+                        break
+                restart()
+                for _ in range(5):
+                    poll()
+            finally:
+                application.file.close()
+    assert [line.split()[0] for line in found if line != header.strip()] == list(map(str, range(application.count)))
