@@ -6,6 +6,7 @@ import gzip
 import json
 import os
 import shutil
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -95,7 +96,7 @@ def test_the_files_of_a_log_are_ordered_by_their_names() -> None:
         ["a.log-20261225.gz", "a.log-20261226", "a.log"],
         ["a.2026-12-25.log", "a.2026-12-26-1.log.gz", "a.2026-12-26-2.log", "a.log"],
     ):
-        assert sorted(names[::-1], key=age_rank) == names
+        assert all(age_rank(older) < age_rank(newer) for older, newer in pairwise(names))
         assert {log_of(name) for name in names} == {names[-1]}
 
 
@@ -197,3 +198,27 @@ def test_a_forged_offset_cannot_select_a_neighbour(tmp_path: Path, name: str) ->
     source.context.on_offsets([({"file": str(path)}, offset) for path in (log, neighbour)])
     with source:
         assert set(rest(source)) <= {"public"}
+
+
+def test_a_file_that_is_compressed_from_a_temporary_name(tmp_path: Path) -> None:
+    (log := tmp_path / "a.log").write_text("1\n")
+    with follow(log, on_data_loss="fail") as source:
+        assert rest(source) == ["1"]
+        (temporary := log.rename(tmp_path / "a.log123.tmp")).write_text("1\n2\n")
+        log.write_text("3\n")
+        data, found = gzip.compress(temporary.read_bytes()), []
+        for size in (0, 12, len(data)):
+            (tmp_path / "a.2026-12-25.log.gz").write_bytes(data[:size])
+            found += rest(source)
+        temporary.unlink()
+        assert found + rest(source) == ["2", "3"]
+
+
+def test_a_rewrite_that_keeps_the_size_and_the_time(tmp_path: Path) -> None:
+    (log := tmp_path / "a.log").write_text("1\n2")
+    with follow(log) as source:
+        assert rest(source) == ["1"]
+        before = log.stat()
+        log.write_text("33\n")
+        os.utime(log, ns=(before.st_atime_ns, before.st_mtime_ns))
+        assert rest(source) == ["33"]

@@ -81,3 +81,22 @@ def test_http_keys_differ_in_a_recreated_topic() -> None:
     task = HttpSinkTask(HttpSinkConfig(url="http://hook"), context := Context("c", 0))
     trio.run(main)
     assert keys == ["t-0-0-A", "t-0-0-B"]
+
+
+def test_http_waits_for_retry_after_and_keeps_commas_in_headers() -> None:
+    requests = []
+
+    def respond(request: httpx.Request) -> httpx.Response:
+        requests.append(request)
+        return httpx.Response(429, headers={"Retry-After": "3000"})
+
+    async def main() -> None:
+        await task.start()
+        task._client = httpx.AsyncClient(transport=httpx.MockTransport(respond), headers=task._client.headers)
+        for words in ("429", "Retry-After"):
+            with pytest.raises(RetriableError, match=words):
+                await task.put(records_of([1]))
+
+    task = HttpSinkTask(HttpSinkConfig(url="http://hook", headers=("Accept: a/b", "c/d", "X-A: 1")), Context("c", 0))
+    trio.run(main)
+    assert [(request.headers["Accept"], request.headers["X-A"]) for request in requests] == [("a/b, c/d", "1")]

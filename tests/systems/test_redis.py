@@ -7,8 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from redis import SSLConnection
 
 from ottla.connect.api import ConfigError, ConnectError, DataError
+from ottla.connect.connectors.redis import _connect
+from ottla.connect.settings import InvalidConfig
 from tests.systems.databases import Redis
 from tests.systems.pipes import Pipe, Source, connector
 
@@ -76,6 +79,11 @@ def test_bad_settings(server: Redis) -> None:
     ):
         with pytest.raises(ConfigError, match=remedy):
             connector(settings(server), **more).validate()
+    with pytest.raises(InvalidConfig, match=r"redis\.cluster is not supported"):
+        connector(settings(server), redis_cluster=True)
+    assert (
+        _connect(connector(settings(server), redis_tls=True).config).connection_pool.connection_class is SSLConnection
+    )
     server.execute("ACL", "SETUSER", "reader", "~shop:clicks", "+xread", "+xrange", "+xinfo")
     with Source(settings(server), **reader) as source:
         assert add(server, 1) == [source.values(1)[0]["id"]]

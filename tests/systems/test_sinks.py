@@ -11,6 +11,7 @@ from typing import Any
 
 import httpx
 import pytest
+import trio
 import trustme
 from aiosmtpd.controller import Controller
 from aiosmtpd.handlers import Mailbox
@@ -256,3 +257,21 @@ def test_prometheus_catches_up_on_several_partitions(feed: Feed, tmp_path: Path)
         feed.pipe.until(lambda: len(server.values("events_cpu_n")) == 2 * count)
         producer.send_and_wait("events", json.dumps(value | {"cpu": {"n": -1}}).encode(), partition=1)
         feed.fails("metrics", "set timestamp.field")
+
+
+def test_prometheus_rejects_only_the_samples_at_fault(tmp_path: Path) -> None:
+    async def put(*values: Any) -> list[int]:
+        await (task := made.task_type(made.config, context := Context("c", 0))).start()
+        try:
+            await task.put(records_of([{"n": n, "at": now_ms + ms, "host": host} for n, ms, host in values]))
+        finally:
+            await task.stop()
+        return [record.offset for record, _ in context.reported]
+
+    now_ms, day_ms = int(time.time() * 1000), 86_400_000
+    with Prometheus(tmp_path / "prometheus") as server:
+        made = connector(server.settings, label_fields="host", timestamp_field="at")
+        good = [(1, -9, "a"), (2, -8, '"\n\\ü'), (3, -7, "a"), (4, -6, '"\n\\ü')]
+        assert trio.run(put, good[0], (0, day_ms, "a"), *good[1:]) == [1]
+        assert trio.run(put, *good, (0, -day_ms, "b"), (0, -7, "a"), (0, -8, "a"), (5, 0, "a")) == [4, 5, 6]
+        assert sorted(server.values("t_n")) == [1, 2, 3, 4, 5]

@@ -89,7 +89,7 @@ class _Deferred:
     records: list[SinkRecord]
     recipients: list[str]
     retry_at: float
-    delays_ms: Iterator[int] = field(default_factory=lambda: backoff(2_000, 300_000))
+    delays_ms: Iterator[float] = field(default_factory=lambda: backoff(2_000, 300_000))
 
 
 class EmailTask(SinkTask[EmailConfig]):

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+import re
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Annotated, TypeVar
+from typing import Annotated, Final, TypeVar
 from urllib.parse import urlsplit
 
 import httpx
@@ -27,10 +29,12 @@ from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.templates import record_id
 from ottla.connect.convert.json_values import write_json
 
+RETRY_AFTER_MAX_S: Final = 3600
+
 
 def check_url(text: str) -> str | None:
     """Validate a URL setting."""
-    return None if text.startswith(("http://", "https://")) else "it must begin with http:// or https://"
+    return None if re.match(r"https?://[^/?#:]", text) else "it must begin with http:// or https:// and a host"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,8 +49,8 @@ class HttpConfig:
     timeout_ms: Annotated[int, Setting("Maximum time to wait for a response.", minimum=1)] = 30_000
 
     def __post_init__(self) -> None:
-        if any(":" not in header for header in self.headers):
-            raise ConfigError("headers", "headers must have the form `Name: value`")
+        if (self.headers and ":" not in self.headers[0]) or not "".join(self.headers).isascii():
+            raise ConfigError("headers", "headers must have the form `Name: value`, in ASCII")
 
 
 C = TypeVar("C", bound=HttpConfig)
@@ -72,7 +76,11 @@ class HttpTask(SinkTask[C]):
         config, self._batches = self.config, []
         self._rejected: list[tuple[SinkRecord, DataError]] = []
         self._needs_probe = False
-        headers = {name.strip(): text.strip() for name, text in (header.split(":", 1) for header in config.headers)}
+        self._retry_at = 0.0
+        lines = (
+            re.split(r", (?=[^\s,:]+\s*:)", ", ".join(config.headers)) if config.headers else ()
+        )  # values have commas
+        headers = {name.strip(): text.strip() for name, text in (line.split(":", 1) for line in lines)}
         if config.token is not None:
             headers["Authorization"] = f"Bearer {config.token.reveal()}"
         self._client = async_client(
@@ -130,8 +138,12 @@ class HttpTask(SinkTask[C]):
             Rejected: The server rejected the content.
         """
         host = urlsplit(url).netloc.rpartition("@")[2]  # the path of a webhook is often its secret
+        if (left_s := self._retry_at - time.monotonic()) > 0:
+            raise RetriableError(f"{host} (url) requested a pause with Retry-After, which ends in {left_s:.0f} s")
         try:
             response = await self._client.request(method, url, content=content, headers=headers)
+        except httpx.LocalProtocolError:  # its message would quote the header, which may be a secret
+            raise ConnectError("a header is invalid: check headers and token") from None
         except httpx.TransportError as error:
             if "CERTIFICATE_VERIFY_FAILED" in str(error):
                 raise ConnectError(f"the certificate of {host} is not trusted: set ssl.ca") from error
@@ -140,6 +152,8 @@ class HttpTask(SinkTask[C]):
             return response
         message = f"{host} responded with {response.status_code} {response.text[:500].strip()}"
         if response.status_code in (408, 423, 425, 429) or response.is_server_error:
+            if (seconds := response.headers.get("Retry-After", "")).isdecimal():
+                self._retry_at = time.monotonic() + min(float(seconds), RETRY_AFTER_MAX_S)
             raise RetriableError(message)
         if response.status_code in (401, 403, 407):
             raise ConnectError(f"{message}: check token, or user and password")

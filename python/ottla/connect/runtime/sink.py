@@ -341,15 +341,16 @@ class SinkRunner:
             if made is not None:
                 records.append(made)
         if self._merge is not None:
-            records = await self._merged(self._merge, records)
+            records = await self._merged(self._merge, records, is_idle=not read)
         await self._call(self._task.put, records)
         if read:
             await self._worker.on_topics({record.topic for record in read})
 
-    async def _merged(self, merge: TimeMerge, records: Sequence[SinkRecord]) -> list[SinkRecord]:
+    async def _merged(self, merge: TimeMerge, records: Sequence[SinkRecord], *, is_idle: bool) -> list[SinkRecord]:
         """Return the records that no unread record precedes in time."""
         merge.add(records)
-        if merge.needs_ends:  # the consumer's own figures are stale after a pause
+        # The consumer's own figures are stale after a pause, and an end that is never reached may have been truncated.
+        if merge.needs_ends or (is_idle and merge.held()):
             merge.ends = await self._request(self._consumer.end_offsets)
         return merge.take({p: self._offsets[p].offset if p in self._offsets else 0 for p in self._holds})
 

@@ -21,6 +21,7 @@ _REMEDIES: Final = {
     "SignatureDoesNotMatch": "check aws.secret.access.key",
     "AccessDenied": "let aws.access.key.id list the bucket, and get, put and delete objects below topics.dir",
     "AuthorizationHeaderMalformed": "check s3.region",
+    "NotImplemented": "use a store.url that supports conditional writes (If-None-Match) and copying",
     "QuotaExceeded": "raise the quota of s3.bucket.name, or delete objects",
     "StorageFull": "free space in the store of s3.bucket.name",
 }

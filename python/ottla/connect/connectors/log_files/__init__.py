@@ -13,7 +13,7 @@ from typing import Annotated, Any
 from ottla.connect.api import ConfigError, ConnectError, Connector, Json, Setting, SourceRecord, SourceTask
 from ottla.connect.connectors.log_files.formats import FORMATS, LogFormat, regex_format
 from ottla.connect.connectors.log_files.lines import character_boundary, record_ends
-from ottla.connect.connectors.log_files.log_file import LogFile, Moved
+from ottla.connect.connectors.log_files.log_file import LogFile, Moved, is_recent
 from ottla.connect.connectors.log_files.names import origins
 from ottla.connect.connectors.log_files.rotation import Place, Tracker, checksum, places_of
 from ottla.connect.connectors.record_size import CONTINUED, MessageSplitter, record_bytes_max
@@ -29,8 +29,6 @@ GRACE_S = 2.0
 """How long a server may keep writing to a renamed log after it has opened the new one."""
 MULTILINE_TIMEOUT_S = 1.0
 """How long the last record waits for continuation lines."""
-IDLE_S = 60.0
-"""The time without changes after which a rotated or dated file is closed."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -90,6 +88,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
                     self._tracker.scan()
                     self._begin(offsets)
                     break
+                time.sleep(PAUSE_S)
         self._started_at = time.monotonic()
         self._stored = {name: self._tracker.offset(name) for name in self._tracker.logs}
         """By log: the state that its last offset stands for."""
@@ -132,6 +131,8 @@ class LogFileTask(SourceTask[LogFileConfig]):
             for files in self._tracker.logs.values():
                 has_more |= self._read_log(files, records)
         except Moved:
+            self._tracker.on_moved()
+            time.sleep(PAUSE_S)
             return records
         if not records:
             self._store_changes()
@@ -165,7 +166,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
                     self._tracker.remove(file)
             elif not origins(file.listed.path):
                 file.open()  # the descriptor follows the file even if it is deleted or moved elsewhere
-            elif is_final or now - file.changed_at > IDLE_S:
+            elif is_final or not is_recent(file.listed):
                 file.close()
             follows_plain |= not file.is_compressed
         return False

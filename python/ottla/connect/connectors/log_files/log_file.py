@@ -21,6 +21,8 @@ log = logging.getLogger("ottla.connect.log_files")
 WINDOW_BYTES: Final = 4096
 _DECOMPRESSORS: Final[dict[str, Callable[[IO[bytes]], Any]]] = {"gz": gzip.open, "bz2": bz2.open, "xz": lzma.open}
 _SKIP_BYTES: Final = 1 << 20
+_CORRUPT: Final = (EOFError, OSError, zlib.error, lzma.LZMAError)
+_RECENT_NS: Final = 60 * 10**9
 
 
 class Moved(Exception):
@@ -29,6 +31,24 @@ class Moved(Exception):
 
 def _digest(head: bytes, tail: bytes) -> str:
     return hashlib.blake2b(head + tail, digest_size=8).hexdigest()
+
+
+def is_recent(listed: Listed) -> bool:
+    """Return whether a file was modified within the last minute."""
+    return abs(time.time_ns() - listed.modified_ns) < _RECENT_NS
+
+
+def is_complete(listed: Listed) -> bool:
+    """Return whether a compressed file can be read to its end."""
+    try:
+        with (
+            allowed_path(listed.path).open("rb") as file,
+            _DECOMPRESSORS[listed.path.rpartition(".")[2]](file) as stream,
+        ):
+            stream.seek(0, os.SEEK_END)
+    except _CORRUPT:
+        return False
+    return listed.size > 0
 
 
 class _Decompressed:
@@ -59,7 +79,7 @@ class _Decompressed:
                 return self._buffer[:count]
             try:
                 data = self._stream.read1(_SKIP_BYTES)
-            except (EOFError, OSError, zlib.error, lzma.LZMAError) as error:
+            except _CORRUPT as error:
                 log.warning("%s cannot be decompressed to its end, so lines may be lost: %s", self._path, error)
                 data = b""
             self._buffer, self._has_ended = self._buffer + data, not data

@@ -18,7 +18,7 @@ import msgspec
 
 from ottla.connect.access import path_problem
 from ottla.connect.api import Json
-from ottla.connect.connectors.log_files.log_file import LogFile, Moved
+from ottla.connect.connectors.log_files.log_file import LogFile, Moved, is_complete, is_recent
 from ottla.connect.connectors.log_files.names import COMPRESSED, FileId, Listed, age_rank, list_files, log_of, origins
 
 log = logging.getLogger("ottla.connect.log_files")
@@ -135,9 +135,14 @@ class Tracker:
     def _current_files(self, file: LogFile) -> list[LogFile]:
         return [self._by_path[origin] for origin in origins(file.listed.path) if origin in self._by_path]
 
+    def on_moved(self) -> None:
+        """Verify the open files in the next scan. A rewrite may have kept a file's size and modification time."""
+        self._changed.update(file for file in self._files.values() if file.is_open)
+
     def remove(self, file: LogFile) -> None:
         """Stop following a file that is no longer listed."""
         self._files.pop(file.id).close()
+        self._changed.discard(file)
         self.logs[file.log].remove(file)
 
     def scan(self) -> None:
@@ -187,6 +192,9 @@ class Tracker:
                         log.warning("%s is skipped: %s", found.path, problem)
                     self._skipped.add(found.path)
                     continue
+                # Logback compresses from a temporary name. Only the whole result shows which position belongs to it.
+                if found.path.endswith(COMPRESSED) and is_recent(found) and not is_complete(found):
+                    raise Moved
             usable[file_id] = found
         return usable
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final
@@ -21,6 +22,8 @@ HEADERS: Final = {
     "X-Prometheus-Remote-Write-Version": "0.1.0",
 }
 Samples = dict[Series, dict[int, float]]
+_AHEAD_MAX_MS: Final = 600_000
+"""Prometheus 3 rejects later samples. Older versions accept them, and then reject all current ones as too old."""
 _SAME_TIME: Final = "set timestamp.field to a field with each sample's time, or check label.fields and metric.name"
 _TOO_OLD: Final = "check timestamp.field, or set storage.tsdb.out_of_order_time_window in Prometheus"
 _SAMPLE_ERRORS: Final = {
@@ -53,15 +56,19 @@ class PrometheusTask(HttpTask[PrometheusConfig]):
 
     def time_ms_of(self, record: SinkRecord) -> int:
         # Prometheus rejects samples that are an hour older than the newest one of any series.
-        return time_ms_of(record, self.config.timestamp_field)
+        time_ms = time_ms_of(record, self.config.timestamp_field)
+        return 0 if time_ms > time.time() * 1000 + _AHEAD_MAX_MS else time_ms  # it must not hold up its partition
 
     async def probe(self) -> None:
         """Do nothing, because `_write` recognizes the errors of samples."""
 
     async def send(self, records: Sequence[SinkRecord]) -> None:
         samples: Samples = {}
+        latest_ms = time.time_ns() // 1_000_000 + _AHEAD_MAX_MS
         for record in records:
             for sample in samples_of(record, self.config):
+                if sample.timestamp_ms > latest_ms:
+                    raise DataError(f"{sample.name} is more than 10 minutes in the future: check timestamp.field")
                 first = samples.setdefault(series_of(sample), {}).setdefault(sample.timestamp_ms, sample.value)
                 if repr(first) != repr(sample.value):  # Prometheus would drop the second value and respond with 204
                     raise DataError(f"{sample.name} has two values in one millisecond: {_SAME_TIME}")
@@ -77,6 +84,10 @@ class PrometheusTask(HttpTask[PrometheusConfig]):
             content = bytes(cramjam.snappy.compress_raw(write_request(samples)))
             try:
                 await self.request("POST", self.config.url, content, HEADERS)
+            except RetriableError as error:
+                if "too old sample" not in str(error):  # older versions respond to it with 500
+                    raise
+                raise Rejected(f"{error}: {_TOO_OLD}") from error
             except Rejected as error:
                 for words, advice in _SAMPLE_ERRORS.items():
                     if words in str(error) and "series limit" not in str(error):

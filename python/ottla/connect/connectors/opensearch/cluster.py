@@ -58,7 +58,7 @@ class Cluster:
 
     async def bulk(self, batch: Sequence[Action]) -> list[Outcome]:
         """Send actions until none has a transient error, and return the outcome of each attempt."""
-        delays_ms, outcomes = backoff(self._config.retry_backoff_ms), []
+        delays_ms, outcomes = backoff(self._config.retry_backoff_ms), list[Outcome]()
         for attempt in range(self._config.max_retries + 1):
             if attempt:
                 await anyio.sleep(next(delays_ms) / 1000)

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Annotated, Any
+from typing import Annotated, Any, ClassVar
 
 import redis
 
@@ -38,7 +38,18 @@ def _check_start(text: str) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class RedisConfig:
+    unsupported: ClassVar[Mapping[str, tuple[str, ...]]] = {
+        "redis.cacert": (),
+        "redis.cluster": ("false",),
+        "redis.insecure": ("false",),
+        "redis.key.cert": (),
+        "redis.key.file": (),
+        "redis.stream.consumer.group": (),
+        "redis.stream.delivery": ("at-least-once",),
+    }
+
     redis_uri: Annotated[Secret, Setting("redis://HOST:PORT/DATABASE, or rediss:// for TLS.", paths=url_paths)]
+    redis_tls: Annotated[bool, Setting("Use TLS even if redis.uri begins with redis://.")] = False
     redis_username: Annotated[str | None, Setting("A user with read access to the streams.")] = None
     redis_password: Annotated[Secret | None, Setting("The password.")] = None
     redis_stream_name: Annotated[tuple[str, ...], Setting("The streams to read. They are divided among the tasks.")]
@@ -67,6 +78,8 @@ def _explained() -> Iterator[None]:
 def _connect(config: RedisConfig) -> Any:
     password = config.redis_password and config.redis_password.reveal()
     uri = config.redis_uri.reveal()
+    if config.redis_tls:
+        uri = re.sub(r"^redis://", "rediss://", uri)
     tls = {"ssl_exclude_verify_flags": [UNWANTED_CHECKS]} if uri.startswith("rediss://") else {}
     try:
         return redis.Redis.from_url(
