@@ -275,3 +275,29 @@ def test_prometheus_rejects_only_the_samples_at_fault(tmp_path: Path) -> None:
         assert trio.run(put, good[0], (0, day_ms, "a"), *good[1:]) == [1]
         assert trio.run(put, *good, (0, -day_ms, "b"), (0, -7, "a"), (0, -8, "a"), (5, 0, "a")) == [4, 5, 6]
         assert sorted(server.values("t_n")) == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("kind", [Minio, Hdfs])
+def test_a_lake_with_dead_letters_and_a_recreated_topic(feed: Feed, tmp_path: Path, kind: type[Hdfs | Minio]) -> None:
+    def numbers() -> list[int]:
+        return [row["n"] for row in rows_of(server.files("topics/events"))]
+
+    with kind(tmp_path / "lake") as server, Admin(feed.pipe.broker.bootstrap_servers) as admin:
+        settings = server.settings | {"errors.tolerance": "all", "errors.deadletterqueue.topic.name": "events-dlq"}
+        settings |= {
+            "max.age.ms": 100,
+            "path": "{topic}/{time:yyyy}",
+            "consumer.override.allow.auto.create.topics": False,
+        }
+        feed.write(2, at="never")
+        feed.write(4)
+        feed.add("lake", settings, timestamp_field="at")
+        feed.pipe.until(lambda: len(numbers()) == 4)
+        feed.add("lake", settings)
+        replayed = httpx.post(f"{feed.pipe.worker.rest.address}/connectors/lake/replay", timeout=120)
+        assert replayed.json() == {"sent": 2, "failed": 0}
+        feed.arrives(numbers)
+        admin.topics.delete("events")
+        admin.topics.create([NewTopic(name="events", partitions=2)])
+        feed.write(16)
+        feed.arrives(numbers)

@@ -26,6 +26,8 @@ from ottla.errors import ErrorCode, KafkaError
 log = logging.getLogger("ottla.connect.source")
 
 Offsets = list[tuple[Json, Json]]
+Failure = tuple[ToleranceExceeded, SourceRecord]
+"""The error that fails a task, and the record that caused it."""
 RECORD_ERRORS = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD, ErrorCode.INVALID_TIMESTAMP)
 POLLS_IN_FLIGHT_MAX = 8
 """Backpressure: a source that is faster than the brokers waits, which bounds its memory use."""
@@ -205,7 +207,7 @@ class SourceRunner:
 
     async def _convert(
         self, records: Sequence[SourceRecord]
-    ) -> tuple[list[Produced], list[SourceRecord], tuple[StageError, SourceRecord] | None]:
+    ) -> tuple[list[Produced], list[SourceRecord], Failure | None]:
         """Return the serialized records, their originals, and the failure that ended the poll, if it is not tolerated.
 
         Dropped records do not advance offsets, as in Kafka.
@@ -219,9 +221,8 @@ class SourceRunner:
                 try:
                     made = await self._retries.convert(partial(make, record, now_ms), self._pause)
                 except StageError:
-                    if not self._tolerance.tolerates_all:
-                        return produced, kept, (error, record)
-                    await self._on_error(error, record)
+                    if failure := await self._failure_of(error, record):
+                        return produced, kept, failure
                     continue
             if made is not None:
                 produced.append(made)
@@ -262,12 +263,12 @@ class SourceRunner:
         if failure is not None:  # as in Kafka, the records before the failed one are written
             self._sent.append(_Sent((), kept, topics, deliveries, offsets_before(polled, failure[1])))
             self._enqueued.set()
-            await self._on_error(*failure)
+            raise failure[0]
         return _Sent(records, kept, topics, deliveries)
 
     async def _send_many(
         self, produced: Sequence[Produced], kept: Sequence[SourceRecord]
-    ) -> tuple[Deliveries | list[Delivery], tuple[StageError, SourceRecord] | None]:
+    ) -> tuple[Deliveries | list[Delivery], Failure | None]:
         """Send records, up to a large one that is rejected. Return the pending deliveries, and the rejection."""
         start = 0
         for index in [index for index, record in enumerate(produced) if len(record[3] or b"") >= LARGE_BYTES]:
@@ -277,9 +278,19 @@ class SourceRunner:
             except KafkaError as error:
                 if error.code not in RECORD_ERRORS:
                     raise
-                return deliveries, (StageError("KAFKA_PRODUCE", "ottla.client.Producer", error), kept[index])
+                rejection = StageError("KAFKA_PRODUCE", "ottla.client.Producer", error)
+                if failure := await self._failure_of(rejection, kept[index]):
+                    return deliveries, failure
             start = index + 1
         return await self._producer.send_many(produced[start:] if start else produced), None
+
+    async def _failure_of(self, error: StageError, record: SourceRecord) -> Failure | None:
+        """Handle a failed record, and return the failure if it is not tolerated."""
+        try:
+            await self._on_error(error, record)
+        except ToleranceExceeded as exceeded:
+            return exceeded, record
+        return None
 
     async def _send_one(self, record: Produced) -> Delivery:
         topic, partition, key, value, timestamp_ms, headers = record
