@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import smtplib
+from contextlib import nullcontext
 from unittest.mock import Mock
 
 import httpx
@@ -13,6 +14,7 @@ import trio
 from ottla.connect.api import ConnectError, RetriableError
 from ottla.connect.connectors.email import EmailConfig, EmailTask
 from ottla.connect.connectors.http_sink import HttpSinkConfig, HttpSinkTask
+from ottla.connect.connectors.monitoring.otlp import OpenTelemetryConfig, OpenTelemetryTask
 from ottla.connect.runtime.sink import Context
 from tests.kit.sinks import PARTITION, records_of
 
@@ -100,3 +102,20 @@ def test_http_waits_for_retry_after_and_keeps_commas_in_headers() -> None:
     task = HttpSinkTask(HttpSinkConfig(url="http://hook", headers=("Accept: a/b", "c/d", "X-A: 1")), Context("c", 0))
     trio.run(main)
     assert [(request.headers["Accept"], request.headers["X-A"]) for request in requests] == [("a/b, c/d", "1")]
+
+
+@pytest.mark.parametrize("rejects_all", [False, True])
+def test_opentelemetry_blames_a_record_only_if_an_empty_request_succeeds(rejects_all: bool) -> None:
+    def respond(request: httpx.Request) -> httpx.Response:
+        is_rejected = rejects_all or b"timeUnixNano" in request.content
+        return httpx.Response(400 if is_rejected else 200, json={"partialSuccess": {}})
+
+    async def main() -> None:
+        await task.start()
+        task._client = httpx.AsyncClient(transport=httpx.MockTransport(respond))
+        with pytest.raises(ConnectError, match="even without records") if rejects_all else nullcontext():
+            await task.put(records_of(range(2)))
+
+    task = OpenTelemetryTask(OpenTelemetryConfig(url="http://collector"), context := Context("c", 0))
+    trio.run(main)
+    assert len(context.reported) == (0 if rejects_all else 2)
