@@ -190,7 +190,10 @@ class _Sink:
         self._context = sink.Context(parts.name, 0)
         self._context.known_ids |= queue_ids
         self._task: Any = parts.connector.task_type(parts.config, self._context)  # type: ignore[arg-type]
-        self.records_max = KEYED_RECORDS_MAX if is_overridden(self._task.target_key) else RECORDS_MAX
+
+    @property
+    def records_max(self) -> int:
+        return KEYED_RECORDS_MAX if is_overridden(self._task.target_key) else RECORDS_MAX
 
     async def __aenter__(self) -> None:
         await self._calls(self._task.start)

@@ -212,7 +212,7 @@ class SourceRunner:
 
         Dropped records do not advance offsets, as in Kafka.
         """
-        produced, kept, now_ms = [], [], time.time_ns() // 1_000_000
+        produced, kept, now_ms = list[Produced](), list[SourceRecord](), time.time_ns() // 1_000_000
         make = self._process if self._transforms else self._converters.to_kafka
         for record in records:
             try:
