@@ -14,7 +14,7 @@ from typing import Annotated
 import typer
 
 from ottla.cli.options import BOOTSTRAP_DEFAULT, BOOTSTRAP_DEFAULT_HELP, AsJson, with_servers
-from ottla.cli.output import print_done, run
+from ottla.cli.output import print_done, print_notice, run
 
 app = typer.Typer(add_completion=False)
 
@@ -87,7 +87,7 @@ def migrate(
             shown_at, text = time.monotonic(), f"waiting: {trouble}" if trouble else progress_text(progress.to_dict())
             print(text, end="\x1b[K\r" if sys.stderr.isatty() else "\n", file=sys.stderr, flush=True)
 
-    migration = Migration(clusters, show)
+    migration = Migration(clusters, show, print_notice)
 
     def stop(number: int, _: object) -> None:
         migration.is_stopping = True
@@ -107,6 +107,7 @@ def migrate(
             if not migration.partitions and not follow:
                 raise ConnectError(f"{source} has no topic that matches --topics {topics}")
             if dry_run:
+                await migration.check_partition_counts()
                 return
             await migration.open(stack, settings)
             for number in (signal.SIGINT, signal.SIGTERM):

@@ -68,3 +68,8 @@ def print_done(text: str, *, as_json: bool, **fields: Any) -> None:
         print_json(fields)
     else:
         print(text)
+
+
+def print_notice(text: str) -> None:
+    """Print a line to standard error. On a terminal it replaces a progress line."""
+    print(f"ottla: {text}", end="\x1b[K\n" if sys.stderr.isatty() else "\n", file=sys.stderr, flush=True)

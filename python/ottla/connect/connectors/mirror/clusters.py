@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Collection, Mapping
 from contextlib import AsyncExitStack
-from typing import Final, NamedTuple
+from functools import partial
+from typing import Any, Final, NamedTuple
 
-from ottla.client import EARLIEST, LATEST, Admin, Consumer, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
+from ottla.client import EARLIEST, LATEST, Admin, Consumer, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition, TopicView
 from ottla.client.lowlevel import ADMIN, CONSUMER
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mirror.config import MirrorConfig, matches
-from ottla.connect.connectors.mirror.offsets import OffsetMap
+from ottla.connect.connectors.mirror.offsets import OffsetMap, TopicIds
 from ottla.connect.runtime.clients import open_admin
 from ottla.errors import ErrorCode, KafkaError
 
@@ -20,11 +22,19 @@ log = logging.getLogger("ottla.connect.mirror")
 COMPACTED: Final = {"cleanup.policy": "compact"}
 
 
+class TopicReplaced(ConnectError):
+    """A source topic was deleted or re-created while it was being read."""
+
+
 class Checkpoint(NamedTuple):
     """A group's committed offset in both clusters."""
 
     upstream: int
     downstream: OffsetAndMetadata
+
+
+def id_of(view: TopicView | None) -> str | None:
+    return None if view is None or view.topic_id is None else str(view.topic_id)
 
 
 async def offsets_of(admin: Admin, partitions: Collection[TopicPartition], which: int) -> dict[TopicPartition, int]:
@@ -37,6 +47,11 @@ class Clusters:
 
     def __init__(self, config: MirrorConfig) -> None:
         self.config, self.runs = config, OffsetMap()
+        self.ids: dict[str, TopicIds] = {}
+        """By source topic. `partitions` updates the source's ids, and `sync_topics` the target's."""
+        self.saved_settings: dict[str, dict[str, str | None]] = {}
+        """By topic, the target's settings that a migration has changed temporarily. `read_runs` updates this."""
+        self._assigned_ids: dict[str, str | None] = {}
 
     async def open_source(self, stack: AsyncExitStack) -> None:
         settings = {name: text for name, text in self.config.source_cluster.items() if name in CONSUMER}
@@ -70,6 +85,7 @@ class Clusters:
     async def partitions(self) -> list[TopicPartition]:
         """Return the source partitions to replicate, in order."""
         views = [view for view in await self.source.topics.list_topics() if self.config.copies(view.name)]
+        self.ids |= {view.name: self.ids.get(view.name, TopicIds())._replace(source=id_of(view)) for view in views}
         return [TopicPartition(view.name, number) for view in views for number in sorted(view.partitions)]
 
     async def sync_topics(self, partitions: Collection[TopicPartition]) -> None:
@@ -80,6 +96,9 @@ class Clusters:
             if remote not in existing:
                 await self.make_topic(remote, last + 1, await self._settings(self.source, topic))
                 continue
+            if existing[remote] > last + 1:
+                text = "%s has %d partitions in the source, but %s has %d: producers would map keys differently"
+                log.warning(text, topic, last + 1, remote, existing[remote])
             if existing[remote] <= last:
                 try:
                     await self.target.topics.set_partition_count(remote, last + 1)
@@ -90,6 +109,9 @@ class Clusters:
                 wanted, there = await self._settings(self.source, topic), await self._settings(self.target, remote)
                 if changed := dict(wanted.items() - there.items()):
                     await self.target.configs.alter(ResourceType.TOPIC, remote, changed)
+        topics = {self.config.remote(partition.topic): partition.topic for partition in partitions}
+        for view in await self.target.network.retrying(partial(self.target.topics.describe, topics.keys())):
+            self.ids[topics[view.name]] = self.ids[topics[view.name]]._replace(target=id_of(view))
 
     async def _settings(self, admin: Admin, topic: str) -> dict[str, str]:
         """Return the settings to copy, including broker-level retention: the target's default could delete copies."""
@@ -107,7 +129,8 @@ class Clusters:
         Raises:
             ConnectError: An offset is past the end of its source partition.
         """
-        new = offsets.keys() - self.consumer.positions().keys()
+        kept = [p for p in self.consumer.positions() if self._assigned_ids[p.topic] == self.ids[p.topic].source]
+        new = offsets.keys() - kept
         starts, ends = await offsets_of(self.source, new, EARLIEST), await offsets_of(self.source, new, LATEST)
         for partition in new:
             if (offset := offsets[partition]) is not None and offset > ends[partition]:
@@ -117,9 +140,39 @@ class Clusters:
                 )
             if offset is not None and offset < starts[partition]:
                 log.error("%s: the source deleted offsets %d to %d uncopied", partition, offset, starts[partition] - 1)
+        await self.consumer.assign(kept)  # discards the state of re-created topics
         await self.consumer.assign(list(offsets))
+        self._assigned_ids = {partition.topic: self.ids[partition.topic].source for partition in offsets}
         for partition in new:
             self.consumer.seek(partition, max(offsets[partition] or 0, starts[partition]))
+
+    async def poll(self, records_max: int) -> list[Any]:
+        """Return the next records of the assigned partitions.
+
+        The consumer fetches by topic name, so the ids are checked after each fetch.
+
+        Raises:
+            TopicReplaced: The assignment was dropped, with the fetched records. Call `partitions` and `assign` again.
+        """
+        try:
+            records = await self.consumer.poll(200, max_records=records_max)
+        except KafkaError:
+            await self.check_ids()
+            raise
+        if records:
+            await self.check_ids({record.topic for record in records})
+        return records
+
+    async def check_ids(self, topics: Collection[str] | None = None) -> None:
+        """Raise `TopicReplaced` if one of these topics (default: all assigned) is not the one that was assigned."""
+        topics, view = self._assigned_ids.keys() if topics is None else topics, self.source.network.view
+        try:
+            await self.source.network.refresh(topics)
+            if replaced := sorted(t for t in topics if id_of(view.topics.get(t)) != self._assigned_ids[t]):
+                raise TopicReplaced(f"{', '.join(replaced)} was deleted or re-created in the source during the copy")
+        except (KafkaError, TopicReplaced):
+            await self.consumer.assign([])  # its positions are after records that will not be copied
+            raise
 
     async def read_runs(self) -> None:
         """Bring `runs` up to date with its topic."""
@@ -130,13 +183,15 @@ class Clusters:
         end = (await offsets_of(self.target, [partition], LATEST))[partition]
         while (reader.position(partition) or 0) < end:
             for record in await reader.poll(100):
-                if record.key and record.value:
+                if record.key and record.key.startswith(b'"'):  # a topic's name, not a run's key
+                    self.saved_settings[json.loads(record.key)] = json.loads(record.value or b"{}")
+                elif record.key and record.value:
                     self.runs.replay(record.key, record.value)
 
     async def checkpoints(self) -> dict[str, dict[TopicPartition, Checkpoint]]:
         """Return the translated offsets of each group, by target partition."""
         config, found = self.config, dict[str, dict[TopicPartition, Checkpoint]]()
-        existing = {(view.name, n) for view in await self.target.topics.list_topics() for n in view.partitions}
+        existing = {(v.name, n): id_of(v) for v in await self.target.topics.list_topics() for n in v.partitions}
         for listed in await self.source.groups.list_groups():
             group = listed.group_id
             if (
@@ -148,7 +203,9 @@ class Clusters:
             for partition, at in (await self.source.offsets.committed(group, None)).items():
                 remote = TopicPartition(config.remote(partition.topic), partition.partition)
                 if config.copies(partition.topic) and remote in existing:
-                    downstream = OffsetAndMetadata(self.runs.translate(partition, at.offset), metadata=at.metadata)
+                    is_same = self.runs.ids(partition).target in (None, existing[remote])
+                    offset = self.runs.translate(partition, at.offset) if is_same else 0
+                    downstream = OffsetAndMetadata(offset, metadata=at.metadata)
                     found.setdefault(group, {})[remote] = Checkpoint(at.offset, downstream)
         return found
 

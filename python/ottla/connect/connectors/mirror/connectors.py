@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import struct
 import time
 import zlib
@@ -23,9 +24,11 @@ from ottla.connect.api import (
     SourceTask,
     TopicPartition,
 )
-from ottla.connect.connectors.mirror.clusters import COMPACTED, Checkpoint, Clusters
+from ottla.connect.connectors.mirror.clusters import COMPACTED, Checkpoint, Clusters, TopicReplaced
 from ottla.connect.connectors.mirror.config import MirrorConfig
 from ottla.errors import KafkaError
+
+log = logging.getLogger("ottla.connect.mirror")
 
 RAW: Final = "org.apache.kafka.connect.converters.ByteArrayConverter"
 IDLE_S: Final = 0.2
@@ -84,7 +87,11 @@ class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
                     "topic": partition.topic,
                 }
                 self._names[partition] = config.remote(partition.topic), name
-                last = self.context.offset(name).get("offset")
+                stored, topic_id = self.context.offset(name), clusters.ids[partition.topic].source
+                last = stored.get("offset")
+                if stored.get("topic_id") not in (None, topic_id):
+                    log.warning("%s was re-created in the source, and is copied from its beginning", partition)
+                    last = None
                 offsets[partition] = None if last is None else last + 1
         await clusters.assign(offsets)
         self._due = anyio.current_time() + config.refresh_topics_interval_seconds
@@ -92,7 +99,13 @@ class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
     async def _poll(self) -> Sequence[SourceRecord]:
         if anyio.current_time() >= self._due:
             await self._refresh()
-        return [self._copy(record) for record in await self._clusters.consumer.poll(200, max_records=2_000)]
+        due, self._due = self._due, float("-inf")  # a failed poll may have dropped the assignment
+        try:
+            records = await self._clusters.poll(2_000)
+        except TopicReplaced:
+            return []
+        self._due = due
+        return [self._copy(record) for record in records]
 
     def _copy(self, record: Any) -> SourceRecord:
         remote, name = self._names[record.topic, record.partition]
@@ -104,19 +117,18 @@ class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
             headers=tuple(Header(*header) for header in record.headers),
             timestamp_ms=record.timestamp_ms if record.timestamp_ms >= 0 else None,
             source_partition=name,
-            source_offset={"offset": record.offset},
+            source_offset={"offset": record.offset, "topic_id": self._clusters.ids[record.topic].source},
         )
 
     async def on_offsets_assigned(self, written: Sequence[tuple[SourceRecord, int]]) -> None:
-        runs = self._clusters.runs.on_copied(
-            (
-                TopicPartition(r.source_partition["topic"], r.source_partition["partition"]),
-                r.source_offset["offset"],
-                at,
-            )
+        ids = self._clusters.ids
+        copied = (
+            (TopicPartition(topic, r.source_partition["partition"]), r.source_offset["offset"], at)
             for r, at in written
             if r.source_offset is not None
+            and r.source_offset["topic_id"] == ids[topic := r.source_partition["topic"]].source
         )
+        runs = self._clusters.runs.on_copied(copied, ids)
         await (await self._producer.send_many(runs, topic=self.config.runs_topic)).wait()
 
 

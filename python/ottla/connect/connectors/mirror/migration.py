@@ -2,29 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from contextlib import AsyncExitStack
-from typing import Final
+import shlex
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
+from typing import Any, Final
 
 import anyio
 
-from ottla.client import EARLIEST, LATEST, Producer, TopicPartition
-from ottla.client.lowlevel import PRODUCER
+from ottla.client import EARLIEST, LATEST, Producer, TopicPartition, TopicView
+from ottla.client.lowlevel import PRODUCER, list_offsets
 from ottla.connect.api import ConnectError
-from ottla.connect.connectors.mirror.clusters import Clusters, offsets_of
+from ottla.connect.connectors.mirror.clusters import Clusters, TopicReplaced, id_of, offsets_of
+from ottla.connect.connectors.mirror.limits import TargetLimits
 from ottla.errors import ErrorCode, KafkaError
 
 TRANSACTION_RECORDS: Final = 20_000
 ROUND_S: Final = 5.0
 """In follow mode, how often a migration checks for new topics and translates offsets."""
+STALL_S: Final = 2.0
+"""The time without progress after which a migration looks for the cause."""
+RELAXED_ATTEMPTS: Final = 5
+REJECTED_BY_SETTINGS: Final = (ErrorCode.INVALID_TIMESTAMP, ErrorCode.INVALID_RECORD)
 
 
 class Migration:
     """A migration between two clusters. All methods can raise KafkaError and ConnectError."""
 
-    def __init__(self, clusters: Clusters, on_progress: Callable[[int, int, KafkaError | None], None]) -> None:
-        """Create a migration. `on_progress` receives the records copied, the lag, and the source's current error."""
-        self._clusters, self._on_progress = clusters, on_progress
+    def __init__(self, clusters: Clusters, on_progress: Callable[[int, int, KafkaError | None], None], on_notice: Callable[[str], None]) -> None:
+        """Create a migration.
+
+        Args:
+            clusters: The source and the target.
+            on_progress: Receives the records copied, the lag, and the source's current error.
+            on_notice: Receives messages for the operator.
+        """
+        self._clusters, self._on_progress, self._on_notice = clusters, on_progress, on_notice
+        self._reported: set[tuple[TopicPartition, int]] = set()
         self.copied = 0
         self.partitions: list[TopicPartition] = []
         self.groups: dict[str, bool] = {}
@@ -37,54 +51,127 @@ class Migration:
         self._producer = await stack.enter_async_context(producer)
         await producer.init_transactions()  # fences any earlier migration
         await self._clusters.read_runs()
+        self._limits = TargetLimits(self._clusters, producer, self._on_notice)
+        await self._limits.restore()  # an earlier run may have crashed
 
     async def round(self, *, follow: bool) -> None:
         """Copy up to the current end offsets of the source, then translate its group offsets."""
-        clusters, consumer = self._clusters, self._clusters.consumer
+        clusters = self._clusters
         self.partitions = await clusters.partitions()
         await self._claim()
-        await clusters.sync_topics(self.partitions)
         await clusters.assign({p: clusters.runs.next_offset(p) or None for p in self.partitions})
-        ends = await offsets_of(clusters.source, self.partitions, LATEST)
-        deadline = anyio.current_time() + (ROUND_S if follow else 0)
-        while not self.is_stopping:
-            left = sum(max(0, ends[p] - at.offset) for p, at in consumer.positions().items())
-            self._on_progress(self.copied, left, consumer.trouble)
-            if not left and anyio.current_time() >= deadline:
-                break
-            try:
-                await self._copy()
-            except KafkaError as error:
-                if error.code is not ErrorCode.MESSAGE_TOO_LARGE:
-                    raise
-                remedy = "If the source has it compressed, put compression.type=gzip into the file of --to-config."
-                raise ConnectError(f"{error} {remedy}") from error
+        try:
+            await self._copy_until(await offsets_of(clusters.source, self.partitions, LATEST), follow=follow)
+            await clusters.check_ids()
+        except TopicReplaced as error:
+            if not follow:
+                raise ConnectError(f"{error}: run the command again") from error
+            return  # the next round skips a deleted topic, and rejects a re-created one
+        finally:
+            await self._limits.restore()
         for group, checkpoints in (await clusters.checkpoints()).items():
             self.groups[group] = await clusters.sync_group(group, checkpoints)
 
+    async def _copy_until(self, ends: Mapping[TopicPartition, int], *, follow: bool) -> None:
+        clusters, consumer = self._clusters, self._clusters.consumer
+        deadline = anyio.current_time() + (ROUND_S if follow else 0)
+        last_left, advanced_s = -1, 0.0
+        while not self.is_stopping:
+            behind = {p: at.offset for p, at in consumer.positions().items() if at.offset < ends[p]}
+            left = sum(ends[p] - offset for p, offset in behind.items())
+            self._on_progress(self.copied, left, consumer.trouble)
+            if not left and anyio.current_time() >= deadline:
+                break
+            if left != last_left:
+                last_left, advanced_s = left, anyio.current_time()
+            elif left and anyio.current_time() > advanced_s + STALL_S:
+                await clusters.check_ids()
+                await self._report_transactions(behind)
+                advanced_s = anyio.current_time()
+            if records := await clusters.poll(TRANSACTION_RECORDS):
+                await self._copy(records)
+
+    async def _report_transactions(self, positions: Mapping[TopicPartition, int]) -> None:
+        """Name each open transaction that holds the copy back, once."""
+        transactions = self._clusters.source.transactions
+        servers = self._clusters.config.source_cluster_bootstrap_servers
+        stable = await list_offsets(self._clusters.source.network, positions, LATEST, read_committed=True)
+        for partition, offset in positions.items():
+            if partition not in stable or stable[partition].offset > offset or (partition, offset) in self._reported:
+                continue
+            self._reported.add((partition, offset))
+            name, remedy = "", f"`ottla transactions find-hanging -b {servers}` shows whether it hangs"
+            with suppress(KafkaError):  # describing producers and transactions needs further permissions
+                for producer in await transactions.producers(partition):
+                    if producer.transaction_start_offset is not None and producer.transaction_start_offset <= offset:
+                        name = f" of producer {producer.producer_id}"
+                        for known in await transactions.list_transactions(producer_ids=[producer.producer_id]):
+                            name = f" {known.transactional_id!r} of producer {producer.producer_id}"
+                            fence = shlex.join(["ottla", "transactions", "fence", "-b", servers, known.transactional_id])
+                            remedy = f"The copy continues when it ends or times out. `{fence}` aborts it"
+            self._on_notice(f"waiting for the open transaction{name} at offset {offset} of {partition}. {remedy}.")
+
+    async def check_partition_counts(self) -> dict[str, TopicView]:
+        """Return the target's topics. Reject one with more partitions than its source, which would remap keys."""
+        views = {view.name: view for view in await self._clusters.target.topics.list_topics()}
+        for topic, count in Counter(partition.topic for partition in self.partitions).items():
+            there = len(views[topic].partitions) if topic in views else count
+            text = f"{topic} has {count} partitions in the source and {there} in the target"
+            if there > count:
+                raise ConnectError(
+                    f"{text}, so keys would map to other partitions: delete it in the target, or --exclude it"
+                )
+            if there < count:
+                self._on_notice(f"{text}: the copy adds the missing ones")
+        return views
+
     async def _claim(self) -> None:
-        """Check that new partitions are empty in the target, and record that this migration owns them."""
-        target, consumer, known = self._clusters.target, self._clusters.consumer, self._clusters.runs
-        existing = {(view.name, n) for view in await target.topics.list_topics() for n in view.partitions}
-        there = [partition for partition in self.partitions if partition in existing]
-        starts, ends = await offsets_of(target, there, EARLIEST), await offsets_of(target, there, LATEST)
+        """Check that new partitions are empty in the target, create them, and record that this migration owns them."""
+        clusters, consumer, known = self._clusters, self._clusters.consumer, self._clusters.runs
+        views = await self.check_partition_counts()
+        there = [p for p in self.partitions if p.topic in views and p.partition in views[p.topic].partitions]
+        starts = await offsets_of(clusters.target, there, EARLIEST)
+        ends = await offsets_of(clusters.target, there, LATEST)
+        recreated = {p for p in self.partitions if known.ids(p).source not in (None, clusters.ids[p.topic].source)}
         # A partition that was deleted in the target is copied again.
-        new = {
+        new = recreated | {
             p
             for p in self.partitions
-            if (at := known.next_offset(p)) is None or ends.get(p, 0) < known.translate(p, at)
+            if (at := known.next_offset(p)) is None
+            or ends.get(p, 0) < known.translate(p, at)
+            or known.ids(p).target not in (None, id_of(views.get(p.topic)))
         }
         await consumer.assign(set(consumer.assignment()) & set(self.partitions) - new)
-        if used := sorted({p.topic for p in there if p in new and ends[p] > starts[p]}):
-            raise ConnectError(f"the target already has records in {', '.join(used)}: delete or --exclude those topics")
-        if runs := [known.begin(partition, ends.get(partition, 0)) for partition in new]:
+        used = {p for p in there if p in new and ends[p] > starts[p]}
+        if names := ", ".join(sorted({p.topic for p in used & recreated})):
+            raise ConnectError(
+                f"{names} was re-created in the source, and the target has the records of the earlier topic: "
+                "delete it in the target to copy the new one, or --exclude it"
+            )
+        if names := ", ".join(sorted({p.topic for p in used})):
+            raise ConnectError(f"the target already has records in {names}: delete or --exclude those topics")
+        await clusters.sync_topics(self.partitions)
+        if runs := [known.begin(p, ends.get(p, 0), clusters.ids[p.topic]) for p in new]:
             async with self._producer.transaction():
-                await self._producer.send_many(runs, topic=self._clusters.config.runs_topic)
+                await self._producer.send_many(runs, topic=clusters.config.runs_topic)
 
-    async def _copy(self) -> None:
+    async def _copy(self, records: Sequence[Any]) -> None:
+        attempts = RELAXED_ATTEMPTS if await self._limits.relax_for(records) else 1
+        for attempt in range(1, attempts + 1):
+            try:
+                await self._write(records)
+                break
+            except KafkaError as error:
+                if error.code is ErrorCode.MESSAGE_TOO_LARGE:
+                    remedy = "If the source has it compressed, put compression.type=gzip into the file of --to-config."
+                    raise ConnectError(f"{error} {remedy}") from error
+                if attempt == attempts or error.code not in REJECTED_BY_SETTINGS:
+                    raise
+            await anyio.sleep(attempt)  # the leader has not applied the new settings yet
+        self.copied += len(records)
+
+    async def _write(self, records: Sequence[Any]) -> None:
         clusters, producer = self._clusters, self._producer
-        if not (records := await clusters.consumer.poll(200, max_records=TRANSACTION_RECORDS)):
-            return
         async with producer.transaction():
             sent = [
                 await producer.send(
@@ -100,6 +187,5 @@ class Migration:
             await producer.flush()
             places = [place[0] for delivery in sent if (place := delivery.place())]
             pairs = zip(records, places, strict=True)
-            runs = clusters.runs.on_copied((TopicPartition(r.topic, r.partition), r.offset, at) for r, at in pairs)
-            await producer.send_many(runs, topic=clusters.config.runs_topic)
-        self.copied += len(records)
+            copied = ((TopicPartition(r.topic, r.partition), r.offset, at) for r, at in pairs)
+            await producer.send_many(clusters.runs.on_copied(copied, clusters.ids), topic=clusters.config.runs_topic)
