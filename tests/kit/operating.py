@@ -141,11 +141,15 @@ def writing(servers: str, topic: str) -> Iterator[list[bytes]]:
         writer.result()
 
 
-def metrics(node: BrokerProcess) -> dict[str, float]:
-    """Return the unlabelled metrics by name, without the `ottla_` prefix."""
+def metrics_page(node: BrokerProcess) -> str:
     port = wait_until(lambda: re.findall(r"http_opened .*port=(\d+)", node.output_path.read_text()))[-1]
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=60) as page:
-        return {name: float(value) for name, value in re.findall(r"^ottla_(\w+) (\S+)$", page.read().decode(), re.M)}
+        return str(page.read().decode())
+
+
+def metrics(node: BrokerProcess) -> dict[str, float]:
+    """Return the unlabelled metrics by name, without the `ottla_` prefix."""
+    return {name: float(value) for name, value in re.findall(r"^ottla_(\w+) (\S+)$", metrics_page(node), re.M)}
 
 
 def active_controller(cluster: LocalCluster) -> int:

@@ -37,6 +37,8 @@ class ApiMetrics(TypedDict):
     requests: int
     errors: int
     """Partitions that got an error, plus requests that were rejected as a whole."""
+    error_codes: dict[int, int]
+    """The same errors, by error code."""
     request_bytes: int
     record_bytes: int
     latency_sum_us: int
@@ -48,6 +50,8 @@ class DataPlaneMetrics(TypedDict):
 
     produce: ApiMetrics
     fetch: ApiMetrics
+    topics: dict[str, list[int]]
+    """By topic with traffic: bytes in, records in, bytes out, records out, and bytes out to followers."""
     answered: dict[int, int]
     """Requests served from cached responses, by API key."""
     fetches_parked: int

@@ -9,9 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import time
 import uuid
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -41,7 +40,9 @@ from ottla.broker.network.handlers import Handlers
 from ottla.broker.network.metrics import network_families
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.http import Page, serve_pages
+from ottla.broker.observability.jmx_names import jmx_families
 from ottla.broker.observability.metrics import Family, Metrics, render
+from ottla.broker.observability.process import process_families
 from ottla.broker.replication.settings import configure_replication
 from ottla.broker.replication.wiring import Replication
 from ottla.broker.rpc.broker_peers import BrokerPeers
@@ -317,9 +318,13 @@ class BrokerServer:
             *transaction_families(self._plane, self._publisher.broker_config),
             *self._share.families(),
             *self._metadata.families(),
-            Family("process_cpu_seconds_total", "counter", "CPU time of the process.").add(time.process_time()),
         ]
-        return 200, render(families)
+        return 200, _metrics_text(families, self._publisher.broker_config)
+
+
+def _metrics_text(families: Iterable[Family], config: BrokerConfig) -> str:
+    own = [*families, *process_families()]
+    return render([*own, *jmx_families(own)] if config.boolean("ottla.metrics.jmx.names.enable") else own)
 
 
 class Server:
@@ -400,7 +405,7 @@ class Server:
             if not member.is_broker:
                 assert member.listener is not None
                 page = partial(controller.families, config)
-                http = self._open_http(lambda: (200, render(page())), quorum, resources)
+                http = self._open_http(lambda: (200, _metrics_text(page(), config)), quorum, resources)
                 await self._wait_for_stop(dirs, {member.listener.name: member.listener}, http, task_status)
                 return
 

@@ -8,13 +8,17 @@ from typing import Annotated, Any
 
 import typer
 
+from ottla.cli import maintenance
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_done, print_json, print_rows, run
+from ottla.cli.output import print_cause, print_done, print_json, print_rows, run
+from ottla.cli.reassignment.commands import decommission, rebalance
 from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(
-    add_completion=False, no_args_is_help=True, help="Start a local cluster, show nodes, and manage controllers."
+    add_completion=False,
+    no_args_is_help=True,
+    help="Start a local cluster, show nodes, move replicas, and manage controllers.",
 )
 
 
@@ -24,19 +28,31 @@ def describe(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = 
 
     Example: ottla cluster describe -b localhost:9092
     """
+    from ottla.console.availability import check_availability
 
     async def main() -> dict[str, Any]:
         async with open_admin(bootstrap_server) as admin:
-            found = await admin.describe_cluster()
-            brokers = [{"id": b.node_id, "host": b.host, "port": b.port, "rack": b.rack} for b in found.brokers]
-            return {"cluster_id": found.cluster_id, "controller_id": found.controller_id, "brokers": brokers}
+            state, found = await check_availability(admin), await admin.describe_cluster()
+        print_cause(state.no_controller, as_json=as_json)
+        brokers = [
+            {"id": b.node_id, "host": b.host, "port": b.port, "rack": b.rack}
+            | {"status": "unreachable" if b.node_id in state.unresponsive else "up"}
+            for b in found.brokers
+        ]
+        # Without permission to describe the quorum, only the broker that forwards requests is known.
+        controller_id = state.quorum.leader_id if state.quorum else None if state.no_controller else found.controller_id
+        return {"cluster_id": found.cluster_id, "controller_id": controller_id, "brokers": brokers}
 
     cluster = run(main)
     if as_json:
         print_json(cluster)
-        return
-    print(f"cluster {cluster['cluster_id']}, controller {cluster['controller_id']}")
-    print_rows(cluster["brokers"], ["id", "host", "port", "rack"], as_json=False, empty="There are no brokers.")
+    else:
+        controller = "no controller" if cluster["controller_id"] is None else f"controller {cluster['controller_id']}"
+        print(f"cluster {cluster['cluster_id']}, {controller}")
+        columns = ["id", "host", "port", "rack", "status"]
+        print_rows(cluster["brokers"], columns, as_json=False, empty="There are no brokers.")
+    if cluster["controller_id"] is None:
+        raise typer.Exit(1)
 
 
 @app.command()
@@ -91,10 +107,17 @@ def quorum(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = Fa
 
     Example: ottla cluster quorum
     """
+    from ottla.console.availability import REMEDY, check_availability
 
     async def main() -> list[dict[str, Any]]:
         async with open_admin(bootstrap_server) as admin:
-            found = await admin.cluster.describe_quorum()
+            state = await check_availability(admin)
+        if state.error is not None:
+            raise state.error
+        if (found := state.quorum) is None:
+            print_cause(f"{state.no_controller} {REMEDY}", as_json=as_json)
+            known = dict.fromkeys(state.round_trips_ms, "no leader") | dict.fromkeys(state.unresponsive, "unreachable")
+            return [dict.fromkeys(columns) | {"id": node, "status": text} for node, text in sorted(known.items())]
         status = {voter.node_id: "follower" for voter in found.voters} | {found.leader_id: "leader"}
         return [
             {
@@ -110,7 +133,13 @@ def quorum(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = Fa
         ]
 
     columns = ["id", "status", "lag", "directory_id", "endpoints"]
-    print_rows(run(main), columns, as_json=as_json, empty="There are no controllers.")
+    print_rows(rows := run(main), columns, as_json=as_json, empty="There are no controllers.")
+    if all(row["status"] != "leader" for row in rows):
+        raise typer.Exit(1)
+
+
+for command in (rebalance, decommission, maintenance.elect_leaders, maintenance.features, maintenance.ok_to_stop):
+    app.command()(command)
 
 
 @app.command("add-controller")
@@ -155,7 +184,7 @@ def remove_controller(
 
 @app.command("unregister")
 def unregister(node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
-    """Unregister a permanently stopped broker. Reassign its partitions first.
+    """Unregister a permanently stopped broker. Run `ottla cluster decommission` first.
 
     Example: ottla cluster unregister 4
     """

@@ -30,7 +30,7 @@ COMMANDS: Final = {
     "can": "Check whether a user is authorized, and by which ACL.",
     "users": "Create and delete users who log in with a password.",
     "quotas": "List, set and remove client quotas.",
-    "cluster": "Show brokers and log directories.",
+    "cluster": "Show, rebalance and maintain brokers and controllers.",
     "connect": "Run and manage connectors: Kafka Connect without a JVM.",
     "migrate": "Copy topics, records and group offsets from another Kafka cluster.",
     "console": "Show a cluster in the browser.",

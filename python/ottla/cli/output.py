@@ -73,3 +73,9 @@ def print_done(text: str, *, as_json: bool, **fields: Any) -> None:
 def print_notice(text: str) -> None:
     """Print a line to standard error. On a terminal it replaces a progress line."""
     print(f"ottla: {text}", end="\x1b[K\n" if sys.stderr.isatty() else "\n", file=sys.stderr, flush=True)
+
+
+def print_cause(text: str | None, *, as_json: bool) -> None:
+    """Print the root cause of a failure, if any, before a command's output. With JSON it goes to standard error."""
+    if text is not None:
+        print(text, file=sys.stderr if as_json else sys.stdout, flush=True)

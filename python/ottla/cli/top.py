@@ -35,20 +35,21 @@ def top(
     from ottla.console.terminal import as_dict, screen
     from ottla.console.watch import REQUEST_TIMEOUT_MS, Watcher
 
-    async def main() -> None:
+    async def main() -> bool:
         async with Admin(bootstrap_server, client_id="ottla-top", request_timeout_ms=REQUEST_TIMEOUT_MS) as admin:
             await reach(admin.network, bootstrap_server, timeout_ms=REACH_TIMEOUT_MS)
             is_single = once or as_json or not sys.stdout.isatty()
             watcher = Watcher(admin, bootstrap_server, is_thorough=is_single)
             if is_single:
                 await watcher.poll()
-                await anyio.sleep(interval)
-                await watcher.poll()
+                if not watcher.snapshot.no_controller:  # rates need a second reading, but this cannot wait
+                    await anyio.sleep(interval)
+                    await watcher.poll()
                 if as_json:
                     print_json(as_dict(watcher.snapshot))
                 else:
                     Console().print(screen(watcher.snapshot, height=50))
-                return
+                return watcher.snapshot.no_controller is None
             with Live(screen=True, auto_refresh=False) as live:
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(watcher.run, interval)
@@ -57,8 +58,10 @@ def top(
                     while True:
                         live.update(screen(watcher.snapshot, height=live.console.height), refresh=True)
                         await anyio.sleep(min(interval, 1) if watcher.snapshot.seen_ms else 0.2)
+        return True
 
-    run(main)
+    if not run(main):
+        raise typer.Exit(1)
 
 
 async def _cancel_on_q(scope: anyio.CancelScope) -> None:

@@ -9,7 +9,8 @@ import typer
 from ottla.cli.clients import open_admin
 from ottla.cli.completion import complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
-from ottla.cli.output import print_done, print_json, print_rows, run
+from ottla.cli.output import print_cause, print_done, print_json, print_rows, run
+from ottla.cli.reassignment.commands import set_replicas
 from ottla.client import NewTopic
 
 LIST_OFFSETS_RETRY_MS = 2_000
@@ -101,17 +102,23 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
     Example: ottla topics describe clicks
     """
     from ottla.client import EARLIEST, LATEST, TopicPartition
+    from ottla.console.availability import check_availability
 
-    async def main() -> list[dict[str, Any]]:
+    async def main() -> tuple[bool, list[dict[str, Any]]]:
         async with open_admin(bootstrap_server, topics=[name]) as admin:
-            (topic,) = await admin.topics.describe([name])
-            led = [TopicPartition(name, i) for i, p in topic.partitions.items() if p.leader_id >= 0]
+            state = await check_availability(admin, topics=[name])
+            print_cause(state.no_controller, as_json=as_json)
+            if (topic := admin.network.view.topics.get(name)) is None:
+                raise admin.network.view.error_of(name)
+            lost = {i: p.leader_id for i, p in topic.partitions.items() if p.leader_id in state.unresponsive}
+            led = [TopicPartition(name, i) for i, p in topic.partitions.items() if p.leader_id >= 0 and i not in lost]
             starts, no_starts = await admin.offsets.list_offsets_with_retries(
                 dict.fromkeys(led, EARLIEST), patience_ms=LIST_OFFSETS_RETRY_MS
             )
             ends, no_ends = await admin.offsets.list_offsets_with_retries(dict.fromkeys(starts, LATEST), patience_ms=0)
             errors = {at.partition: error.code.name for at, error in (no_starts | no_ends).items()}
-            return [
+            errors |= {index: f"offline: leader {leader} is unreachable" for index, leader in lost.items()}
+            return not (lost or state.no_controller), [
                 {
                     "partition": index,
                     "leader": p.leader_id,
@@ -126,10 +133,15 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
             ]
 
     columns = ["partition", "leader", "leader_epoch", "replicas", "isr", "log_start_offset", "high_watermark"]
-    rows = run(main)
+    is_available, rows = run(main)
     if any(row["error"] is not None for row in rows):
         columns.append("error")
     print_rows(rows, columns, as_json=as_json, empty="The topic has no partitions.")
+    if not is_available:
+        raise typer.Exit(1)
+
+
+app.command()(set_replicas)
 
 
 @app.command()

@@ -33,29 +33,34 @@ app = typer.Typer(add_completion=False, no_args_is_help=True, help="Diagnose a p
 def _watch(
     servers: str, seconds: float | None, *, topic: str | None = None, group: str | None = None
 ) -> ClusterSnapshot:
-    """Poll one topic, one group with its topics, or the whole cluster, at least twice."""
+    """Poll one topic, one group with its topics, or the whole cluster: at least twice, if there is a controller."""
+    from ottla.console.availability import require_controller
     from ottla.console.watch import Watcher
 
     async def main() -> ClusterSnapshot:
         async with open_admin(servers, topics=[topic] if topic else [], group=group) as admin:
             watcher = Watcher(admin, servers, is_thorough=True)
             if topic is not None:
-                await admin.topics.describe([topic])
                 watcher = Watcher(admin, servers, topics=[topic], groups=[], is_thorough=True)
             elif group is not None:
+                await require_controller(admin)
                 lags = await admin.groups.lag(await admin.groups.describe(group))
                 read = {lag.partition.topic for lag in lags}
                 watcher = Watcher(admin, servers, topics=read, groups=[group], is_thorough=True)
             await watcher.poll()
+            if topic is not None and topic not in watcher.snapshot.topics:
+                raise admin.network.view.error_of(topic)
             is_late = any(g.lag_ms and g.state != "Empty" for g in watcher.snapshot.groups.values())
             watched_s = seconds if seconds is not None else LONG_S if is_late else SHORT_S
             for _ in range(max(1, round(watched_s))):
+                if watcher.snapshot.no_controller:
+                    break
                 await anyio.sleep(min(1, watched_s))
                 await watcher.poll()
             return watcher.snapshot
 
     snapshot = run(main)
-    for part, error in snapshot.gaps.items():
+    for part, error in () if snapshot.no_controller else snapshot.gaps.items():
         print(f"ottla: could not read {part}: {error}", file=sys.stderr)
     if group is not None and group not in snapshot.groups:
         raise typer.Exit(1)
@@ -109,14 +114,18 @@ def topic(
         raise typer.BadParameter(f"{topic_name} has no partition {index!r}")
     found = of_topic(snapshot, topic_name, snapshot.seen_ms, index=int(index) if colon else None)
     _print(found, as_json=as_json, otherwise=f"Found nothing wrong with the replicas and transactions of {name}.")
+    if snapshot.no_controller:
+        raise typer.Exit(1)
 
 
 @app.command()
 def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, watch: Watch = None, as_json: AsJson = False) -> None:
-    """Explain what is unhealthy in the whole cluster, and why.
+    """Explain what is unhealthy in the whole cluster, and why. The exit status is 1 if a finding is severe.
 
     Example: ottla why cluster
     """
     snapshot = _watch(bootstrap_server, watch)
     checked = "the parts that could be read" if snapshot.gaps else "brokers, replicas, transactions and groups"
     _print(snapshot.findings, as_json=as_json, otherwise=f"Found nothing wrong with {checked}.")
+    if any(finding.severity == "bad" for finding in snapshot.findings):
+        raise typer.Exit(1)

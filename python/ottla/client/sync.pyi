@@ -1096,8 +1096,12 @@ class Cluster:
             downgrade: Required to lower a level. An `"unsafe"` downgrade may lose metadata.
             validate_only: Check the request without applying it.
         """
-    def describe_quorum(self) -> QuorumDescription:
-        """Return the voters and observers of the metadata log, with their progress (DescribeQuorum)."""
+    def describe_quorum(self, *, via: int | None = None) -> QuorumDescription:
+        """Return the voters and observers of the metadata log, with their progress (DescribeQuorum).
+
+        Args:
+            via: Send one request through this broker. By default any broker is used, with retries.
+        """
     def add_voter(self, node_id: int, directory_id: uuid.UUID, listeners: Mapping[str, tuple[str, int]]) -> None:
         """Add a controller to the quorum (AddRaftVoter, KIP-853).
 

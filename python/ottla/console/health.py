@@ -11,6 +11,7 @@ from ottla._common.member_events import MemberChange
 from ottla._common.topic_partition import TopicPartition
 from ottla._protocol.messages.describe_groups import MemberEvent
 from ottla.client import GroupDescription
+from ottla.console.availability import NO_CONTROLLER, REMEDY
 from ottla.console.formatting import counted, duration, number, printable, size, some
 from ottla.console.snapshot import SEVERITIES, ClusterSnapshot, Finding, GroupState, OpenTransaction, Severity
 from ottla.errors import ErrorCode
@@ -58,17 +59,25 @@ def of_cluster(snapshot: ClusterSnapshot, now_ms: int) -> list[Finding]:
 
 def of_topic(snapshot: ClusterSnapshot, name: str, now_ms: int, *, index: int | None = None) -> list[Finding]:
     """Return the findings for the replicas and open transactions of a topic, or of one of its partitions."""
-    found = list(
-        of_partitions(snapshot, {name: [i for i in snapshot.degraded.get(name, ()) if index in (None, i)]}, now_ms)
-    )
+    degraded = {name: [i for i in snapshot.degraded.get(name, ()) if index in (None, i)]}
+    found = [*of_controller(snapshot), *of_partitions(snapshot, degraded, now_ms)]
     for partition, transaction in snapshot.transactions.items():
         if partition.topic == name and index in (None, partition.partition):
             found.append(of_transaction(snapshot, transaction, now_ms))
     return worst_first(found)
 
 
+def of_controller(snapshot: ClusterSnapshot) -> Iterator[Finding]:
+    """Yield a finding if there is no active controller. It is the root cause of most others, so it comes first."""
+    if snapshot.no_controller is not None:
+        cause = snapshot.no_controller.removeprefix(f"{NO_CONTROLLER}: ")
+        effect = "No leader is elected and no ISR shrinks, so acks=all fails wherever an in-sync replica is down."
+        yield Finding("bad", NO_CONTROLLER, f"{cause[0].upper()}{cause[1:]}\n{effect}", REMEDY)
+
+
 def of_brokers(snapshot: ClusterSnapshot, now_ms: int) -> Iterator[Finding]:
-    """Yield findings for unresponsive brokers, offline or full disks, and lagging controllers."""
+    """Yield findings for a lost quorum, unresponsive brokers, offline or full disks, and lagging controllers."""
+    yield from of_controller(snapshot)
     for broker_id, error in snapshot.unresponsive.items():
         remedy = "Check the process, and whether its advertised.listeners can be reached from here."
         yield Finding("bad", f"Broker {broker_id} does not respond", f"The cluster lists it, but {error}.", remedy)
@@ -98,9 +107,11 @@ def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int
     for name, indexes in degraded.items():
         for index in indexes:
             partition, view = TopicPartition(name, index), snapshot.topics[name].view.partitions[index]
-            is_offline, moving = view.leader_id not in snapshot.brokers, snapshot.reassignments.get(partition)
+            is_offline, moving = not snapshot.is_up(view.leader_id), snapshot.reassignments.get(partition)
             for replica in view.replicas:
-                if replica not in snapshot.brokers:
+                if is_offline and view.leader_id in snapshot.unresponsive and replica != view.leader_id:
+                    continue  # the leader is the cause, and no other replica has been elected yet
+                if not snapshot.is_up(replica):
                     cause = "down"
                 elif replica in view.offline_replicas:
                     cause = "disk"

@@ -127,6 +127,8 @@ class Site:
         """Run a handler with a timeout, and render its errors. Only POST requests change state."""
         is_change = request.method == "POST"
         limit_s = CHANGE_TIMEOUT_S if is_change else PAGE_TIMEOUT_S
+        if self.snapshot.no_controller and not is_change:
+            limit_s = 2  # requests to dead brokers would be retried in vain, and the error page names the cause
         try:
             if is_change and self.options.read_only:
                 raise PageError(403, "This console is read-only.")

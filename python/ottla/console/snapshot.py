@@ -192,6 +192,8 @@ class ClusterSnapshot:
     unresponsive: dict[int, str] = field(default_factory=dict)
     """The error for each broker that is in the metadata but did not respond."""
     quorum: QuorumDescription | None = None
+    no_controller: str | None = None
+    """If there is no active controller, a sentence that says so, with the cause."""
     log_dirs: dict[int, Sequence[DescribeLogDirsResult]] = field(default_factory=dict)
     sizes: dict[tuple[TopicPartition, int], int] = field(default_factory=dict)
     """Bytes by partition and broker."""
@@ -209,6 +211,10 @@ class ClusterSnapshot:
     gaps: dict[str, str] = field(default_factory=dict)
     """The error for each part of the state that the last poll could not read."""
     seen_ms: int = 0
+
+    def is_up(self, broker_id: int) -> bool:
+        """Return whether a broker is in the metadata and responds."""
+        return broker_id in self.brokers and broker_id not in self.unresponsive
 
     def copied(self, partition: TopicPartition, broker_id: int) -> tuple[int, int]:
         """Return the sizes of a replica and of its leader, in bytes."""

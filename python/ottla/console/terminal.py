@@ -56,14 +56,14 @@ def screen(snapshot: ClusterSnapshot, *, height: int) -> Group:
     lines = [(f"ottla top  {totals}  {snapshot.servers}", "bold")]
     if snapshot.trouble is not None:
         lines.append((f"The cluster does not respond: {snapshot.trouble}", "bold red"))
-    elif snapshot.gaps:
-        lines.append((f"Not up to date: {', '.join(snapshot.gaps)}", "yellow"))
-    elif snapshot.seen_ms and not snapshot.findings:
+    elif snapshot.seen_ms and not (snapshot.findings or snapshot.gaps):
         lines.append(("Healthy", "green"))
     lines += [
         (f"{f.what}. {f.why.splitlines()[0]}", "red" if f.severity == "bad" else "yellow")
         for f in snapshot.findings[:FINDINGS_SHOWN]
     ]
+    if snapshot.gaps and snapshot.trouble is None:
+        lines.append((f"Not up to date: {', '.join(snapshot.gaps)}", "yellow"))
     brokers = []
     for node, broker in list(snapshot.brokers.items())[:BROKERS_SHOWN]:
         trips = snapshot.round_trips.get(node, Series())

@@ -5,6 +5,7 @@ Lists and plots are rendered from the snapshot, so the load on brokers does not 
 
 from __future__ import annotations
 
+import math
 import time
 from collections import Counter
 from collections.abc import Collection, Iterable
@@ -18,16 +19,18 @@ from ottla._common.batch_times import PEEK_BYTES, first_timestamp_ms
 from ottla._common.topic_partition import TopicPartition
 from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest
-from ottla._protocol.messages.fetch import FetchRequest
 from ottla._protocol.versions import ApiKey
 from ottla.client import EARLIEST, LATEST, MAX_TIMESTAMP, Admin, ProducerState
-from ottla.client.lowlevel import FETCH_VERSION_MAX, fetch, list_offsets
+from ottla.client.lowlevel import fetch, list_offsets
 from ottla.console import health
+from ottla.console.availability import check_availability
 from ottla.console.history import Series
 from ottla.console.snapshot import ClusterSnapshot, GroupState, OpenTransaction, TopicState
 from ottla.errors import ErrorCode, KafkaError
 
 REQUEST_TIMEOUT_MS: Final = 5_000
+NO_CONTROLLER_S: Final = 0.3
+"""Without a controller, the time for reading what the remaining brokers know."""
 INTERVAL_S: Final = 2.0
 PAUSE_FACTOR: Final = 5
 PAUSE_MAX_S: Final = 20.0
@@ -84,31 +87,41 @@ class Watcher:
             except (KafkaError, OSError) as error:
                 self.snapshot.trouble = str(error)
             pause_s = min(PAUSE_MAX_S, (anyio.current_time() - began_s) * PAUSE_FACTOR)
-            has_waited = self.snapshot.trouble or self.snapshot.unresponsive or self._rounds == 1
+            has_waited = (
+                self.snapshot.trouble or self.snapshot.unresponsive or self.snapshot.no_controller or self._rounds == 1
+            )
             await anyio.sleep(interval_s / 2 if has_waited else max(interval_s, pause_s))
 
     async def poll(self) -> None:
         """Run one round, and record failed parts in `snapshot.gaps`. Raise `KafkaError` if metadata is unavailable."""
         snapshot, gaps = self.snapshot, {}
-        await self.poll_metadata()
-        snapshot.trouble = None
-        async with anyio.create_task_group() as tasks:
-            for broker_id in snapshot.brokers:
-                tasks.start_soon(self._measure_round_trip, broker_id)
+        found = await check_availability(self._admin, topics=self._topics)
+        snapshot.trouble, snapshot.unresponsive = None, dict(found.unresponsive)
+        snapshot.quorum, snapshot.no_controller = found.quorum, found.no_controller
+        for broker_id, round_trip_ms in found.round_trips_ms.items():
+            snapshot.round_trips.setdefault(broker_id, Series()).add(now_ms(), round_trip_ms)
+        self._on_metadata()
+        if found.error is not None:
+            gaps["the quorum"] = str(found.error)
+        # Requests to a dead broker are retried until it is fenced, which needs a controller.
+        limit_s = REQUEST_TIMEOUT_MS / 1000 if snapshot.unresponsive else math.inf
+        deadline_s = anyio.current_time() + NO_CONTROLLER_S if snapshot.no_controller else math.inf
         for name, step in (
             ("offsets", self._poll_offsets),
-            ("transactions", self._poll_transactions),
-            ("groups", self._poll_groups),
-            ("the quorum", self._poll_quorum),
             ("reassignments", self._poll_reassignments),
             ("log directories", self._poll_log_dirs),
+            ("transactions", self._poll_transactions),
+            ("groups", self._poll_groups),
         ):
-            try:
-                await step()
-            except KafkaError as error:
-                gaps[name] = str(error)
-                if error.retriable:
-                    await self._network.refresh(())  # ends the round if the whole cluster is down
+            gaps[name] = "no response in time"
+            with anyio.CancelScope(deadline=min(deadline_s, anyio.current_time() + limit_s)):
+                try:
+                    await step()
+                    del gaps[name]
+                except KafkaError as error:
+                    gaps[name] = str(error)
+                    if error.retriable:
+                        await self._network.refresh(())  # ends the round if the whole cluster is down
         snapshot.gaps, snapshot.findings = gaps, health.of_cluster(snapshot, now_ms())
         snapshot.seen_ms = now_ms()
         self._rounds += 1
@@ -116,6 +129,9 @@ class Watcher:
     async def poll_metadata(self) -> None:
         """Refresh brokers, topics and replicas, or raise `KafkaError`."""
         await self._network.refresh(self._topics)
+        self._on_metadata()
+
+    def _on_metadata(self) -> None:
         snapshot, view = self.snapshot, self._network.view
         lost_ms = dict.fromkeys(snapshot.brokers, now_ms()) | snapshot.lost_ms
         snapshot.cluster_id, snapshot.brokers = view.cluster_id, dict(sorted(view.brokers.items()))
@@ -134,22 +150,9 @@ class Watcher:
                 snapshot.leaders[partition.leader_id] += 1
                 for replica in partition.replicas:
                     snapshot.replicas[replica] += 1
-                if partition.leader_id not in view.brokers or len(partition.isr) < len(partition.replicas):
+                in_sync = sum(map(snapshot.is_up, partition.isr))
+                if not snapshot.is_up(partition.leader_id) or in_sync < len(partition.replicas):
                     snapshot.degraded.setdefault(name, []).append(index)
-
-    async def _measure_round_trip(self, broker_id: int) -> None:
-        """Time an empty Fetch, which takes the same path as a consumer's requests but reads nothing."""
-        try:
-            await self._network.connection(broker_id, ApiKey.FETCH)
-            began_s = time.perf_counter()
-            await self._network.send(broker_id, ApiKey.FETCH, FetchRequest(), version_max=FETCH_VERSION_MAX)
-        except KafkaError as error:
-            self.snapshot.unresponsive[broker_id] = str(error)
-        else:
-            self.snapshot.unresponsive.pop(broker_id, None)
-            self.snapshot.round_trips.setdefault(broker_id, Series()).add(
-                now_ms(), (time.perf_counter() - began_s) * 1000
-            )
 
     def _reachable(self, topics: Iterable[TopicState]) -> list[TopicPartition]:
         return [
@@ -219,6 +222,8 @@ class Watcher:
             for name in self._groups:
                 await self.poll_group(name)
             return
+        if snapshot.no_controller and snapshot.unresponsive:
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the coordinators of unreachable brokers cannot move")
         listings = await self._admin.groups.list_groups()
         snapshot.groups = {g.group_id: snapshot.groups.get(g.group_id) or GroupState(g.group_id) for g in listings}
         for listing in listings:
@@ -291,15 +296,9 @@ class Watcher:
         if group.lag_ms is not None:
             group.wait_history.add(group.seen_ms, group.lag_ms / 1000)
 
-    async def _poll_quorum(self) -> None:
-        """Describe the quorum. Only this names the active controller, because Metadata names a random broker."""
-        try:
-            self.snapshot.quorum = await self._admin.cluster.describe_quorum()
-        except KafkaError:
-            self.snapshot.quorum = None
-            raise
-
     async def _poll_reassignments(self) -> None:
+        if self.snapshot.no_controller:
+            raise KafkaError(ErrorCode.NOT_CONTROLLER, "only the active controller lists them")
         self.snapshot.reassignments = await self._admin.replicas.reassignments()
 
     async def _poll_log_dirs(self) -> None:

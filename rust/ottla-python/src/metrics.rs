@@ -26,6 +26,18 @@ pub fn as_dict<'py>(py: Python<'py>, plane: &Plane) -> PyResult<Bound<'py, PyDic
     }
     all.set_item("produce", api_metrics(py, &metrics.produce)?)?;
     all.set_item("fetch", api_metrics(py, &metrics.fetch)?)?;
+    let topics = PyDict::new(py);
+    for (name, topic) in &metrics.topics {
+        let counters = [
+            topic.bytes_in,
+            topic.records_in,
+            topic.bytes_out,
+            topic.records_out,
+            topic.replication_bytes_out,
+        ];
+        topics.set_item(&**name, counters.to_vec())?;
+    }
+    all.set_item("topics", topics)?;
     all.set_item("answered", metrics.answered)?;
     all.set_item("fetches_parked", metrics.fetches_parked)?;
     all.set_item("stalls", metrics.stalls)?;
@@ -37,7 +49,8 @@ pub fn as_dict<'py>(py: Python<'py>, plane: &Plane) -> PyResult<Bound<'py, PyDic
 fn api_metrics<'py>(py: Python<'py>, metrics: &ApiMetrics) -> PyResult<Bound<'py, PyDict>> {
     let dict = PyDict::new(py);
     dict.set_item("requests", metrics.requests)?;
-    dict.set_item("errors", metrics.errors)?;
+    dict.set_item("errors", metrics.errors.values().sum::<u64>())?;
+    dict.set_item("error_codes", &metrics.errors)?;
     dict.set_item("request_bytes", metrics.request_bytes)?;
     dict.set_item("record_bytes", metrics.record_bytes)?;
     dict.set_item("latency_sum_us", metrics.latency_sum_us)?;

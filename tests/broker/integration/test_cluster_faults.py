@@ -23,3 +23,9 @@ def test_no_anomaly_under_kills_freezes_network_partitions_and_full_disks(
     subprocess.run(
         [sys.executable, "-m", "tests.kit.faults.run", tmp_path, *options], check=True, timeout=seconds + 900
     )
+
+
+@pytest.mark.soak
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("ip"), reason="network namespaces need root and iproute2")
+def test_no_anomaly_while_a_cluster_grows_shrinks_fills_a_disk_and_restarts(tmp_path: Path) -> None:
+    subprocess.run([sys.executable, "-m", "tests.kit.faults.lifecycle", tmp_path], check=True, timeout=1800)

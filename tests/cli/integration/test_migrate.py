@@ -17,8 +17,8 @@ from ottla.client.sync import Admin, Producer
 from ottla.connect.api import RetriableError
 from ottla.connect.connectors.mirror.connectors import MirrorSourceConfig, MirrorSourceTask
 from ottla.connect.connectors.mirror.limits import AFTER, UNLIMITED
-from tests.kit.operating import OTTLA
 from tests.kit.migration import fill, migrate, unread, write
+from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
 
 

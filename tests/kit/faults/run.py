@@ -72,13 +72,14 @@ def inflict(fault: str, hosts: list[Host], seconds: float) -> None:
         time.sleep(seconds)
 
 
-def start_loads(servers: str, directory: Path) -> dict[str, subprocess.Popen[bytes]]:
+def start_loads(servers: str, directory: Path, *, with_java: bool = True) -> dict[str, subprocess.Popen[bytes]]:
     commands = {
         name: [sys.executable, "-m", "tests.kit.faults.clients", servers, name]
         for name in ("idempotent", "transactional", "copier", "reader", "sharer")
     }
     source = str(Path(__file__).with_name("Writer.java"))
-    commands["java"] = ["java", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", str(JARS), source, servers]
+    if with_java:
+        commands["java"] = ["java", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", str(JARS), source, servers]
     loads = {}
     for name, command in commands.items():
         with (directory / f"{name}.history").open("wb") as out, (directory / f"{name}.log").open("wb") as err:

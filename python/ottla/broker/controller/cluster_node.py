@@ -22,12 +22,14 @@ from msgspec.structs import replace
 
 from ottla._native import QuorumNotLeaderError
 from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
+from ottla._protocol.messages.describe_quorum import DescribeQuorumRequest
 from ottla.broker.config import BrokerConfig
 from ottla.broker.config.roles import Membership
 from ottla.broker.controller import messages
 from ottla.broker.controller.leader import KnownLeader
 from ottla.broker.controller.link import ControllerLink
 from ottla.broker.controller.listener_api import AdminApi
+from ottla.broker.controller.majority import unless_majority_lost
 from ottla.broker.controller.messages import Hello, Welcome
 from ottla.broker.controller.puller import MetadataPuller
 from ottla.broker.controller.quorum import CommittedBatch, Voter
@@ -39,7 +41,7 @@ from ottla.broker.metadata.core.features import supported_feature_ranges
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.core.records import MetadataRecord, NoOpRecord
 from ottla.broker.metadata.last_registration import LastRegistration
-from ottla.broker.metadata.metrics import controller_families, replication_families
+from ottla.broker.metadata.metrics import controller_families, image_families, replication_families
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Family
 from ottla.broker.rpc.peer import Address, Connection, Peer
@@ -259,6 +261,7 @@ class ClusterNode:
         image, node_id = self._runtime.committed_image(), self._membership.node_id
         yield from replication_families(image, config, node_id, Counter())
         yield from controller_families(image, node_id, self.leader_id)
+        yield from image_families(image)
 
     # Used by the broker
 
@@ -321,6 +324,11 @@ class ClusterNode:
             # A broker with a stalled metadata log cannot learn of new assignments. Fail its heartbeat, so that the
             # controller fences it.
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The metadata log of this node cannot be written.")
+        if isinstance(request, DescribeQuorumRequest):
+            known = self._reported_voters if self._runtime is None else self._runtime.quorum.voters()
+            voters = [voter.node_id for voter in known] or list(self._membership.voters)
+            ask = partial(self._link.ask, request)
+            return (await unless_majority_lost(ask, self._membership.node_id, voters, self._peers))[0]
         response, offset = await self._link.ask(request)
         if offset >= 0:
             await self._relay.wait_published(offset)

@@ -41,6 +41,7 @@ from ottla.broker.metadata.core.records import (
     METADATA_VERSION_FEATURE,
     MetadataRecord,
     NoOpRecord,
+    PartitionChangeRecord,
     RegisterControllerRecord,
     decode_record,
     encode_record,
@@ -155,6 +156,8 @@ class ControllerRuntime:
             nursery.start_soon(self._watch_sessions)
             if self._config.boolean("auto.leader.rebalance.enable"):
                 nursery.start_soon(self._balance_leaders)
+            if self._config.boolean("ottla.balancer.enable"):
+                nursery.start_soon(self._balance_replicas)
             task_status.started()
 
     @property
@@ -294,6 +297,26 @@ class ControllerRuntime:
                     await self._wait_decided()
             except QuorumNotLeaderError:
                 log.info("balancing_left_to_the_next_leader")
+
+    async def _balance_replicas(self) -> None:
+        """Periodically start the balancer's next moves."""
+        from ottla.broker.controller.core.balancer import Balancer
+
+        balancer = None
+        while True:
+            await trio.sleep(self._config.integer("ottla.balancer.interval.ms") / 1000)
+            if (controller := self._controller) is None:
+                continue
+            if balancer is None or balancer.controller is not controller:
+                balancer = Balancer(controller, self._config)
+            try:
+                records = balancer.on_tick(self._monotonic_ms())
+                self._decide(controller, records)
+            except (QuorumNotLeaderError, KafkaError) as error:
+                log.warning("replicas_not_balanced", reason=str(error))
+                continue
+            if moved := sum(isinstance(record, PartitionChangeRecord) for record in records):
+                log.info("replicas_balanced", partitions=moved)
 
     def live_brokers(self) -> list[BrokerRegistration]:
         """Return the unfenced brokers, or an empty list if this node is not the active controller."""

@@ -23,6 +23,7 @@ from ottla.broker.network.context import Access, RequestContext, Verdict
 from ottla.broker.network.forwarding import SERVED, Served
 from ottla.broker.network.handlers import NATIVE, Handler, Handlers, respond
 from ottla.broker.network.pending_reply import Get, PendingReply
+from ottla.broker.observability.error_codes import visit_errors
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Metrics
 from ottla.errors import ErrorCode, KafkaError
@@ -191,8 +192,7 @@ class Dispatcher:
         duration_us = (monotonic_ns() - started_ns) // 1000
         self._metrics.on_request(context.api, duration_us=duration_us, failed=failed)
 
-    @staticmethod
-    def _encode(context: RequestContext, correlation_id: int, response: Any) -> Response:
+    def _encode(self, context: RequestContext, correlation_id: int, response: Any) -> Response:
         if isinstance(response, CloseConnection):
             return response
         if context.throttle_ms:
@@ -202,6 +202,7 @@ class Dispatcher:
                 response = replace(response, throttle_time_ms=context.throttle_ms)
         api, version = context.api, context.version
         try:
+            visit_errors(response, partial(self._metrics.on_error, api))
             return response_frame_encoder(api, version)(correlation_id, response)
         except Exception as error:
             log.error("response_not_encoded", api=api.name, version=version, client_id=context.client_id, error=error)

@@ -7,15 +7,30 @@ from typing import TYPE_CHECKING, Final
 
 from ottla._protocol.versions import ApiKey
 from ottla.broker.observability.metrics import LATENCY_BUCKETS_US, Family, Metrics
+from ottla.errors import ErrorCode
 
 if TYPE_CHECKING:
     from ottla._native import DataPlaneMetrics
 
 NATIVE: Final = {"produce": ApiKey.PRODUCE, "fetch": ApiKey.FETCH}
+_BY_TOPIC: Final = {
+    "bytes_in": "Bytes that producers appended to a topic.",
+    "records_in": "Records that producers appended to a topic.",
+    "bytes_out": "Bytes of a topic that Fetch returned to consumers.",
+    "records_out": "Offsets of a topic that Fetch returned to consumers; estimated for reads that hit a size limit.",
+    "replication_bytes_out": "Bytes of a topic that Fetch returned to followers.",
+}
+"""In the order of the data plane's counters."""
 
 
 def network_families(metrics: Metrics, native: DataPlaneMetrics, *, connections: int) -> Iterator[Family]:
     yield from _requests(metrics, native)
+    yield _error_codes(metrics, native)
+    for place, (name, about) in enumerate(_BY_TOPIC.items()):
+        family = Family(f"ottla_topic_{name}_total", "counter", about)
+        for topic, counters in sorted(native["topics"].items()):
+            family.add(counters[place], {"topic": topic})
+        yield family
     yield Family("ottla_connections", "gauge", "Open client connections.").add(connections)
     accepted = metrics.connections_accepted
     yield Family("ottla_connections_accepted_total", "counter", "Connections accepted.").add(accepted)
@@ -36,6 +51,16 @@ def network_families(metrics: Metrics, native: DataPlaneMetrics, *, connections:
         native["stalls"]
     )
     yield Family("ottla_fetch_sessions", "gauge", "Fetch sessions (KIP-227).").add(native["fetch_sessions"])
+
+
+def _error_codes(metrics: Metrics, native: DataPlaneMetrics) -> Family:
+    counts = dict(metrics.error_codes)
+    for api, found in ((ApiKey.PRODUCE, native["produce"]), (ApiKey.FETCH, native["fetch"])):
+        counts |= {(api, code): count for code, count in found["error_codes"].items()}
+    family = Family("ottla_response_errors_total", "counter", "Error codes in responses, including each partition's.")
+    for (api, code), count in counts.items():
+        family.add(count, {"api": api.name, "error": ErrorCode(code).name})
+    return family
 
 
 def _requests(metrics: Metrics, native: DataPlaneMetrics) -> Iterator[Family]:

@@ -7,6 +7,7 @@ Prometheus conventions (base units, `_total` on counters). The format is text ex
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
@@ -36,6 +37,8 @@ class Metrics:
 
     def __init__(self) -> None:
         self.apis: dict[ApiKey, ApiCounters] = {}
+        self.error_codes: Counter[tuple[ApiKey, int]] = Counter()
+        """The error codes in responses, by API and code."""
         self.connections_accepted = 0
         self.malformed_requests = 0
         self.failed_authentications = 0
@@ -51,18 +54,25 @@ class Metrics:
         counters.latency_counts[bisect_left(LATENCY_BUCKETS_US, duration_us)] += 1
         counters.latency_sum_us += duration_us
 
+    def on_error(self, api: ApiKey, code: int) -> None:
+        self.error_codes[api, code] += 1
+
 
 class Family:
     """One metric: its help, its type and its samples."""
 
     def __init__(self, name: str, kind: str, about: str) -> None:
         """Create a family. `kind` is "counter", "gauge" or "histogram", and `about` is the help text."""
-        self.name = name
-        self._lines = [f"# HELP {name} {about}", f"# TYPE {name} {kind}"]
+        self.name, self.kind, self._about = name, kind, about
+        self.samples: list[tuple[str, Labels, float]] = []
+        """The suffix of the name, the labels and the value of each sample."""
+
+    @property
+    def total(self) -> float:
+        return sum(value for _, _, value in self.samples)
 
     def add(self, value: float, labels: Labels | None = None, *, suffix: str = "") -> Family:
-        shown = ",".join(f'{key}="{_escaped(text)}"' for key, text in (labels or {}).items())
-        self._lines.append(f"{self.name}{suffix}{'{' + shown + '}' if shown else ''} {value}")
+        self.samples.append((suffix, labels or {}, value))
         return self
 
     def add_histogram(self, counts: Sequence[int], bounds_us: Sequence[int], sum_us: int, labels: Labels) -> Family:
@@ -75,7 +85,11 @@ class Family:
         return self.add(sum_us / 1e6, labels, suffix="_sum").add(total, labels, suffix="_count")
 
     def text(self) -> str:
-        return "\n".join(self._lines) + "\n"
+        lines = [f"# HELP {self.name} {self._about}", f"# TYPE {self.name} {self.kind}"]
+        for suffix, labels, value in self.samples:
+            shown = ",".join(f'{key}="{_escaped(text)}"' for key, text in labels.items())
+            lines.append(f"{self.name}{suffix}{'{' + shown + '}' if shown else ''} {value}")
+        return "\n".join(lines) + "\n"
 
 
 def _escaped(text: str) -> str:

@@ -358,10 +358,10 @@ class ReplicaManager:
 
     def _update_partition_counts(self, delta: MetadataDelta) -> None:
         """Pass partition counts to the data plane, so that it can distinguish remote partitions from unknown ones."""
+        for topic in delta.removed_topics.values():
+            self._plane.set_partition_count(topic.name, topic.topic_id.bytes, 0)  # also drops the topic's metrics
         if self._is_alone:
             return
-        for topic in delta.removed_topics.values():
-            self._plane.set_partition_count(topic.name, topic.topic_id.bytes, 0)
         for topic_id in delta.changed_partitions:
             topic = self._image.topics[topic_id]
             self._plane.set_partition_count(topic.name, topic_id.bytes, len(topic.partitions))

@@ -28,6 +28,7 @@ def log_families(plane: DataPlane) -> Iterator[Family]:
     size = Family("ottla_log_size_bytes", "gauge", "Bytes of a partition's segments.")
     start = Family("ottla_log_start_offset", "gauge", "First offset of a partition.")
     end = Family("ottla_high_watermark", "gauge", "Offset after the last record that consumers see.")
+    log_end = Family("ottla_log_end_offset", "gauge", "Offset after the last record of a replica.")
     for topic, index in plane.partitions():
         partition = plane.partition(topic, index)
         if partition is not None:
@@ -36,4 +37,5 @@ def log_families(plane: DataPlane) -> Iterator[Family]:
             size.add(partition.size_bytes(), labels)
             start.add(offsets.log_start_offset, labels)
             end.add(offsets.high_watermark, labels)
-    yield from (size, start, end)
+            log_end.add(offsets.log_end_offset, labels)
+    yield from (size, start, end, log_end)

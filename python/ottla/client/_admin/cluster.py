@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Literal
 
 from ottla._protocol.messages import describe_quorum as describing
@@ -104,14 +105,19 @@ class ClusterClient:
         check(response, "UpdateFeatures")
         check_each({result.feature: result for result in response.results}, "feature")
 
-    async def describe_quorum(self) -> QuorumDescription:
-        """Return the voters and observers of the metadata log, with their progress (DescribeQuorum)."""
+    async def describe_quorum(self, *, via: int | None = None) -> QuorumDescription:
+        """Return the voters and observers of the metadata log, with their progress (DescribeQuorum).
+
+        Args:
+            via: Send one request through this broker. By default any broker is used, with retries.
+        """
         partition = describing.DescribeQuorumRequestPartitionData(partition_index=0)
         topic = describing.DescribeQuorumRequestTopicData(topic_name="__cluster_metadata", partitions=(partition,))
 
         async def once() -> QuorumDescription:
             request = describing.DescribeQuorumRequest(topics=(topic,))
-            response: describing.DescribeQuorumResponse = await self._network.send_any(ApiKey.DESCRIBE_QUORUM, request)
+            send = self._network.send_any if via is None else partial(self._network.send, via)
+            response: describing.DescribeQuorumResponse = await send(ApiKey.DESCRIBE_QUORUM, request)
             check(response, "DescribeQuorum")
             found = response.topics[0].partitions[0]
             check(found, "DescribeQuorum")
@@ -126,7 +132,7 @@ class ClusterClient:
                 },
             )
 
-        return await self._network.retrying(once)
+        return await (self._network.retrying(once) if via is None else once())
 
     async def add_voter(self, node_id: int, directory_id: uuid.UUID, listeners: Mapping[str, tuple[str, int]]) -> None:
         """Add a controller to the quorum (AddRaftVoter, KIP-853).

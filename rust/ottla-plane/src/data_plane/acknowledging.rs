@@ -136,7 +136,7 @@ impl DataPlane {
             let response = &mut pending.topics[append.topic].partitions[append.partition];
             *response = PartitionResponse::error(response.partition, code, Some(message.to_owned()));
             response.current_leader = self.table.get(id).and_then(|entry| leader_hint(entry, code));
-            self.metrics.produce.errors += 1;
+            self.metrics.produce.count_errors([code]);
         }
         if pending.unacknowledged.is_empty() {
             self.finish_produce(session_id, slot_id, now);
@@ -152,7 +152,7 @@ impl DataPlane {
         };
         for append in std::mem::take(&mut pending.unacknowledged) {
             pending.topics[append.topic].partitions[append.partition].error_code = REQUEST_TIMED_OUT;
-            self.metrics.produce.errors += 1;
+            self.metrics.produce.count_errors([REQUEST_TIMED_OUT]);
         }
         self.finish_produce(session_id, slot_id, now);
     }

@@ -182,6 +182,7 @@ impl DataPlane {
         let waits = is_cold || (max_wait_ms > 0 && !fetch.wanted.is_empty() && !has_enough);
         if !waits || has_left {
             self.record_replicated(&fetch, &look.responses, limits.replica_id, now);
+            self.count_fetched(&fetch, &look.responses, limits.replica_id);
             let response = self.fetch_sessions.finish(fetch, look.responses, now.now_ms);
             self.respond_to_fetch(session_id, slot_id, call, response, now);
             return;
@@ -277,6 +278,7 @@ impl DataPlane {
             current_leader: None,
             preferred_read_replica: -1,
             records: Vec::new(),
+            offset_count: 0,
         }
     }
 
@@ -366,6 +368,7 @@ impl DataPlane {
                     current_leader: None,
                     preferred_read_replica: -1,
                     records: read.slices,
+                    offset_count: read.offset_count,
                 };
                 Some((response, read.from_older_segment))
             }
@@ -522,24 +525,21 @@ impl DataPlane {
             }
         }
         self.record_replicated(&fetch, &look.responses, limits.replica_id, now);
+        self.count_fetched(&fetch, &look.responses, limits.replica_id);
         let response = self.fetch_sessions.finish(fetch, look.responses, now.now_ms);
         self.respond_to_fetch(session_id, slot_id, call, response, now);
         self.touch(session_id);
     }
 
     fn respond_to_fetch(&mut self, session_id: SessionId, slot_id: u64, call: Call, response: FetchResponse, now: Now) {
-        let errors = response
-            .partitions
-            .iter()
-            .filter(|(_, partition)| partition.error_code != 0)
-            .count();
+        let codes = response.partitions.iter().map(|(_, partition)| partition.error_code);
         let record_bytes: usize = response
             .partitions
             .iter()
             .map(|(_, partition)| partition.records_bytes())
             .sum();
         let metrics = &mut self.metrics.fetch;
-        metrics.errors += errors as u64 + u64::from(response.error_code != 0);
+        metrics.count_errors(codes.chain([response.error_code]));
         metrics.record_bytes += record_bytes as u64;
         metrics.observe(call.size_bytes, now.stopwatch_us.saturating_sub(call.started_us));
         let throttle_ms = self.charge_fetched(session_id, record_bytes, now);

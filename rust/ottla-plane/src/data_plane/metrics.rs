@@ -1,6 +1,11 @@
 //! Counters of the data plane.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use super::DataPlane;
+use crate::session::fetch::PartitionResponse;
+use crate::session::fetch_session::Fetch;
 
 /// Upper bounds of the latency buckets, in µs. One more bucket counts higher latencies.
 pub const LATENCY_BUCKETS_US: [u64; 16] = [
@@ -13,8 +18,8 @@ pub const LATENCY_BUCKETS_US: [u64; 16] = [
 pub struct ApiMetrics {
     /// Completed requests, including those with acks=0, which have no response.
     pub requests: u64,
-    /// Partition errors plus top-level errors.
-    pub errors: u64,
+    /// Partition errors plus top-level errors, by error code.
+    pub errors: BTreeMap<i16, u64>,
     /// Bytes of request frames.
     pub request_bytes: u64,
     /// Bytes of record batches appended, or returned.
@@ -26,6 +31,13 @@ pub struct ApiMetrics {
 }
 
 impl ApiMetrics {
+    /// Counts the error codes of a response. Zero means success, and is not counted.
+    pub fn count_errors(&mut self, codes: impl IntoIterator<Item = i16>) {
+        for code in codes.into_iter().filter(|code| *code != 0) {
+            *self.errors.entry(code).or_default() += 1;
+        }
+    }
+
     /// Records one response.
     pub fn observe(&mut self, request_bytes: usize, latency_us: u64) {
         self.requests += 1;
@@ -36,6 +48,21 @@ impl ApiMetrics {
     }
 }
 
+/// Traffic of one topic on this broker.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TopicMetrics {
+    /// Bytes of the batches that producers appended.
+    pub bytes_in: u64,
+    /// Records that producers appended.
+    pub records_in: u64,
+    /// Bytes of the batches sent to consumers.
+    pub bytes_out: u64,
+    /// Records sent to consumers, as `ReadResult::offset_count` counts them.
+    pub records_out: u64,
+    /// Bytes of the batches sent to followers.
+    pub replication_bytes_out: u64,
+}
+
 /// Counters of the whole data plane.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Metrics {
@@ -43,6 +70,8 @@ pub struct Metrics {
     pub produce: ApiMetrics,
     /// Fetch counters.
     pub fetch: ApiMetrics,
+    /// Traffic by topic. A topic gets its entry with its first record, and loses it when it is deleted.
+    pub topics: HashMap<Arc<str>, TopicMetrics>,
     /// Requests served from cached responses, by API key.
     pub answered: BTreeMap<i16, u64>,
     /// Fetches that had to wait.
@@ -51,4 +80,35 @@ pub struct Metrics {
     pub stalls: u64,
     /// Connections that the broker closed because of what the client sent.
     pub refused_connections: u64,
+}
+
+impl Metrics {
+    /// Updates the counters of a topic.
+    pub(super) fn count_topic(&mut self, topic: &Arc<str>, update: impl FnOnce(&mut TopicMetrics)) {
+        update(self.topics.entry(Arc::clone(topic)).or_default());
+    }
+}
+
+impl DataPlane {
+    /// Counts the records of a fetch response. Partitions without records are not looked up.
+    pub(super) fn count_fetched(&mut self, fetch: &Fetch, read: &[PartitionResponse], replica_id: i32) {
+        for ((topic, wanted), response) in fetch.wanted.iter().zip(read) {
+            if response.records.is_empty() {
+                continue;
+            }
+            let id = self.table.resolve(topic, wanted.partition).ok();
+            let Some(entry) = id.and_then(|id| self.table.get(id)) else {
+                continue;
+            };
+            let bytes = response.records_bytes() as u64;
+            self.metrics.count_topic(&entry.topic_partition.topic, |counters| {
+                if replica_id >= 0 {
+                    counters.replication_bytes_out += bytes;
+                } else {
+                    counters.bytes_out += bytes;
+                    counters.records_out += response.offset_count;
+                }
+            });
+        }
+    }
 }

@@ -360,6 +360,9 @@ impl DataPlane {
     /// Sets a topic's partition count in the cluster (0 if deleted), so that clients are redirected to the leaders.
     pub fn set_partition_count(&mut self, topic: &str, id: TopicId, count: i32) {
         self.table.set_partition_count(topic, id, count);
+        if count == 0 {
+            self.metrics.topics.remove(topic);
+        }
     }
 
     /// Handles the end of a `LogMove`, whether it succeeded or failed.

@@ -11,7 +11,7 @@ use ottla_log::log_dir::PartitionId;
 use ottla_log::producer_state::Checks;
 use ottla_log::verification::Verified;
 use ottla_record::types::TopicId;
-use ottla_record::validate::Origin;
+use ottla_record::validate::{Origin, ValidatedBatch};
 use ottla_record::wire::Reader;
 
 use super::acknowledging::Acks;
@@ -363,7 +363,15 @@ impl DataPlane {
                 *response = PartitionResponse::error(response.partition, UNKNOWN_TOPIC_OR_PARTITION, None);
                 continue;
             };
-            match append(entry, checked, waits_for, verified, now, response) {
+            let size_bytes = checked.as_ref().map_or(0, ValidatedBatch::size_bytes);
+            let appended = append(entry, checked, waits_for, verified, now, response);
+            if let Some(appended) = appended.filter(|appended| !appended.duplicate) {
+                self.metrics.count_topic(&entry.topic_partition.topic, |counters| {
+                    counters.bytes_in += size_bytes as u64;
+                    counters.records_in += appended.last_offset.abs_diff(appended.base_offset) + 1;
+                });
+            }
+            match appended {
                 Some(appended) if acks != 0 => {
                     unacknowledged.push(Unacknowledged {
                         topic,
@@ -375,11 +383,8 @@ impl DataPlane {
                 _ => {}
             }
         }
-        let errors = topics
-            .iter()
-            .flat_map(|topic| &topic.partitions)
-            .filter(|response| response.error_code != 0);
-        self.metrics.produce.errors += errors.count() as u64;
+        let responses = topics.iter().flat_map(|topic| &topic.partitions);
+        self.metrics.produce.count_errors(responses.map(|one| one.error_code));
         self.metrics.produce.record_bytes += call.size_bytes as u64;
         unacknowledged.retain(|append| {
             let entry = self.table.get(append.partition_id);

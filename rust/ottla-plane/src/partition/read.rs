@@ -37,6 +37,8 @@ struct Plan {
     segment: Arc<Segment>,
     start: Place,
     size_bytes: u64,
+    /// The offset after the last readable record in the segment.
+    end_offset: i64,
     /// Number of readable bytes in the segment.
     bound: u64,
     /// The first invisible offset, if it is in this segment and its position is unknown.
@@ -264,6 +266,7 @@ impl Partition {
         let last_stable_offset = state.last_stable_offset();
         let mut head = ReadResult {
             slices: Vec::new(),
+            offset_count: 0,
             high_watermark: state.high_watermark.offset,
             last_stable_offset,
             log_start_offset,
@@ -340,6 +343,7 @@ impl Partition {
             segment: Arc::clone(segment),
             start,
             size_bytes,
+            end_offset: next_base_offset.map_or(limit, |next| next.min(limit)),
             bound,
             limit: (limit_is_here && !end_is_known).then_some(limit),
             trim: trim.map(u64::from),
@@ -410,6 +414,8 @@ impl Partition {
             };
         }
         if len > 0 {
+            let (readable, readable_bytes) = (plan.end_offset.abs_diff(offset), (end - start).max(len));
+            head.offset_count = readable.saturating_mul(len).saturating_add(readable_bytes / 2) / readable_bytes;
             head.slices.push(FileSlice {
                 file,
                 position: start,

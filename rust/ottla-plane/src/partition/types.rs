@@ -96,6 +96,9 @@ pub struct EpochEndOffset {
 pub struct ReadResult {
     /// The records in order, starting with the batch that contains the requested offset.
     pub slices: Vec<FileSlice>,
+    /// The number of offsets that `slices` covers. If the size limit ended the read, this is an estimate from the
+    /// average record size, because an exact count would have to read the file.
+    pub offset_count: u64,
     /// The high watermark.
     pub high_watermark: i64,
     /// The last stable offset.

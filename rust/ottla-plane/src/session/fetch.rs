@@ -218,6 +218,8 @@ pub struct PartitionResponse {
     pub preferred_read_replica: i32,
     /// The records.
     pub records: Vec<FileSlice>,
+    /// The number of offsets in `records`, for metrics.
+    pub offset_count: u64,
 }
 
 impl PartitionResponse {
@@ -234,6 +236,7 @@ impl PartitionResponse {
             current_leader: None,
             preferred_read_replica: -1,
             records: Vec::new(),
+            offset_count: 0,
         }
     }
 

@@ -61,12 +61,12 @@ LOG_KEYS: Final[tuple[ConfigKey, ...]] = (
         valid=ZSTD_LEVEL,
         mode=CLUSTER_WIDE,
     ),
-    unused(
+    key(
         "cordoned.log.dirs",
         LIST,
         "",
         MEDIUM,
-        "Log directories of this broker that receive no new replicas.",
+        "Set to * while the broker runs, it keeps new replicas off this broker. Single directories are not supported.",
         valid=unique_list(),
         mode=PER_BROKER,
     ),

@@ -4,10 +4,21 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla._config.definition import LIST, LONG, STRING, ConfigKey, at_least, one_of
+from ottla._config.definition import BOOLEAN, INT, LIST, LONG, STRING, ConfigKey, at_least, one_of
 from ottla.broker.config.keys.row import LOW, MEDIUM, key
 
 OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
+    key(
+        "ottla.balancer.broker.absence.ms",
+        LONG,
+        "900000",
+        LOW,
+        "How long a broker may be down before the balancer rebuilds its replicas elsewhere; -1 for never.",
+        valid=at_least(-1),
+    ),
+    key("ottla.balancer.enable", BOOLEAN, "false", MEDIUM, "Whether the controller moves replicas automatically."),
+    key("ottla.balancer.interval.ms", LONG, "10000", LOW, "How often the balancer plans moves.", valid=at_least(100)),
+    key("ottla.balancer.max.moves", INT, "10", LOW, "Replicas that the balancer copies at a time.", valid=at_least(1)),
     key(
         "ottla.http.listeners",
         LIST,
@@ -38,6 +49,13 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
         LOW,
         "Minimum level of the events in the broker's application log.",
         valid=one_of("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL", any_case=True),
+    ),
+    key(
+        "ottla.metrics.jmx.names.enable",
+        BOOLEAN,
+        "false",
+        LOW,
+        "Whether /metrics also has the names that Prometheus' JMX exporter gives Kafka's metrics.",
     ),
     key("ottla.sasl.oauthbearer.required.scopes", LIST, "", LOW, "Scopes that every OAuth token must have."),
 )

@@ -16,7 +16,7 @@ from typing import Final
 
 from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
 from ottla._protocol.messages.broker_registration import BrokerRegistrationRequest
-from ottla.broker.config import BrokerConfig
+from ottla.broker.config import BrokerConfig, ResourceType
 from ottla.broker.controller.core.placement import UsableBroker
 from ottla.broker.controller.core.result import Rejected
 from ottla.broker.controller.core.sessions import BrokerSessions
@@ -37,6 +37,7 @@ RESERVED_DIRECTORIES: Final = frozenset(
     {None, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, DIRECTORY_LOST, DIRECTORY_FAILED}
 )
 """Ids that no log directory may use. The all-zero id is decoded as None."""
+CORDON: Final = "cordoned.log.dirs"
 
 
 class BrokerState(Enum):
@@ -78,6 +79,8 @@ class ClusterControl:
         """Yield the brokers that may get new replicas."""
         for broker in self._metadata.brokers.values():
             cordoned = broker.cordoned_log_dirs or ()
+            if self._metadata.config(ResourceType.BROKER, str(broker.broker_id)).get(CORDON) == "*":
+                continue
             if not broker.in_controlled_shutdown and not (broker.log_dirs and set(broker.log_dirs) <= set(cordoned)):
                 yield UsableBroker(broker_id=broker.broker_id, rack=broker.rack, fenced=broker.fenced)
 

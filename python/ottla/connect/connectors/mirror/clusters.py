@@ -9,7 +9,17 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from ottla.client import EARLIEST, LATEST, Admin, Consumer, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition, TopicView
+from ottla.client import (
+    EARLIEST,
+    LATEST,
+    Admin,
+    Consumer,
+    NewTopic,
+    OffsetAndMetadata,
+    ResourceType,
+    TopicPartition,
+    TopicView,
+)
 from ottla.client.lowlevel import ADMIN, CONSUMER
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mirror.config import MirrorConfig, matches

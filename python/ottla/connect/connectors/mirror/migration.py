@@ -29,7 +29,12 @@ REJECTED_BY_SETTINGS: Final = (ErrorCode.INVALID_TIMESTAMP, ErrorCode.INVALID_RE
 class Migration:
     """A migration between two clusters. All methods can raise KafkaError and ConnectError."""
 
-    def __init__(self, clusters: Clusters, on_progress: Callable[[int, int, KafkaError | None], None], on_notice: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        clusters: Clusters,
+        on_progress: Callable[[int, int, KafkaError | None], None],
+        on_notice: Callable[[str], None],
+    ) -> None:
         """Create a migration.
 
         Args:
@@ -107,7 +112,9 @@ class Migration:
                         name = f" of producer {producer.producer_id}"
                         for known in await transactions.list_transactions(producer_ids=[producer.producer_id]):
                             name = f" {known.transactional_id!r} of producer {producer.producer_id}"
-                            fence = shlex.join(["ottla", "transactions", "fence", "-b", servers, known.transactional_id])
+                            fence = shlex.join(
+                                ["ottla", "transactions", "fence", "-b", servers, known.transactional_id]
+                            )
                             remedy = f"The copy continues when it ends or times out. `{fence}` aborts it"
             self._on_notice(f"waiting for the open transaction{name} at offset {offset} of {partition}. {remedy}.")
 

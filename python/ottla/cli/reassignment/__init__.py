@@ -1,0 +1,1 @@
+"""The commands that move replicas: reading the cluster, showing a plan, and executing it."""

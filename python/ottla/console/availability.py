@@ -1,0 +1,152 @@
+"""A quick check of which brokers respond and whether a controller is active.
+
+Without a controller, no broker is fenced and no leader changes, so the metadata shows dead brokers as healthy. Every
+diagnosis therefore starts here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+import anyio
+from msgspec import Struct
+
+from ottla._protocol.messages.fetch import FetchRequest
+from ottla._protocol.versions import ApiKey
+from ottla.client import Admin, QuorumDescription
+from ottla.client.lowlevel import FETCH_VERSION_MAX
+from ottla.console.formatting import some
+from ottla.errors import ErrorCode, KafkaError
+
+STRAGGLER_S: Final = 0.8
+"""How long the other brokers get after the first has responded. A slow network or host thus accuses none."""
+ELECTION_S: Final = 10.0
+"""How long an election may take while most brokers respond."""
+MINORITY_S: Final = 1.1
+"""How long the controller gets otherwise, from the first broker's response."""
+RETRY_S: Final = 0.1
+NO_CONTROLLER: Final = "There is no active controller"
+REMEDY: Final = "Start the stopped controllers. If a majority has lost its disks, see `ottla cluster recover --help`."
+
+
+class Availability(Struct, frozen=True, kw_only=True):
+    """The result of `check_availability`. Exactly one of `quorum`, `no_controller` and `error` is set."""
+
+    round_trips_ms: Mapping[int, float]
+    unresponsive: Mapping[int, str]
+    """The error of each broker that is in the metadata but did not respond."""
+    quorum: QuorumDescription | None = None
+    no_controller: str | None = None
+    """A sentence that says that there is no active controller, and how that is known."""
+    error: KafkaError | None = None
+    """Why the quorum's state is unknown, such as a missing permission."""
+
+
+class _Check:
+    def __init__(self, admin: Admin) -> None:
+        self._admin, self._network = admin, admin.network
+        self.brokers = sorted(admin.network.view.brokers)
+        self.round_trips_ms: dict[int, float] = {}
+        self.unresponsive: dict[int, str] = {}
+        self.quorum: QuorumDescription | None = None
+        self.error: KafkaError | None = None
+        self._has_response, self._has_pinged = anyio.Event(), anyio.Event()
+
+    async def run(self) -> None:
+        async with anyio.create_task_group() as tasks:
+            describing = anyio.CancelScope()
+            tasks.start_soon(self._describe_quorum, describing)
+            async with anyio.create_task_group() as pings:
+                for broker_id in self.brokers:
+                    pings.start_soon(self._ping, broker_id, pings.cancel_scope)
+            for broker_id in sorted(set(self.brokers) - self.round_trips_ms.keys()):
+                self.unresponsive.setdefault(broker_id, f"it sent no response within {STRAGGLER_S:g} s")
+            self._has_response.set()
+            self._has_pinged.set()
+            patience_s = ELECTION_S if len(self.round_trips_ms) > len(self.unresponsive) else MINORITY_S
+            describing.deadline = min(pings.cancel_scope.deadline - STRAGGLER_S, anyio.current_time()) + patience_s
+
+    async def _ping(self, broker_id: int, pings: anyio.CancelScope) -> None:
+        """Time an empty Fetch, which takes the same path as a consumer's requests but reads nothing."""
+        try:
+            await self._network.connection(broker_id, ApiKey.FETCH)
+            began_s = anyio.current_time()
+            await self._network.send(broker_id, ApiKey.FETCH, FetchRequest(), version_max=FETCH_VERSION_MAX)
+        except KafkaError as error:
+            self.unresponsive[broker_id] = str(error)
+        else:
+            self.round_trips_ms[broker_id] = (anyio.current_time() - began_s) * 1000
+            pings.deadline = min(pings.deadline, anyio.current_time() + STRAGGLER_S)
+            self._has_response.set()
+
+    async def _describe_quorum(self, scope: anyio.CancelScope) -> None:
+        """Query a responsive broker. Only DescribeQuorum names the active controller: Metadata names any broker."""
+        heard_ms: dict[int, int] = {}
+        with scope:
+            await self._has_response.wait()
+            while True:
+                try:
+                    quorum = await self._admin.cluster.describe_quorum(via=next(iter(self.round_trips_ms), -1))
+                except KafkaError as error:
+                    self.error = error
+                    if not error.retriable or error.code is ErrorCode.NOT_CONTROLLER:
+                        return
+                else:
+                    # A leader needs a moment to notice that it has lost its majority. So a voter that does not
+                    # respond here counts only if it goes on fetching from the leader.
+                    await self._has_pinged.wait()
+                    heard_ms = heard_ms or {voter.node_id: voter.last_fetch_ms for voter in quorum.voters}
+                    silent = [v for v in quorum.voters if v.node_id in self.unresponsive]
+                    if 2 * sum(v.last_fetch_ms == heard_ms.get(v.node_id) for v in silent) < len(quorum.voters):
+                        self.quorum, self.error = quorum, None
+                        return
+                await anyio.sleep(RETRY_S)
+
+
+async def check_availability(admin: Admin, *, topics: Collection[str] | None = ()) -> Availability:
+    """Ping every broker, and describe the quorum.
+
+    Args:
+        admin: The cluster.
+        topics: Refresh the metadata of these topics (None: all) at the same time. A broker delays that response
+            while a leader is unresponsive.
+
+    Raises:
+        KafkaError: No broker responds.
+    """
+    await admin.network.refresh(())
+    check, failure = _Check(admin), None
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(check.run)
+        try:
+            if topics is None or topics:
+                await admin.network.refresh(topics)
+        except KafkaError as error:
+            failure = error
+            tasks.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
+    unresponsive = {b: text for b, text in sorted(check.unresponsive.items()) if b in admin.network.view.brokers}
+    cause = None
+    if check.quorum is None and (check.error is None or check.error.retriable):
+        cause = f"{NO_CONTROLLER}: none with a majority of the voters responded."
+        if check.error is not None and f"{NO_CONTROLLER}:" in str(check.error):  # Ottla's brokers name the voters
+            cause = str(check.error).removeprefix("DescribeQuorum: ")
+        elif unresponsive:
+            cause += f" Unreachable: {some(list(unresponsive), 10)}."
+    return Availability(
+        round_trips_ms=check.round_trips_ms,
+        unresponsive=unresponsive,
+        quorum=check.quorum,
+        no_controller=cause,
+        error=None if cause else check.error,
+    )
+
+
+async def require_controller(admin: Admin) -> Availability:
+    """Like `check_availability`, but raise `KafkaError` if there is no active controller."""
+    found = await check_availability(admin)
+    if found.no_controller is not None:
+        raise KafkaError(ErrorCode.NOT_CONTROLLER, f"{found.no_controller} {REMEDY}")
+    return found
