@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from ottla.client import NewTopic, ResourceType
+from ottla.client import NewTopic, ResourceType, TopicPartition
 from ottla.client.sync import Admin, Producer
 from tests.kit.commands import Ottla
 from tests.kit.operating import OTTLA, create_topic
@@ -38,8 +38,10 @@ def tour(ottla: Ottla, servers: str) -> None:
     with Admin(servers) as admin:
         _cancel_and_resume(run, admin, servers)
         _decommission(run, admin)
-        assert run("cluster", "elect-leaders", "--topic", "tour") is not None
-        wait_until(lambda: run("cluster", "elect-leaders", "--topic", "tour") == [])
+        assert admin.replicas.reassign({TopicPartition("tour", 0): [1, 3]}) == {}
+        wait_until(lambda: replicas_of(admin, "tour")[0] == (1, 3))
+        wait_until(lambda: ottla("cluster", "elect-leaders", "--topic", "tour:0", "-b", servers).status == 0)
+        wait_until(lambda: admin.topics.describe("tour")[0].partitions[0].leader_id == 1)
     levels = {row["feature"]: row["level"] for row in run("cluster", "features")}
     assert levels["metadata.version"] > 0
     assert "--downgrade" in run("cluster", "features", "--set", "share.version=0", status=2)
@@ -71,7 +73,7 @@ def _cancel_and_resume(run: Callable[..., Any], admin: Admin, servers: str) -> N
 
 
 def _decommission(run: Callable[..., Any], admin: Admin) -> None:
-    assert "would be offline" in run("cluster", "ok-to-stop", "3", status=1)["reasons"][-1]
+    wait_until(lambda: "would be offline" in run("cluster", "ok-to-stop", "3", status=1)["reasons"][-1])
     run("topics", "set-replicas", "tour", "-r", "3", "--sample", "0", "--execute")
     assert run("cluster", "ok-to-stop", "3", "--wait", "60")["ok"]
     assert "set-replicas" in run("cluster", "decommission", "3", "--sample", "0", "--execute", status=1)

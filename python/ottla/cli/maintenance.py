@@ -36,6 +36,7 @@ def elect_leaders(
 
     Example: ottla cluster elect-leaders --topic clicks
     """
+    from ottla.cli.reassignment.execution import elect
     from ottla.client import TopicPartition
     from ottla.console.availability import require_controller
 
@@ -63,7 +64,7 @@ def elect_leaders(
                 if index and (name, index) not in {(at.topic, str(at.partition)) for at in before}:
                     raise typer.BadParameter(f"{name} has no partition {index!r}")
             due = sorted(at for at, (_, is_due) in before.items() if is_due)
-            errors = await admin.replicas.elect_leaders(due, unclean=unclean) if due else {}
+            errors = await elect(admin, due, unclean=unclean)
             with anyio.move_on_after(PROPAGATION_S):
                 while True:
                     after = await leaders(admin)

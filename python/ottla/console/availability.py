@@ -20,7 +20,9 @@ from ottla.console.formatting import some
 from ottla.errors import ErrorCode, KafkaError
 
 STRAGGLER_S: Final = 0.8
-"""How long the other brokers get after the first has responded. A slow network or host thus accuses none."""
+"""Without a controller, how long the other brokers get after the first has responded."""
+PATIENCE_S: Final = 5.0
+"""How long they get otherwise."""
 ELECTION_S: Final = 10.0
 """How long an election may take while most brokers respond."""
 MINORITY_S: Final = 1.1
@@ -51,23 +53,35 @@ class _Check:
         self.unresponsive: dict[int, str] = {}
         self.quorum: QuorumDescription | None = None
         self.error: KafkaError | None = None
-        self._has_response, self._has_pinged = anyio.Event(), anyio.Event()
+        self._has_response, self._are_pings_done, self._are_stragglers_known = (
+            anyio.Event(),
+            anyio.Event(),
+            anyio.Event(),
+        )
 
     async def run(self) -> None:
         async with anyio.create_task_group() as tasks:
-            describing = anyio.CancelScope()
-            tasks.start_soon(self._describe_quorum, describing)
-            async with anyio.create_task_group() as pings:
-                for broker_id in self.brokers:
-                    pings.start_soon(self._ping, broker_id, pings.cancel_scope)
-            for broker_id in sorted(set(self.brokers) - self.round_trips_ms.keys()):
-                self.unresponsive.setdefault(broker_id, f"it sent no response within {STRAGGLER_S:g} s")
-            self._has_response.set()
-            self._has_pinged.set()
-            patience_s = ELECTION_S if len(self.round_trips_ms) > len(self.unresponsive) else MINORITY_S
-            describing.deadline = min(pings.cancel_scope.deadline - STRAGGLER_S, anyio.current_time()) + patience_s
+            for broker_id in self.brokers:
+                tasks.start_soon(self._ping, broker_id)
+            await self._has_response.wait()
+            began_s = anyio.current_time()
+            async with anyio.create_task_group() as describing:
+                describing.start_soon(self._describe_quorum)
+                with anyio.move_on_after(STRAGGLER_S):
+                    await self._are_pings_done.wait()
+                self._are_stragglers_known.set()
+                is_majority_up = 2 * len(self.round_trips_ms) > len(self.brokers)
+                describing.cancel_scope.deadline = began_s + (ELECTION_S if is_majority_up else MINORITY_S)
+            # A controller fences dead brokers, so a late one is probably only slow or far away.
+            tasks.cancel_scope.deadline = began_s + (STRAGGLER_S if self.has_no_controller else PATIENCE_S)
+        for broker_id in sorted(set(self.brokers) - self.round_trips_ms.keys()):
+            self.unresponsive.setdefault(broker_id, "it sent no response in time")
 
-    async def _ping(self, broker_id: int, pings: anyio.CancelScope) -> None:
+    @property
+    def has_no_controller(self) -> bool:
+        return self.quorum is None and (self.error is None or self.error.retriable)
+
+    async def _ping(self, broker_id: int) -> None:
         """Time an empty Fetch, which takes the same path as a consumer's requests but reads nothing."""
         try:
             await self._network.connection(broker_id, ApiKey.FETCH)
@@ -77,31 +91,33 @@ class _Check:
             self.unresponsive[broker_id] = str(error)
         else:
             self.round_trips_ms[broker_id] = (anyio.current_time() - began_s) * 1000
-            pings.deadline = min(pings.deadline, anyio.current_time() + STRAGGLER_S)
             self._has_response.set()
+        if len(self.round_trips_ms) + len(self.unresponsive) == len(self.brokers):
+            self._has_response.set()
+            self._are_pings_done.set()
 
-    async def _describe_quorum(self, scope: anyio.CancelScope) -> None:
+    async def _describe_quorum(self) -> None:
         """Query a responsive broker. Only DescribeQuorum names the active controller: Metadata names any broker."""
         heard_ms: dict[int, int] = {}
-        with scope:
-            await self._has_response.wait()
-            while True:
-                try:
-                    quorum = await self._admin.cluster.describe_quorum(via=next(iter(self.round_trips_ms), -1))
-                except KafkaError as error:
-                    self.error = error
-                    if not error.retriable or error.code is ErrorCode.NOT_CONTROLLER:
-                        return
-                else:
-                    # A leader needs a moment to notice that it has lost its majority. So a voter that does not
-                    # respond here counts only if it goes on fetching from the leader.
-                    await self._has_pinged.wait()
-                    heard_ms = heard_ms or {voter.node_id: voter.last_fetch_ms for voter in quorum.voters}
-                    silent = [v for v in quorum.voters if v.node_id in self.unresponsive]
-                    if 2 * sum(v.last_fetch_ms == heard_ms.get(v.node_id) for v in silent) < len(quorum.voters):
-                        self.quorum, self.error = quorum, None
-                        return
-                await anyio.sleep(RETRY_S)
+        while True:
+            try:
+                quorum = await self._admin.cluster.describe_quorum(via=next(iter(self.round_trips_ms), -1))
+            except KafkaError as error:
+                self.error = error
+                if not error.retriable or error.code is ErrorCode.NOT_CONTROLLER:
+                    return
+            else:
+                # A leader needs a moment to notice that it has lost its majority. So a voter that does not respond
+                # here counts only if it goes on fetching from the leader.
+                await self._are_stragglers_known.wait()
+                heard_ms = heard_ms or {voter.node_id: voter.last_fetch_ms for voter in quorum.voters}
+                silent = [
+                    v for v in quorum.voters if v.node_id in self.brokers and v.node_id not in self.round_trips_ms
+                ]
+                if 2 * sum(v.last_fetch_ms == heard_ms.get(v.node_id) for v in silent) < len(quorum.voters):
+                    self.quorum, self.error = quorum, None
+                    return
+            await anyio.sleep(RETRY_S)
 
 
 async def check_availability(admin: Admin, *, topics: Collection[str] | None = ()) -> Availability:
@@ -116,6 +132,8 @@ async def check_availability(admin: Admin, *, topics: Collection[str] | None = (
         KafkaError: No broker responds.
     """
     await admin.network.refresh(())
+    if not admin.network.view.brokers:
+        raise KafkaError(ErrorCode.BROKER_NOT_AVAILABLE, "the cluster lists no live broker: they may still be starting")
     check, failure = _Check(admin), None
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(check.run)
@@ -129,7 +147,7 @@ async def check_availability(admin: Admin, *, topics: Collection[str] | None = (
         raise failure
     unresponsive = {b: text for b, text in sorted(check.unresponsive.items()) if b in admin.network.view.brokers}
     cause = None
-    if check.quorum is None and (check.error is None or check.error.retriable):
+    if check.has_no_controller:
         cause = f"{NO_CONTROLLER}: none with a majority of the voters responded."
         if check.error is not None and f"{NO_CONTROLLER}:" in str(check.error):  # Ottla's brokers name the voters
             cause = str(check.error).removeprefix("DescribeQuorum: ")
@@ -144,9 +162,9 @@ async def check_availability(admin: Admin, *, topics: Collection[str] | None = (
     )
 
 
-async def require_controller(admin: Admin) -> Availability:
-    """Like `check_availability`, but raise `KafkaError` if there is no active controller."""
-    found = await check_availability(admin)
-    if found.no_controller is not None:
-        raise KafkaError(ErrorCode.NOT_CONTROLLER, f"{found.no_controller} {REMEDY}")
-    return found
+async def require_controller(admin: Admin, *, patience_s: float = PATIENCE_S) -> None:
+    """Raise `KafkaError` if no controller is active, and none becomes active within `patience_s` seconds."""
+    deadline_s = anyio.current_time() + patience_s
+    while (cause := (await check_availability(admin)).no_controller) is not None:
+        if anyio.current_time() >= deadline_s:
+            raise KafkaError(ErrorCode.NOT_CONTROLLER, f"{cause} {REMEDY}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+import subprocess
 import uuid
 from pathlib import Path
 
@@ -16,7 +17,18 @@ from ottla.client.sync import Admin
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from ottla.testing.cluster import LocalCluster
-from tests.kit.operating import PATIENT, create, metrics, new_node, ottla, partition, wait_in_sync, wait_values, writing
+from tests.kit.operating import (
+    OTTLA,
+    PATIENT,
+    create,
+    metrics,
+    new_node,
+    ottla,
+    partition,
+    wait_in_sync,
+    wait_values,
+    writing,
+)
 from tests.kit.waiting import wait_until
 from tests.kit.wire import ClosedByBroker, Wire
 
@@ -56,7 +68,8 @@ def test_a_node_that_lost_its_disk_is_rejected_and_then_replaced(tmp_path: Path)
         ottla("cluster", "remove-controller", 3, "-b", one.bootstrap_servers)
         assert voters(one) == {1, 2}
         three.start()
-        assert "observer" in ottla("cluster", "quorum", "-b", one.bootstrap_servers)
+        quorum = [*OTTLA, "cluster", "quorum", "-b", one.bootstrap_servers]  # fails while one of two voters stalls
+        wait_until(lambda: b"observer" in subprocess.run(quorum, capture_output=True, check=False).stdout)
         ottla("cluster", "add-controller", 3, "-b", one.bootstrap_servers)
         assert voters(one) == {1, 2, 3}
         wait_in_sync(one, "t", [1, 2, 3])

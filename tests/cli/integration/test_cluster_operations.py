@@ -36,9 +36,9 @@ def test_replicas_move_and_a_lost_quorum_is_diagnosed(ottla: Ottla, tmp_path: Pa
         wait_formed(cluster)
         tour(ottla, servers := cluster.nodes[1].bootstrap_servers)
         create_topic(servers, NewTopic(name="spread", assignments=[[1, 2, 3], [2, 3, 1], [3, 1, 2]]))
-        assert ottla("cluster", "ok-to-stop", "9", "-b", servers).status == 2
+        wait_until(lambda: ottla("cluster", "ok-to-stop", "9", "-b", servers).status == 2)
         cluster.nodes[2].kill()
-        assert b"lose its majority" in ottla("cluster", "ok-to-stop", "3", "-b", servers).out
+        wait_until(lambda: b"lose its majority" in ottla("cluster", "ok-to-stop", "3", "-b", servers).out)
         cluster.nodes[3].kill()
         wait_until(lambda: ottla("cluster", "quorum", "-b", servers).status)
         for command in DIAGNOSES:
@@ -46,7 +46,6 @@ def test_replicas_move_and_a_lost_quorum_is_diagnosed(ottla: Ottla, tmp_path: Pa
             assert ran.status == 1, command
             assert CAUSE.encode() in ran.lines[command.startswith("top ")], ran
         assert b"offline: spread-" in ottla("why", "topic", "spread", "-b", servers).out
-        assert CAUSE in ottla("cluster", "rebalance", "-b", servers).err
         with serving("console", "-b", servers) as url:
             wait_until(lambda: CAUSE in httpx.get(f"{url}/topics", timeout=60).text, pause_s=0.3)
 

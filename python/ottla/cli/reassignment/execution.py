@@ -141,7 +141,23 @@ class Execution:
             print(text, file=sys.stderr, flush=True)
 
 
+async def elect(
+    admin: Admin, partitions: Sequence[TopicPartition], *, unclean: bool = False
+) -> dict[TopicPartition, KafkaError]:
+    """Elect leaders, in requests of a size that controllers accept. Return the failures."""
+    errors = {}
+    for first in range(0, len(partitions), REORDERS_MAX):
+        errors |= await admin.replicas.elect_leaders(partitions[first : first + REORDERS_MAX], unclean=unclean)
+    return errors
+
+
 async def elect_preferred(admin: Admin, partitions: Collection[TopicPartition]) -> None:
     """Make the first replica the leader of each partition, and report those where it cannot lead yet."""
-    if partitions and (errors := await admin.replicas.elect_leaders(partitions)):
-        print_notice(f"{some(sorted(errors))} kept the current leader: run `ottla cluster elect-leaders` later")
+    left, deadline_s = sorted(partitions), anyio.current_time() + SETTLE_S
+    while left := [
+        at for at, e in (await elect(admin, left)).items() if e.code is not ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    ]:
+        if anyio.current_time() > deadline_s:
+            print_notice(f"{some(left)} kept the current leader: run `ottla cluster elect-leaders` later")
+            return
+        await anyio.sleep(POLL_S)

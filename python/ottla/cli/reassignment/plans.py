@@ -22,13 +22,10 @@ def rejected(text: str) -> KafkaError:
 
 def rebalance(found: Survey, *, topics: Collection[str], tolerance: float) -> list[Move]:
     """Plan a balanced cluster. If `topics` has names, only those topics move."""
-    loads = [
-        replace(
-            load, is_pinned=load.partition in found.in_flight or bool(topics and load.partition.topic not in topics)
-        )
-        for load in found.loads
-    ]
-    if down := sorted({broker for load in loads if not load.is_pinned for broker in load.replicas} - found.live):
+    selected = [load for load in found.loads if not topics or load.partition.topic in topics]
+    movable = {load.partition for load in selected} & found.leaders.keys() - found.in_flight.keys()
+    loads = [replace(load, is_pinned=load.partition not in movable) for load in found.loads]
+    if down := sorted({broker for load in selected for broker in load.replicas} - found.live):
         raise rejected(f"broker {some(down)} is down: start it, or run `ottla cluster decommission {down[0]}`")
     return plan_moves(loads, targets=found.targets, racks=found.racks, tolerance=tolerance)
 

@@ -74,19 +74,19 @@ async def carry_out(
         await Execution(admin, found, moves, throttles).run(bytes_per_second=rate, moves_max=options.moves_max)
     except KafkaError:
         with suppress(KafkaError):
-            await _release(admin, throttles, rate)
+            await _release(admin, throttles)
         raise
-    await _release(admin, throttles, rate)
+    await _release(admin, throttles)
     unmoved = (Move(partition=load.partition, before=load.replicas, after=load.replicas) for load in found.loads)
     displaced = {m.partition for m in unmoved if selects(m) and found.leaders.get(m.partition) != m.after[0]}
     await elect_preferred(admin, displaced | {move.partition for move in moves})
     return result
 
 
-async def _release(admin: Admin, throttles: Throttles, bytes_per_second: int) -> None:
+async def _release(admin: Admin, throttles: Throttles) -> None:
     """Remove the throttles, except for those of moves that are still in flight."""
     if in_flight := await admin.replicas.reassignments():
-        await throttles.apply([move_of(*item) for item in in_flight.items()], bytes_per_second)
+        await throttles.apply([move_of(*item) for item in in_flight.items()], None)
     else:
         await throttles.remove()
 
@@ -105,8 +105,8 @@ async def cancel(admin: Admin, selects: Selector) -> list[TopicPartition]:
     partitions = [at for at, found in (await admin.replicas.reassignments()).items() if selects(move_of(at, found))]
     errors = await admin.replicas.reassign(dict.fromkeys(partitions)) if partitions else {}
     throttles = Throttles(admin)
-    rate = await throttles.read(topic.name for topic in await admin.topics.list_topics(internal=True))
-    await _release(admin, throttles, rate or 0)
+    await throttles.read(topic.name for topic in await admin.topics.list_topics(internal=True))
+    await _release(admin, throttles)
     for partition, error in errors.items():
         if error.code is not ErrorCode.NO_REASSIGNMENT_IN_PROGRESS:  # it completed in the meantime
             raise KafkaError(error.code, f"the move of {partition} was not cancelled: {error}")

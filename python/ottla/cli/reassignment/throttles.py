@@ -35,10 +35,12 @@ class Throttles:
             self._rates[broker] = {e.name: e.value for e in entries if e.source is ConfigSource.DYNAMIC_BROKER_CONFIG}
         return min((int(rate) for rates in self._rates.values() for rate in rates.values() if rate), default=None)
 
-    async def apply(self, moves: Collection[Move], bytes_per_second: int) -> None:
-        """Throttle exactly these moves. A rate of 0 throttles nothing."""
-        wanted = throttle_entries(moves if bytes_per_second else ())
-        for broker in sorted(self._admin.network.view.brokers.keys() - self._applied) if wanted else ():
+    async def apply(self, moves: Collection[Move], bytes_per_second: int | None) -> None:
+        """Throttle exactly these moves. A rate of 0 throttles nothing, and None keeps the brokers' rates."""
+        wanted = throttle_entries(() if bytes_per_second == 0 else moves)
+        for broker in (
+            sorted(self._admin.network.view.brokers.keys() - self._applied) if wanted and bytes_per_second else ()
+        ):
             await self._admin.configs.alter(
                 ResourceType.BROKER, str(broker), dict.fromkeys(RATES, str(bytes_per_second))
             )

@@ -39,6 +39,8 @@ class Balancer:
         """The epoch of each broker that is down (-1 if unregistered), and when that was first seen."""
         self._moves: dict[TopicPartition, Move] = {}
         """The moves that this balancer has started and throttled."""
+        self._idle_state: object = None
+        """The state for which the last plan was empty. Planning is skipped until it changes."""
 
     def on_tick(self, now_ms: int) -> Sequence[MetadataRecord]:
         """Return the records that start the next moves, and that remove the throttles of completed ones."""
@@ -51,6 +53,13 @@ class Balancer:
         hosting = {broker for partition in partitions.values() for broker in partition.replicas}
         down = {broker for broker in hosting if not self.controller.cluster.is_live(broker)}
         absent = self._absent(down, now_ms)
+        targets = [broker.broker_id for broker in self.controller.cluster.usable_brokers() if not broker.fenced]
+        epochs = {
+            t.topic_id: [p.partition_epoch for p in t.partitions.values()] for t in self._metadata.topics.values()
+        }
+        racks = {broker.broker_id: broker.rack for broker in self._metadata.brokers.values()}
+        if (state := (epochs, targets, racks, down, absent)) == self._idle_state:
+            return []
         loads = []
         for at, partition in partitions.items():
             replicas = without(partition.replicas, partition.removing_replicas)
@@ -62,14 +71,15 @@ class Balancer:
         copying = sum(load.partition in in_flight and down.isdisjoint(load.replicas) for load in loads)
         moves = plan_moves(
             loads,
-            targets=[broker.broker_id for broker in self.controller.cluster.usable_brokers() if not broker.fenced],
-            racks={broker.broker_id: broker.rack for broker in self._metadata.brokers.values()},
+            targets=targets,
+            racks=racks,
             leaving=absent,
             balance=down == absent and not in_flight,
             tolerance=TOLERANCE,
             copies_max=self._moves_max - copying,
         )
         moves = [m for m in moves if m.adding] + [m for m in moves if not m.adding][:REORDERS_MAX]
+        self._idle_state = None if moves else state
         topics = tuple(
             ReassignableTopic(
                 name=move.partition.topic,
