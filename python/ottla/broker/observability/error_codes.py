@@ -29,7 +29,8 @@ def _layout(kind: type) -> tuple[tuple[str, ...], tuple[str, ...]]:
 
 def visit_errors(message: Any, on_error: Callable[[int], None]) -> None:
     """Call `on_error` with each error code of a response, except NONE."""
-    codes, nested = _layout(type(message))
+    kind: type = type(message)
+    codes, nested = _layout(kind)
     for name in codes:
         if (code := getattr(message, name)) != ErrorCode.NONE:
             on_error(code)

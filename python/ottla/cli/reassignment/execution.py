@@ -145,7 +145,7 @@ async def elect(
     admin: Admin, partitions: Sequence[TopicPartition], *, unclean: bool = False
 ) -> dict[TopicPartition, KafkaError]:
     """Elect leaders, in requests of a size that controllers accept. Return the failures."""
-    errors = {}
+    errors: dict[TopicPartition, KafkaError] = {}
     for first in range(0, len(partitions), REORDERS_MAX):
         errors |= await admin.replicas.elect_leaders(partitions[first : first + REORDERS_MAX], unclean=unclean)
     return errors

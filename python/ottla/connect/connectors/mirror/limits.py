@@ -24,7 +24,7 @@ PROPAGATION_S: Final = 0.5
 
 def required_settings(settings: Mapping[str, str | None], records: Sequence[Any], now_ms: int) -> dict[str, str]:
     """Return the changes that a topic with these settings needs in order to accept the records."""
-    changes = {}
+    changes: dict[str, str] = {}
     if "compact" in (settings.get("cleanup.policy") or "") and any(record.key is None for record in records):
         changes |= UNCOMPACTED
     if timestamps := [record.timestamp_ms for record in records if record.timestamp_ms >= 0]:
