@@ -63,7 +63,8 @@ def test_exactly_once_through_broker_deaths(system: str, tmp_path: Path) -> None
                         count = len(written)
                         wait_until(lambda count=count: len(written) > count + 50)
                         wait_for(written.copy())
-                        node.start()
+                        node.launch()
+                        node.wait_started(timeout_s=180)
                 wait_for([*written, b"fail"])
                 assert Counter(results()) == Counter([*written, b"fail"])
             finally:

@@ -120,12 +120,15 @@ def topic(
 
 @app.command()
 def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, watch: Watch = None, as_json: AsJson = False) -> None:
-    """Explain what is unhealthy in the whole cluster, and why. The exit status is 1 if a finding is severe.
+    """Explain what is unhealthy in the whole cluster, and why.
+
+    The exit status is 1 if there is no controller, a broker does not respond, or a partition is offline.
 
     Example: ottla why cluster
     """
     snapshot = _watch(bootstrap_server, watch)
     checked = "the parts that could be read" if snapshot.gaps else "brokers, replicas, transactions and groups"
     _print(snapshot.findings, as_json=as_json, otherwise=f"Found nothing wrong with {checked}.")
-    if any(finding.severity == "bad" for finding in snapshot.findings):
+    leaders = (p.leader_id for state in snapshot.topics.values() for p in state.view.partitions.values())
+    if snapshot.no_controller or snapshot.unresponsive or not all(map(snapshot.is_up, leaders)):
         raise typer.Exit(1)
