@@ -41,7 +41,8 @@ def parse_rate(text: str) -> int:
     if (found := _RATE.fullmatch(text.strip())) is None:
         raise typer.BadParameter(f"--throttle {text!r} is not a number of bytes per second, such as 50000000 or 50MiB")
     exponent = " kmg".index((found[2] or " ").lower())
-    return min(2**63 - 1, round(float(found[1]) * (1024 if found[3] else 1000) ** exponent))
+    unit: int = (1024 if found[3] else 1000) ** exponent
+    return min(2**63 - 1, round(float(found[1]) * unit))
 
 
 def _options(execute: bool, cancel: bool, throttle: str | None, moves: int, sample_s: float, as_json: bool) -> Options:
