@@ -31,7 +31,7 @@ COMMANDS: Final = {
     "users": "Create and delete users who log in with a password.",
     "certs": "Create and renew a CA and certificates for nodes and clients.",
     "quotas": "List, set and remove client quotas.",
-    "cluster": "Show brokers and log directories.",
+    "cluster": "Show, rebalance and maintain brokers and controllers.",
     "connect": "Run and manage connectors: Kafka Connect without a JVM.",
     "migrate": "Copy topics, records and group offsets from another Kafka cluster.",
     "console": "Show a cluster in the browser.",
