@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla._common.expressions import InvalidExpression, compiled
+from ottla._common.expressions import InvalidExpression, Pattern, compiled
 
 RE2J = Path(__file__).parents[1] / "golden" / "expressions" / "re2j-1.8.json"
 
@@ -37,3 +37,26 @@ def test_several_expressions_are_matched_together() -> None:
 def test_an_expression_that_needs_too_much_memory_is_rejected() -> None:
     with pytest.raises(InvalidExpression, match="too large"):
         compiled([r"((\pL{1000}){1000}){1000}"])
+
+
+@pytest.mark.parametrize(
+    ("text", "subject", "groups"),
+    [
+        (r"(?<db>\w+)\.(.*?)(_v\d)?", "shop.orders_v2", ["shop", "orders", "_v2"]),
+        (r"(?!internal\.)(.*)", "orders", ["orders"]),
+        (r"(?!internal\.)(.*)", "internal.orders", None),
+        (r"\Qa.b\E\<(\d+)\>\h(é)", "a.b<1> é", ["1", "é"]),
+        (r"(?i)A|ab", "ab", []),
+        (r"\$\{(\w+)}", "${x}", ["x"]),
+        (r"([\w-.]+)", "a-b.c", ["a-b.c"]),
+        (r"(.*)", "\ud800", ["?"]),
+    ],
+)
+def test_a_pattern_has_the_syntax_of_java(text: str, subject: str, groups: list[str] | None) -> None:
+    found = Pattern(text).fullmatch(subject)
+    assert (None if found is None else found.groups()) == groups
+
+
+def test_backtracking_has_a_limit() -> None:
+    with pytest.raises(InvalidExpression, match="too much backtracking"):
+        Pattern(r"((?=a)a+)+\1b").fullmatch("a" * 60)

@@ -1,13 +1,20 @@
-"""Regular expressions supplied by clients.
+"""Regular expressions from outside: Python's `re` can take exponential time for them.
 
-They use the syntax of Kafka's RE2/J. Matching takes time linear in the length of the text, for any expression.
+`compiled` has the syntax of Kafka's RE2/J, for clients. `Pattern` has Java's, for connectors and schemas.
 """
 
 from __future__ import annotations
 
+import functools
+import re
 from collections.abc import Sequence
+from typing import Final
 
-from ottla._native import Expressions
+from ottla._native import Expressions, Regex
+
+PATTERN_CHARS_MAX: Final = 100_000
+BACKTRACKS_MAX: Final = 1_000_000
+_SPECIAL: Final = re.compile(r"\\Q(.*?)(?:\\E|\Z)|\\([wdsWDS]-|.)", re.DOTALL)
 
 
 class InvalidExpression(ValueError):
@@ -20,3 +27,83 @@ def compiled(expressions: Sequence[str]) -> Expressions:
         return Expressions(expressions)
     except ValueError as error:
         raise InvalidExpression(str(error)) from None
+
+
+class Match:
+    """The groups of a match, by number or by name. An unknown group raises `IndexError`."""
+
+    def __init__(self, names: dict[str, int], groups: list[str | None]) -> None:
+        self._names, self._groups = names, groups
+
+    def __getitem__(self, group: int | str) -> str | None:
+        return self._groups[self._names.get(group, len(self._groups)) if isinstance(group, str) else group]
+
+    def groups(self) -> list[str | None]:
+        """Return the groups from 1 on."""
+        return self._groups[1:]
+
+    def groupdict(self) -> dict[str, str | None]:
+        """Return the named groups."""
+        return {name: self._groups[index] for name, index in self._names.items()}
+
+
+class Pattern:
+    """An expression with groups. It matches in time linear in the text, unless it needs backtracking.
+
+    Look-around, backreferences and atomic groups do. A match then raises `InvalidExpression` after
+    `BACKTRACKS_MAX` steps.
+    """
+
+    def __init__(self, text: str, *, flags: str = "") -> None:
+        """Compile an expression, or raise `InvalidExpression`. `flags` are inline flags, such as `i` and `s`."""
+        if len(text) > PATTERN_CHARS_MAX:
+            raise InvalidExpression(f"the expression has more than {PATTERN_CHARS_MAX} characters")
+        self._text, self._flags = text, flags
+        self._source = _SPECIAL.sub(_translated, text)
+        self._compiled: dict[str, Regex] = {}
+        self.groupindex = {name: index for index, name in enumerate(self._regex("{}").group_names) if name}
+
+    def search(self, text: str) -> Match | None:
+        """Find the first match."""
+        return self._find("{}", text)
+
+    def match(self, text: str) -> Match | None:
+        """Match the start of a text."""
+        return self._find(r"\A(?:{})", text)
+
+    def fullmatch(self, text: str) -> Match | None:
+        """Match a whole text."""
+        return self._find(r"\A(?:{})\z", text)
+
+    def _regex(self, form: str) -> Regex:
+        if form not in self._compiled:
+            source = (f"(?{self._flags})" if self._flags else "") + form.format(self._source)
+            try:
+                self._compiled[form] = Regex(source, backtracks_max=BACKTRACKS_MAX)
+            except ValueError as error:
+                raise InvalidExpression(str(error)) from None
+        return self._compiled[form]
+
+    def _find(self, form: str, text: str) -> Match | None:
+        regex = self._regex(form)
+        try:
+            groups = regex.search(text if text.isascii() else text.encode(errors="replace").decode())
+        except ValueError:
+            reason = "needs too much backtracking: simplify it, or remove its look-around and backreferences"
+            raise InvalidExpression(f"the expression {self._text[:200]!r} {reason}") from None
+        return None if groups is None else Match(self.groupindex, groups)
+
+
+def _translated(found: re.Match[str]) -> str:
+    """Rewrite the escapes that the engine lacks or reads differently."""
+    if found[1] is not None:
+        return "".join(f"\\x{{{ord(char):x}}}" for char in found[1])
+    if len(found[2]) == 2:
+        return f"\\{found[2][0]}\\-"  # as in `[\w-.]`, where the hyphen makes no range
+    return {"<": "<", ">": ">", "h": r"[ \t]"}.get(found[2], found[0])
+
+
+@functools.lru_cache(maxsize=256)
+def pattern(text: str, flags: str = "") -> Pattern:
+    """Return a cached `Pattern`, or raise `InvalidExpression`."""
+    return Pattern(text, flags=flags)

@@ -14,8 +14,8 @@ from typing import Final
 
 from ottla._config.properties import decode_properties, parse_properties
 
-_VARIABLE: Final = re.compile(r"\$\{([^}]*?):(([^}]*?):)?([^}]*?)\}")
-"""Source: Kafka's ConfigTransformer."""
+_VARIABLE: Final = re.compile(r"\$\{([^}]*+)(\})?")
+"""`${provider:[path:]key}` as in Kafka's ConfigTransformer. It also consumes an unclosed one, to take linear time."""
 _PACKAGE: Final = "org.apache.kafka.common.config.provider."
 PROVIDERS: Final = "config.providers"
 
@@ -44,7 +44,10 @@ def fill_in(
 
     def filled(key: str, text: str) -> str:
         def value(found: re.Match[str]) -> str:
-            name, path, wanted = found[1], found[3] or "", found[4]
+            name, *parts = found[1].split(":", 2)
+            if not parts or not found[2]:
+                return found[0]
+            path, wanted = ["", *parts][-2:]
             provider = providers.get(name)
             if provider is None:
                 if name not in _BY_NAME:

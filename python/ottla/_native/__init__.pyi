@@ -123,8 +123,24 @@ class DataPlane(ReplicatedPlane):
         connections_per_ip_max: int,
         per_ip_overrides: Mapping[str, int],
         idle_ms_max: int,
+        per_listener: Mapping[str, tuple[int, int]],
+        node_listener: str | None,
     ) -> None:
-        """Set the connection limits and the idle timeout (negative: none). Non-blocking."""
+        """Set the connection limits and the idle timeout (negative: none). Non-blocking.
+
+        Args:
+            per_listener: Each listener's own limits: connections, and new connections per second.
+            node_listener: The listener that accepts connections above the limits, as provisional ones.
+        """
+
+    def take_provisional(self) -> list[int]:
+        """Return the sessions that were accepted above a limit since the last call. Call it after `take`.
+
+        Their first request reaches Python, which must `confirm_node` or `refuse` them.
+        """
+
+    def confirm_node(self, session_id: int) -> None:
+        """Keep a provisional connection: newer ones no longer evict it. Non-blocking."""
 
     def open_session(self, fd: int) -> int:
         """Serve a connected stream socket, taking ownership of it, and return its session id. Non-blocking.
@@ -376,6 +392,20 @@ class Expressions:
 
     def matching(self, text: str) -> list[int]:
         """Return the ascending indexes of the expressions that match the whole text. Non-blocking."""
+
+@final
+class Regex:
+    """A regular expression with groups, on the crate `fancy-regex`. Use `ottla._common.expressions.Pattern`."""
+
+    def __new__(cls, pattern: str, *, backtracks_max: int) -> Regex:
+        """Compile the expression. Raise `ValueError` if it is invalid or too large."""
+
+    @property
+    def group_names(self) -> list[str | None]:
+        """The name of each group, from group 0 on."""
+
+    def search(self, text: str) -> list[str | None] | None:
+        """Return the groups of the first match. Raise `ValueError` after `backtracks_max` backtracking steps."""
 
 @final
 class LogMaintenance:

@@ -189,12 +189,28 @@ class FetchedRecords:
     """One partition's records from a Fetch response, from the fetch offset on, without aborted transactions."""
 
     def __new__(
-        cls, topic: str, partition: int, data: bytes, fetch_offset: int, aborted: Sequence[tuple[int, int]]
+        cls,
+        topic: str,
+        partition: int,
+        data: bytes,
+        fetch_offset: int,
+        aborted: Sequence[tuple[int, int]],
+        *,
+        ahead_bytes: int = 8388608,
     ) -> FetchedRecords:
-        """Decompress and validate the batches, releasing the GIL if that takes long.
+        """Validate the batches and decompress the first ones, releasing the GIL if that takes long.
 
-        `aborted` has (producer id, first offset) pairs, ordered by offset.
+        `aborted` has (producer id, first offset) pairs, ordered by offset. Decompression stops with the batch that
+        reaches `ahead_bytes`. `take` continues it, and may then set `error` and lower `next_offset`.
         """
+
+    @property
+    def available(self) -> int:
+        """The number of records that `take` can return without decompressing."""
+
+    @property
+    def expanded_bytes(self) -> int:
+        """The size of the batches that were decompressed so far."""
 
     @property
     def next_offset(self) -> int:
@@ -205,7 +221,7 @@ class FetchedRecords:
         """The error of the batch at `next_offset`, if that batch is corrupt."""
 
     def take(self, records_max: int) -> list[ConsumerRecord]:
-        """Remove and return the next records. Non-blocking for a few thousand."""
+        """Remove and return the next records. It decompresses at most 8 MiB and one batch, so it may return fewer."""
 
     def take_slice(self, records_max: int) -> RecordSlice:
         """Like `take`, without a Python object per record."""

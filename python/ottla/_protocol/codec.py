@@ -37,16 +37,16 @@ REQUEST_ITEMS_MAX: Final = 100_000
 
 
 @functools.cache
-def _codec(api: ApiKey, version: int, side: Side) -> MessageCodec:
+def _codec(api: ApiKey, version: int, side: Side, request_items_max: int = REQUEST_ITEMS_MAX) -> MessageCodec:
     """Return the cached codec, or raise `UnsupportedVersion`."""
     _check(api, version)
-    items_max = REQUEST_ITEMS_MAX if side == "request" else None
+    items_max = request_items_max if side == "request" else None
     return MessageCodec(message_shape(api, version, side), f"{api.name} {side} v{version}", items_max=items_max)
 
 
-def request_decoder(api: ApiKey, version: int) -> Callable[[bytes], Any]:
+def request_decoder(api: ApiKey, version: int, items_max: int = REQUEST_ITEMS_MAX) -> Callable[[bytes], Any]:
     """Return `decode_request` bound to one API version, or raise `UnsupportedVersion`."""
-    return _codec(api, version, "request").decode
+    return _codec(api, version, "request", items_max).decode
 
 
 def response_encoder(api: ApiKey, version: int) -> Callable[[Any, bytes], bytes]:

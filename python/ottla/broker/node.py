@@ -221,6 +221,8 @@ class BrokerServer:
             on_closed=self._share.fetches.on_connection_closed,
             request_batch=request_batch,
             metrics=metrics,
+            listener_names=listeners,
+            node_listener=peers.listener_name if len(listeners) > 1 or not isinstance(controller, SingleNode) else None,
         )
         publisher.follow(self._on_published)
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 import io
 import json
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import fastavro
 
+from ottla._schemas.avro import bounded_reader
 from ottla._schemas.client import run
 from ottla._schemas.core import Registry
 from ottla._schemas.framing import split_id, with_id
@@ -33,18 +34,22 @@ class AvroCodec:
         self._schema = None if self._text is None else fastavro.parse_schema(json.loads(self._text))
         self._subject, self._auto_register, self._context = subject, auto_register, context
         self._writer_id: int | None = None
-        self._by_id: dict[int, Any] = {}
+        self._by_id: dict[int, tuple[Any, dict[str, Any]]] = {}
+        """Each parsed schema, with its named types."""
+        self._readers: dict[int, Callable[[bytes], Any]] = {}
 
     def serialize(self, value: Any) -> bytes:
         if self._writer_id is None:
             self._writer_id = self._find_id()
         out = io.BytesIO()
-        fastavro.schemaless_writer(out, self._schema or self._schema_of(self._writer_id), value)
+        fastavro.schemaless_writer(out, self._schema or self._schema_of(self._writer_id)[0], value)
         return with_id(self._writer_id, out.getvalue())
 
     def deserialize(self, data: bytes) -> Any:
         schema_id, payload = split_id(data)
-        return fastavro.schemaless_reader(io.BytesIO(payload), self._schema_of(schema_id), self._schema)
+        if schema_id not in self._readers:
+            self._readers[schema_id] = bounded_reader(*self._schema_of(schema_id), self._schema)
+        return self._readers[schema_id](payload)
 
     def _find_id(self) -> int:
         if self._subject is None:
@@ -54,9 +59,10 @@ class AvroCodec:
         operation = self._registry.schema_id(self._subject, self._text, "AVRO", register=self._auto_register)
         return run(operation, self._context)
 
-    def _schema_of(self, schema_id: int) -> Any:
+    def _schema_of(self, schema_id: int) -> tuple[Any, dict[str, Any]]:
         if schema_id not in self._by_id:
             named: dict[str, Any] = {}
             texts = run(self._registry.with_references(schema_id), self._context)
-            self._by_id[schema_id] = [fastavro.parse_schema(json.loads(text), named) for text in texts.values()][-1]
+            *_, parsed = [fastavro.parse_schema(json.loads(text), named) for text in texts.values()]
+            self._by_id[schema_id] = parsed, named
         return self._by_id[schema_id]

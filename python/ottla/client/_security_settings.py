@@ -95,7 +95,9 @@ def _pairs(value: object) -> object:
     return value if isinstance(value, Mapping) else dict(part.split("=", 1) for part in str(value).split(",") if part)
 
 
-_JAAS_OPTION: Final = re.compile(r"""([\w.]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'|([^\s;"']+))""")
+_JAAS_OPTION: Final = re.compile(
+    r"""(?<![\w.])([\w.]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'|([^\s;"']+))"""
+)
 _JAAS_NAMES: Final = {
     "username": "sasl_username",
     "password": "sasl_password",

@@ -36,6 +36,11 @@ class Found:
     """The offsets that were not searched."""
 
 
+def _size_bytes(record: ConsumerRecord) -> int:
+    headers = sum(len(name) + len(value or b"") + 2 for name, value in record.headers)
+    return 64 + len(record.key or b"") + len(record.value or b"") + headers
+
+
 class _Reader:
     """A reader of one partition between two offsets, in either direction."""
 
@@ -77,7 +82,7 @@ class _Reader:
             records, offset = await self._read(offset)
             self._buffer.extendleft(records)
         self._high = first
-        if sum(len(record.value or b"") + 64 for record in self._buffer) < FETCH_BYTES * 2:
+        if sum(map(_size_bytes, self._buffer)) < FETCH_BYTES * 2:
             self._window *= 4
 
     async def _read(self, offset: int) -> tuple[list[ConsumerRecord], int]:
@@ -85,7 +90,7 @@ class _Reader:
             self._network, self._partition, offset, bytes_max=FETCH_BYTES, read_committed=self._read_committed
         )
         records, next_offset = records_of(self._partition, offset, data)
-        decoded_bytes = sum(len(record.value or b"") for record in records)
+        decoded_bytes = sum(map(_size_bytes, records))
         self._found.fetched_bytes += max(len(data.records or b""), decoded_bytes)
         return [r for r in records if r.offset < self._high], next_offset if next_offset > offset else self._high
 

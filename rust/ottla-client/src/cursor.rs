@@ -4,35 +4,63 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::fetched::FetchedBatch;
+use crate::fetched::{Fetched, FetchedBatch};
 
 /// Returns fetched records in order, in slices of any size. `B` is a batch together with the caller's data.
 #[derive(Debug)]
-pub struct Cursor<B> {
+pub struct Cursor<B, D> {
+    /// The batches that were not read yet, and where they end.
+    pub fetched: Fetched<D>,
     batches: VecDeque<Arc<B>>,
     /// The number of records already taken from the first batch.
     index: usize,
+    /// The number of records in `batches` that were not taken.
+    available: usize,
     position: i64,
     leader_epoch: i32,
-    next_offset: i64,
 }
 
-impl<B: AsRef<FetchedBatch>> Cursor<B> {
-    /// Creates a cursor before the first record of `batches`, which were fetched at `fetch_offset`.
-    ///
-    /// `next_offset` is the offset of the next fetch. It is past any control batches and aborted records at the end.
-    pub fn new(batches: impl IntoIterator<Item = B>, fetch_offset: i64, next_offset: i64) -> Self {
-        let batches: VecDeque<_> = batches.into_iter().map(Arc::new).collect();
+impl<B: AsRef<FetchedBatch>, D: AsRef<[u8]>> Cursor<B, D> {
+    /// Creates a cursor before the first record. Call `read` before `take`.
+    pub fn new(fetched: Fetched<D>, fetch_offset: i64) -> Self {
         Self {
-            position: if batches.is_empty() { next_offset } else { fetch_offset },
-            batches,
+            fetched,
+            batches: VecDeque::new(),
             index: 0,
+            available: 0,
+            position: fetch_offset,
             leader_epoch: -1,
-            next_offset,
         }
     }
 
-    /// Takes at most `records_max` records, as batches with non-empty ranges of record indexes.
+    /// Returns the number of records that can be taken without a `read`.
+    pub fn available(&self) -> usize {
+        self.available
+    }
+
+    /// Returns whether `read` has work to do before that many records can be taken.
+    pub fn lacks(&self, records: usize) -> bool {
+        self.available < records && self.fetched.unread_offset().is_some()
+    }
+
+    /// Reads batches until `records` can be taken, or this call has decompressed `bytes_max`.
+    ///
+    /// The last batch may exceed `bytes_max`. Unless that is zero, reading continues until there is a record.
+    pub fn read(&mut self, records: usize, bytes_max: usize, wrap: impl Fn(FetchedBatch) -> B) {
+        let limit_bytes = self.fetched.expanded_bytes.saturating_add(bytes_max);
+        while self.lacks(records) {
+            let is_spent = self.fetched.expanded_bytes >= limit_bytes && (self.available > 0 || bytes_max == 0);
+            if is_spent && self.fetched.is_next_compressed() {
+                break;
+            }
+            if let Some(batch) = self.fetched.read_next().filter(|batch| !batch.is_empty()) {
+                self.available += batch.len();
+                self.batches.push_back(Arc::new(wrap(batch)));
+            }
+        }
+    }
+
+    /// Takes at most `records_max` of the records that were read, as batches with non-empty ranges of record indexes.
     pub fn take(&mut self, records_max: usize) -> Vec<(Arc<B>, Range<usize>)> {
         let (mut runs, mut left) = (Vec::new(), records_max);
         while let Some(batch) = self.batches.front() {
@@ -49,25 +77,27 @@ impl<B: AsRef<FetchedBatch>> Cursor<B> {
             self.batches.pop_front();
             self.index = 0;
         }
+        self.available -= records_max - left;
         if let Some((batch, range)) = runs.last() {
             let records: &FetchedBatch = (**batch).as_ref();
             self.position = records.offset(&records.record(range.end - 1)) + 1;
             self.leader_epoch = records.partition_leader_epoch;
-        }
-        if self.batches.is_empty() {
-            self.position = self.next_offset;
         }
         runs
     }
 
     /// Returns whether all records have been taken.
     pub fn is_empty(&self) -> bool {
-        self.batches.is_empty()
+        self.batches.is_empty() && self.fetched.unread_offset().is_none()
     }
 
-    /// Returns the offset at which consumption continues.
+    /// Returns the offset at which consumption continues. At the end, it is past control batches and aborted records.
     pub fn position(&self) -> i64 {
-        self.position
+        if self.is_empty() {
+            self.fetched.next_offset
+        } else {
+            self.position
+        }
     }
 
     /// Returns the leader epoch of the last record taken, or -1 before the first.

@@ -1,6 +1,7 @@
 //! Decoding of the batches in a Fetch response. Records stay in their batch's buffer until they are accessed.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
+use std::ops::Range;
 
 use ottla_record::batch::{BatchError, BatchView, Batches, TimestampType};
 use ottla_record::control::{MarkerType, TransactionMarker};
@@ -86,56 +87,103 @@ impl FetchedBatch {
     }
 }
 
-/// One partition's decoded data from a Fetch response.
+/// One partition's data from a Fetch response. Its batches are decompressed one at a time, on demand.
 #[derive(Debug)]
-pub struct Fetched {
-    /// The batches with records that are visible to the consumer.
-    pub batches: Vec<FetchedBatch>,
+pub struct Fetched<D> {
+    data: D,
+    fetch_offset: i64,
+    limit_bytes: usize,
+    /// Each visible batch that was not read yet: its bytes in `data`, and the offset that fetches it.
+    unread: VecDeque<(Range<usize>, i64)>,
     /// The offset of the next fetch.
     pub next_offset: i64,
-    /// The error in the batch at `next_offset`, if any.
+    /// The error in the batch at `next_offset`, if any. Reading a batch can set both.
     pub error: Option<String>,
+    /// The memory that decompression has taken so far, in bytes.
+    pub expanded_bytes: usize,
 }
 
-/// Decodes the records from `fetch_offset` on. Ignores a truncated last batch, which is normal in a Fetch response.
-///
-/// Skips control batches and the batches of `aborted` transactions, given as (producer id, first offset) and sorted by
-/// offset. An aborted transaction ends at its abort marker (KIP-98). No batch may decompress beyond `limit_bytes`.
-pub fn read_fetched(data: &[u8], fetch_offset: i64, aborted: &[(i64, i64)], limit_bytes: usize) -> Fetched {
-    let mut fetched = Fetched {
-        batches: Vec::new(),
-        next_offset: fetch_offset,
-        error: None,
-    };
-    let mut aborted = aborted.iter().peekable();
-    let mut aborting = HashSet::new();
-    for batch in Batches::new(data) {
-        let result = match batch {
-            Err(BatchError::Truncated { .. }) => break,
-            Err(error) => Err(error.into()),
-            Ok(batch) => batch.verify_crc().map_err(RecordsError::from).and_then(|()| {
-                while let Some((producer_id, _)) = aborted.next_if(|(_, first)| *first <= batch.last_offset()) {
-                    aborting.insert(*producer_id);
+impl<D: AsRef<[u8]>> Fetched<D> {
+    /// Finds the batches from `fetch_offset` on. Ignores a truncated last batch, which is normal in a Fetch response.
+    ///
+    /// Skips control batches and the batches of `aborted` transactions, given as (producer id, first offset) and
+    /// sorted by offset. An aborted transaction ends at its abort marker (KIP-98). No batch may decompress beyond
+    /// `limit_bytes`.
+    pub fn new(data: D, fetch_offset: i64, aborted: &[(i64, i64)], limit_bytes: usize) -> Self {
+        let (mut unread, mut next_offset, mut error) = (VecDeque::new(), fetch_offset, None);
+        let mut aborted = aborted.iter().peekable();
+        let mut aborting = HashSet::new();
+        let mut position = 0;
+        for batch in Batches::new(data.as_ref()) {
+            let batch = match batch.and_then(|batch| batch.verify_crc().map(|()| batch)) {
+                Ok(batch) => batch,
+                Err(BatchError::Truncated { .. }) => break,
+                Err(failure) => {
+                    error = Some(failure.to_string());
+                    break;
                 }
-                if batch.is_control() {
-                    if ends_in_abort(&batch) {
-                        aborting.remove(&batch.producer_id());
-                    }
-                } else if !(batch.is_transactional() && aborting.contains(&batch.producer_id())) {
-                    let read = FetchedBatch::read(&batch, fetch_offset, limit_bytes)?;
-                    fetched.batches.extend((!read.is_empty()).then_some(read));
+            };
+            while let Some((producer_id, _)) = aborted.next_if(|(_, first)| *first <= batch.last_offset()) {
+                aborting.insert(*producer_id);
+            }
+            let is_aborted = batch.is_transactional() && aborting.contains(&batch.producer_id());
+            if batch.is_control() {
+                if ends_in_abort(&batch) {
+                    aborting.remove(&batch.producer_id());
                 }
-                // Compaction removes records, so continue after the batch's last offset rather than its last record.
-                fetched.next_offset = fetched.next_offset.max(batch.next_offset());
-                Ok(())
-            }),
-        };
-        if let Err(error) = result {
-            fetched.error = Some(error.to_string());
-            break;
+            } else if !is_aborted && batch.last_offset() >= fetch_offset {
+                unread.push_back((position..position + batch.size_bytes(), next_offset));
+            }
+            position += batch.size_bytes();
+            // Compaction removes records, so continue after the batch's last offset rather than its last record.
+            next_offset = next_offset.max(batch.next_offset());
+        }
+        Self {
+            data,
+            fetch_offset,
+            limit_bytes,
+            unread,
+            next_offset,
+            error,
+            expanded_bytes: 0,
         }
     }
-    fetched
+
+    /// Returns the offset at which the unread batches begin, or `None` if all were read.
+    pub fn unread_offset(&self) -> Option<i64> {
+        self.unread.front().map(|(_, offset)| *offset)
+    }
+
+    /// Returns whether the next unread batch is compressed.
+    pub fn is_next_compressed(&self) -> bool {
+        let next = self.unread.front();
+        next.is_some_and(|(bytes, _)| is_compressed(&self.data.as_ref()[bytes.clone()]))
+    }
+
+    /// Decompresses and checks the next batch, which may have no records. Returns `None` at the end or at an error.
+    pub fn read_next(&mut self) -> Option<FetchedBatch> {
+        let (bytes, offset) = self.unread.pop_front()?;
+        let bytes = &self.data.as_ref()[bytes];
+        let batch = BatchView::parse(bytes).map_err(RecordsError::from);
+        match batch.and_then(|batch| FetchedBatch::read(&batch, self.fetch_offset, self.limit_bytes)) {
+            Ok(read) => {
+                if is_compressed(bytes) {
+                    self.expanded_bytes += read.payload.len() + size_of_val(read.starts.as_slice());
+                }
+                Some(read)
+            }
+            Err(error) => {
+                self.unread.clear();
+                (self.next_offset, self.error) = (offset, Some(error.to_string()));
+                None
+            }
+        }
+    }
+}
+
+/// Returns whether the first batch of `data` is compressed.
+pub fn is_compressed(data: &[u8]) -> bool {
+    BatchView::parse(data).is_ok_and(|batch| batch.attributes() & 7 != 0)
 }
 
 fn ends_in_abort(batch: &BatchView<'_>) -> bool {
@@ -166,11 +214,9 @@ mod tests {
         build_batch(options, [record(b"a"), record(b"b")]).unwrap()
     }
 
-    fn offsets(fetched: &Fetched) -> Vec<i64> {
-        let batches = fetched.batches.iter();
-        batches
-            .flat_map(|batch| (0..batch.len()).map(|i| batch.offset(&batch.record(i))))
-            .collect()
+    fn offsets(fetched: &mut Fetched<&Vec<u8>>) -> Vec<i64> {
+        let of = |batch: FetchedBatch| (0..batch.len()).map(move |i| batch.offset(&batch.record(i)));
+        std::iter::from_fn(|| fetched.read_next()).flat_map(of).collect()
     }
 
     #[test]
@@ -179,9 +225,9 @@ mod tests {
             let mut data = batch(10, -1, codec);
             data.extend(batch(12, -1, codec));
             data.extend(&batch(14, -1, codec)[..70]);
-            let fetched = read_fetched(&data, 11, &[], 1 << 20);
-            assert_eq!((offsets(&fetched), fetched.next_offset), (vec![11, 12, 13], 14));
-            assert_eq!(fetched.batches[0].record(0).value, Some(&b"b"[..]));
+            let mut fetched = Fetched::new(&data, 11, &[], 1 << 20);
+            assert_eq!((offsets(&mut fetched), fetched.next_offset), (vec![11, 12, 13], 14));
+            assert_eq!(fetched.expanded_bytes > 0, codec != Codec::None);
             assert!(fetched.error.is_none());
         }
     }
@@ -191,8 +237,8 @@ mod tests {
         let mut data = batch(10, -1, Codec::None);
         data.extend(batch(12, -1, Codec::None));
         *data.last_mut().unwrap() ^= 1;
-        let fetched = read_fetched(&data, 10, &[], 1 << 20);
-        assert_eq!((offsets(&fetched), fetched.next_offset), (vec![10, 11], 12));
+        let mut fetched = Fetched::new(&data, 10, &[], 1 << 20);
+        assert_eq!((offsets(&mut fetched), fetched.next_offset), (vec![10, 11], 12));
         assert!(fetched.error.unwrap().contains("crc"));
     }
 
@@ -215,7 +261,7 @@ mod tests {
             marker(7, MarkerType::Commit),
         ]
         .concat();
-        let fetched = read_fetched(&data, 0, &[(4, 0)], 1 << 20);
-        assert_eq!((offsets(&fetched), fetched.next_offset), (vec![2, 3, 5, 6], 8));
+        let mut fetched = Fetched::new(&data, 0, &[(4, 0)], 1 << 20);
+        assert_eq!((offsets(&mut fetched), fetched.next_offset), (vec![2, 3, 5, 6], 8));
     }
 }

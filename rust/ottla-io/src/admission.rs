@@ -1,9 +1,15 @@
 //! Connection quotas (sans-I/O): `max.connections`, `max.connection.creation.rate` and `max.connections.per.ip`.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 
+use ottla_plane::data_plane::SessionId;
+
 const SECOND_MS: i64 = 1000;
+/// Maximum number of provisional connections.
+const PROVISIONAL_MAX: usize = 128;
+/// How long a provisional connection has to identify itself before a newer one may evict it.
+const PROVISIONAL_MS: i64 = 500;
 
 /// Limits across all listeners of a broker. Changing them does not close open connections.
 #[derive(Debug, Clone)]
@@ -18,6 +24,10 @@ pub struct Limits {
     pub per_ip_overrides: HashMap<IpAddr, usize>,
     /// A connection that has been idle for this long is closed. Negative disables the timeout.
     pub idle_ms_max: i64,
+    /// The limits of single listeners, by name: open connections, and new connections per second.
+    pub per_listener: HashMap<String, (usize, usize)>,
+    /// The listener that other nodes use. It accepts connections above the limits as provisional ones.
+    pub node_listener: Option<String>,
 }
 
 impl Default for Limits {
@@ -28,12 +38,57 @@ impl Default for Limits {
             connections_per_ip_max: usize::MAX,
             per_ip_overrides: HashMap::new(),
             idle_ms_max: -1,
+            per_listener: HashMap::new(),
+            node_listener: None,
         }
     }
 }
 
-/// When the next connection may be accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+impl Limits {
+    /// Returns the limits of one listener.
+    #[must_use]
+    pub fn of_listener(&self, name: &str) -> Self {
+        let own = self.per_listener.get(name).copied();
+        let (connections_max, connections_per_second_max) = own.unwrap_or((usize::MAX, usize::MAX));
+        Self {
+            connections_max,
+            connections_per_second_max,
+            ..Self::default()
+        }
+    }
+}
+
+/// The connections that were accepted above a limit because they may be from nodes, and have not shown that yet.
+#[derive(Debug, Default)]
+pub struct Provisional(VecDeque<(SessionId, i64)>);
+
+impl Provisional {
+    /// Returns when the next one may be accepted.
+    pub fn capacity(&self, now_ms: i64) -> Capacity {
+        match self.0.front() {
+            Some(&(_, opened_ms)) if self.0.len() >= PROVISIONAL_MAX && now_ms < opened_ms + PROVISIONAL_MS => {
+                Capacity::At(opened_ms + PROVISIONAL_MS)
+            }
+            _ => Capacity::Now,
+        }
+    }
+
+    /// Adds a connection. Returns the one that it evicts, if any.
+    pub fn add(&mut self, session_id: SessionId, now_ms: i64) -> Option<SessionId> {
+        self.0.push_back((session_id, now_ms));
+        let oldest = (self.0.len() > PROVISIONAL_MAX).then(|| self.0.pop_front());
+        oldest.flatten().map(|(session_id, _)| session_id)
+    }
+
+    /// Removes a connection that has closed or was confirmed. Returns whether it was provisional.
+    pub fn remove(&mut self, session_id: SessionId) -> bool {
+        let place = self.0.iter().position(|&(id, _)| id == session_id);
+        place.and_then(|place| self.0.remove(place)).is_some()
+    }
+}
+
+/// When the next connection may be accepted. A later time is greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Capacity {
     /// Now.
     Now,
@@ -131,6 +186,20 @@ mod tests {
         assert!(admission.take(HERE));
         assert_eq!(admission.capacity(1499), Capacity::At(1500));
         assert_eq!(admission.capacity(1500), Capacity::Now);
+    }
+
+    #[test]
+    fn a_provisional_connection_is_evicted_only_after_its_time() {
+        let mut provisional = Provisional::default();
+        for session_id in 0..PROVISIONAL_MAX as SessionId {
+            assert_eq!(provisional.capacity(0), Capacity::Now);
+            assert_eq!(provisional.add(session_id, 0), None);
+        }
+        assert_eq!(provisional.capacity(1), Capacity::At(PROVISIONAL_MS));
+        assert!(provisional.remove(0));
+        assert_eq!(provisional.add(1000, 1), None);
+        assert_eq!(provisional.capacity(PROVISIONAL_MS), Capacity::Now);
+        assert_eq!(provisional.add(1001, PROVISIONAL_MS), Some(1));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use ottla_plane::session::admission::Admission as LetIn;
 use ottla_plane::session::output::Chunk;
 use rustls::ServerConfig;
 
-use crate::admission::{Admission, Capacity, Limits};
+use crate::admission::{Admission, Capacity, Limits, Provisional};
 use crate::clock::Clock;
 use crate::handshakes::Handshakes;
 use crate::inbox::Command;
@@ -45,7 +45,7 @@ const HANDSHAKE_MS_MAX: i64 = 30_000;
 #[allow(clippy::struct_excessive_bools)] // the flags are independent
 pub struct Connection {
     pub transport: Transport,
-    /// The client's address, if a listener accepted the connection.
+    /// The client's address, if the connection counts toward the limits.
     pub peer: Option<IpAddr>,
     /// The name of the listener that accepted it.
     pub listener: Option<Arc<str>>,
@@ -70,8 +70,7 @@ pub struct Connections {
     pub(crate) all: HashMap<SessionId, Connection>,
     listeners: Vec<Listener>,
     admission: Admission,
-    /// No connection is accepted before this time.
-    accept_from_ms: i64,
+    provisional: Provisional,
     pub(crate) registry: Registry,
     pub(crate) receive_scratch: BytesMut,
     /// The session that most recently received data.
@@ -107,7 +106,7 @@ impl Connections {
             all: HashMap::new(),
             listeners: Vec::new(),
             admission: Admission::default(),
-            accept_from_ms: i64::MIN,
+            provisional: Provisional::default(),
             registry,
             receive_scratch: BytesMut::new(),
             last_received: None,
@@ -158,7 +157,11 @@ impl Connections {
         let descriptor = std::os::fd::AsRawFd::as_raw_fd(&socket);
         self.registry
             .register(&mut SourceFd(&descriptor), token, Interest::READABLE)?;
+        let mut quota = Admission::default();
+        quota.limits = self.admission.limits.of_listener(&name);
         self.listeners.push(Listener {
+            quota,
+            accept_from_ms: i64::MIN,
             socket,
             name,
             admission,
@@ -170,8 +173,18 @@ impl Connections {
 
     /// Updates the connection limits.
     pub fn set_limits(&mut self, limits: Limits) {
+        for listener in &mut self.listeners {
+            listener.quota.limits = limits.of_listener(&listener.name);
+        }
         self.admission.limits = limits;
-        self.accept_from_ms = i64::MIN;
+        self.resume_accepting(|_| true);
+    }
+
+    /// Makes the listeners whose pause satisfies `ends` check their limits again.
+    fn resume_accepting(&mut self, ends: impl Fn(i64) -> bool) {
+        for listener in self.listeners.iter_mut().filter(|it| ends(it.accept_from_ms)) {
+            listener.accept_from_ms = i64::MIN;
+        }
     }
 
     /// Serves a connected stream socket.
@@ -213,52 +226,79 @@ impl Connections {
 
     /// Accepts pending connections within the limits.
     pub(crate) fn accept(&mut self, now: Now) {
-        if self.is_input_stopped || now.now_ms < self.accept_from_ms || self.queue.is_full() {
+        if self.is_input_stopped || self.queue.is_full() {
             return;
         }
-        let mut left = ACCEPTS_PER_SLICE;
         for index in 0..self.listeners.len() {
-            while self.listeners[index].is_ready && left > 0 {
-                match self.admission.capacity(now.now_ms) {
-                    Capacity::Now => {}
-                    Capacity::At(from_ms) => {
-                        self.accept_from_ms = from_ms;
-                        return;
-                    }
-                    Capacity::Full => {
-                        self.accept_from_ms = UNTIL_A_CLOSE;
-                        return;
-                    }
+            for _ in 0..ACCEPTS_PER_SLICE {
+                let listener = &mut self.listeners[index];
+                if !listener.is_ready || now.now_ms < listener.accept_from_ms {
+                    break;
                 }
-                left -= 1;
-                match self.listeners[index].accept() {
-                    Accepted::Connection(socket, peer) => self.admit(index, socket, peer, now),
-                    Accepted::WouldBlock => self.listeners[index].is_ready = false,
-                    Accepted::Failed(error) => {
-                        self.refuse(None, error.to_string());
-                        self.accept_from_ms = now.now_ms + ACCEPT_BACKOFF_MS;
-                        return;
-                    }
+                let regular = self
+                    .admission
+                    .capacity(now.now_ms)
+                    .max(listener.quota.capacity(now.now_ms));
+                let is_for_nodes = self.admission.limits.node_listener.as_deref() == Some(&*listener.name);
+                let reserved = if is_for_nodes {
+                    self.provisional.capacity(now.now_ms)
+                } else {
+                    Capacity::Full
+                };
+                match regular.min(reserved) {
+                    Capacity::At(from_ms) => listener.accept_from_ms = from_ms,
+                    Capacity::Full => listener.accept_from_ms = UNTIL_A_CLOSE,
+                    Capacity::Now => match listener.accept() {
+                        Accepted::Connection(socket, peer) => {
+                            self.admit(index, socket, peer, (regular, reserved), now);
+                        }
+                        Accepted::WouldBlock => listener.is_ready = false,
+                        Accepted::Failed(error) => {
+                            listener.accept_from_ms = now.now_ms + ACCEPT_BACKOFF_MS;
+                            self.refuse(None, error.to_string());
+                        }
+                    },
                 }
             }
         }
     }
 
-    fn admit(&mut self, listener: usize, socket: std::net::TcpStream, peer: SocketAddr, now: Now) {
+    /// Serves an accepted socket: as a regular connection if the limits allow that, or else as a provisional one.
+    fn admit(
+        &mut self,
+        listener: usize,
+        socket: std::net::TcpStream,
+        peer: SocketAddr,
+        (regular, reserved): (Capacity, Capacity),
+        now: Now,
+    ) {
         use std::os::fd::AsRawFd;
 
-        if is_out_of_descriptors(socket.as_raw_fd()) {
-            return self.refuse(Some(peer.ip()), "open files".to_owned());
-        }
         // A socket without an address is already closed.
         let Ok(local) = socket.local_addr() else { return };
-        if !self.admission.take(peer.ip()) {
-            return self.refuse(Some(peer.ip()), "max.connections.per.ip".to_owned());
+        let exceeded = if is_out_of_descriptors(socket.as_raw_fd(), false) {
+            Some("open files")
+        } else if regular != Capacity::Now {
+            Some("max.connections")
+        } else if !self.admission.take(peer.ip()) {
+            Some("max.connections.per.ip")
+        } else {
+            self.listeners[listener].quota.take(peer.ip());
+            None
+        };
+        if let Some(limit) = exceeded
+            && (reserved != Capacity::Now || is_out_of_descriptors(socket.as_raw_fd(), true))
+        {
+            return self.refuse(Some(peer.ip()), limit.to_owned());
         }
+        let counted = exceeded.is_none().then_some(peer.ip());
         let Listener {
             name, admission, tls, ..
         } = &self.listeners[listener];
         let (name, admission) = (Arc::clone(name), *admission);
+        // The control plane must see the first request of a provisional connection, even a Fetch.
+        let is_unchecked = counted.is_none() && admission == LetIn::Everything;
+        let admission = if is_unchecked { LetIn::Unidentified } else { admission };
         let transport = match tls {
             None => Ok(Transport::Plain(socket.into())),
             Some(tls) => Tls::new(Arc::clone(tls)).map(|tls| Transport::Tls(Arc::new(socket.into()), Box::new(tls))),
@@ -267,12 +307,12 @@ impl Connections {
         let session_id = match opened {
             Ok(session_id) => session_id,
             Err(error) => {
-                self.admission.release(peer.ip());
+                self.release(counted, &name);
                 return self.refuse(Some(peer.ip()), error.to_string());
             }
         };
         if let Some(connection) = self.all.get_mut(&session_id) {
-            connection.peer = Some(peer.ip());
+            connection.peer = counted;
             connection.listener = Some(Arc::clone(&name));
         }
         self.core.admit(session_id, admission);
@@ -282,6 +322,29 @@ impl Connections {
             peer,
             local: SocketAddr::new(local.ip().to_canonical(), local.port()),
         });
+        if counted.is_none() {
+            self.queue.add_provisional(session_id);
+            if let Some(oldest) = self.provisional.add(session_id, now.now_ms) {
+                self.abort(oldest, "the broker is at a connection limit".to_owned());
+                self.end(oldest);
+            }
+        }
+    }
+
+    /// Releases the slots of a connection, if it counted toward the limits.
+    fn release(&mut self, counted: Option<IpAddr>, listener: &str) {
+        let Some(ip) = counted else { return };
+        self.admission.release(ip);
+        if let Some(listener) = self.listeners.iter_mut().find(|it| &*it.name == listener) {
+            listener.quota.release(ip);
+        }
+        self.resume_accepting(|from_ms| from_ms == UNTIL_A_CLOSE);
+    }
+
+    fn end_provisional(&mut self, session_id: SessionId) {
+        if self.provisional.remove(session_id) {
+            self.resume_accepting(|_| true);
+        }
     }
 
     fn refuse(&mut self, peer: Option<IpAddr>, reason: String) {
@@ -305,6 +368,10 @@ impl Connections {
                 Command::Reject(reason) => session.refuse(reason),
                 Command::Close => {
                     self.forget(session_id);
+                    continue;
+                }
+                Command::ConfirmNode => {
+                    self.end_provisional(session_id);
                     continue;
                 }
                 Command::Mute(until_ms) => {
@@ -402,12 +469,12 @@ impl Connections {
 
     /// Returns the next timer deadline (monotonic ms).
     pub(crate) fn next_deadline_ms(&self) -> Option<i64> {
-        let is_awaited = self.listeners.iter().any(|listener| listener.is_ready);
-        let accepts = is_awaited && !self.queue.is_full() && self.accept_from_ms != UNTIL_A_CLOSE;
+        let awaited = self.listeners.iter().filter(|listener| listener.is_ready);
+        let accept_from_ms = awaited.map(|listener| listener.accept_from_ms).min();
         let checks = self.has_time_limits() && !self.all.is_empty();
         let deadlines = [
             self.core.next_deadline_ms(),
-            accepts.then_some(self.accept_from_ms),
+            accept_from_ms.filter(|&from_ms| from_ms != UNTIL_A_CLOSE && !self.queue.is_full()),
             checks.then_some(self.idle_check_ms),
         ];
         deadlines.into_iter().flatten().min()
@@ -437,12 +504,8 @@ impl Connections {
             let _ = self
                 .registry
                 .deregister(&mut SourceFd(&connection.transport.descriptor()));
-            if let Some(peer) = connection.peer {
-                self.admission.release(peer);
-                if self.accept_from_ms == UNTIL_A_CLOSE {
-                    self.accept_from_ms = i64::MIN;
-                }
-            }
+            self.release(connection.peer, connection.listener.as_deref().unwrap_or_default());
+            self.end_provisional(session_id);
         }
         self.core.close_session(session_id)
     }

@@ -15,6 +15,8 @@ pub enum Command {
     Reject(String),
     /// Close the connection immediately.
     Close,
+    /// The provisional connection is from a node, and must not be evicted.
+    ConfirmNode,
     /// Do not start any of the connection's requests until this time (monotonic ms).
     Mute(i64),
     /// Reuse a response for all identical requests.

@@ -9,7 +9,9 @@ use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use rustls::ServerConfig;
 
-/// File descriptors reserved for logs, capped at half of the process's limit.
+use crate::admission::Admission as Quota;
+
+/// File descriptors reserved for logs and nodes, capped at half of the process's limit. Nodes may use half of them.
 const DESCRIPTORS_RESERVED: u64 = 512;
 
 /// A listening socket.
@@ -24,6 +26,10 @@ pub struct Listener {
     pub tls: Option<Arc<ServerConfig>>,
     /// Connections may be waiting to be accepted.
     pub is_ready: bool,
+    /// This listener's own limits and count.
+    pub quota: Quota,
+    /// No connection is accepted before this time (monotonic ms).
+    pub accept_from_ms: i64,
 }
 
 /// The result of an attempt to accept.
@@ -80,9 +86,10 @@ fn prepare(socket: &TcpStream) -> io::Result<()> {
 
 /// Returns whether a new connection's descriptor, `newest`, is within the range reserved for logs. The OS assigns the
 /// lowest free descriptor, so all lower ones are in use.
-pub fn is_out_of_descriptors(newest: i32) -> bool {
+pub fn is_out_of_descriptors(newest: i32, is_for_nodes: bool) -> bool {
     let Some(limit) = getrlimit(Resource::Nofile).current else {
         return false;
     };
-    newest as u64 >= limit - DESCRIPTORS_RESERVED.min(limit / 2)
+    let reserved = DESCRIPTORS_RESERVED.min(limit / 2);
+    newest as u64 >= limit - if is_for_nodes { reserved / 2 } else { reserved }
 }

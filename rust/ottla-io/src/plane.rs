@@ -113,6 +113,12 @@ impl Plane {
         self.wakeup.wake();
     }
 
+    /// Returns the connections that were accepted above a limit since the last call. Each is returned no later than
+    /// `take` reports it as opened.
+    pub fn take_provisional(&self) -> Vec<SessionId> {
+        self.queue.take_provisional()
+    }
+
     /// Enqueues a command for a connection.
     pub fn send(&self, session_id: SessionId, command: Command) {
         self.inbox.add(session_id, command);

@@ -94,6 +94,7 @@ impl Notifications {
 #[derive(Debug)]
 pub struct Queue {
     notifications: Mutex<Notifications>,
+    provisional: Mutex<Vec<SessionId>>,
     notifier: Notifier,
     size_bytes: AtomicUsize,
 }
@@ -103,6 +104,7 @@ impl Queue {
     pub fn new() -> io::Result<Self> {
         Ok(Self {
             notifications: Mutex::default(),
+            provisional: Mutex::default(),
             notifier: Notifier::new()?,
             size_bytes: AtomicUsize::new(0),
         })
@@ -121,6 +123,16 @@ impl Queue {
         if was_empty {
             self.notifier.notify();
         }
+    }
+
+    /// Records that a connection was accepted above a limit.
+    pub fn add_provisional(&self, session_id: SessionId) {
+        self.provisional.lock().push(session_id);
+    }
+
+    /// Takes the connections that were accepted above a limit.
+    pub fn take_provisional(&self) -> Vec<SessionId> {
+        mem::take(&mut *self.provisional.lock())
     }
 
     /// Makes the descriptor readable without a notification.

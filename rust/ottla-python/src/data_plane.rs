@@ -172,7 +172,8 @@ impl DataPlane {
         listening.map_err(PyOSError::new_err)
     }
 
-    #[pyo3(signature = (*, connections_max, connections_per_second_max, connections_per_ip_max, per_ip_overrides, idle_ms_max))]
+    #[pyo3(signature = (*, connections_max, connections_per_second_max, connections_per_ip_max, per_ip_overrides, idle_ms_max, per_listener, node_listener))]
+    #[allow(clippy::too_many_arguments)] // keyword-only in Python
     fn limit_connections(
         &self,
         py: Python<'_>,
@@ -181,6 +182,8 @@ impl DataPlane {
         connections_per_ip_max: usize,
         per_ip_overrides: HashMap<IpAddr, usize>,
         idle_ms_max: i64,
+        per_listener: HashMap<String, (usize, usize)>,
+        node_listener: Option<String>,
     ) {
         let limits = Limits {
             connections_max,
@@ -188,9 +191,19 @@ impl DataPlane {
             connections_per_ip_max,
             per_ip_overrides,
             idle_ms_max,
+            per_listener,
+            node_listener,
         };
         locked(py, &self.plane, |all| all.set_limits(limits));
         self.plane.wake();
+    }
+
+    fn take_provisional(&self) -> Vec<SessionId> {
+        self.plane.take_provisional()
+    }
+
+    fn confirm_node(&self, session_id: SessionId) {
+        self.plane.send(session_id, Command::ConfirmNode);
     }
 
     fn open_session(&self, py: Python<'_>, fd: RawFd) -> PyResult<SessionId> {

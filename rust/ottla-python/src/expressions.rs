@@ -1,5 +1,6 @@
-//! Regular expressions supplied by clients.
+//! Regular expressions supplied by clients, schemas and connector configurations.
 
+use fancy_regex::RegexBuilder;
 use ottla_plane::expressions;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -20,5 +21,30 @@ impl Expressions {
 
     fn matching(&self, text: &str) -> Vec<usize> {
         self.0.matching(text)
+    }
+}
+
+#[pyclass(frozen, module = "ottla._native")]
+pub struct Regex(fancy_regex::Regex);
+
+#[pymethods]
+impl Regex {
+    #[new]
+    #[pyo3(signature = (pattern, *, backtracks_max))]
+    fn new(py: Python<'_>, pattern: &str, backtracks_max: usize) -> PyResult<Self> {
+        py.detach(|| RegexBuilder::new(pattern).backtrack_limit(backtracks_max).build())
+            .map(Self)
+            .map_err(|error| PyValueError::new_err(error.to_string()))
+    }
+
+    #[getter]
+    fn group_names(&self) -> Vec<Option<&str>> {
+        self.0.capture_names().collect()
+    }
+
+    fn search<'t>(&self, text: &'t str) -> PyResult<Option<Vec<Option<&'t str>>>> {
+        let found = self.0.captures(text);
+        let found = found.map_err(|error| PyValueError::new_err(error.to_string()))?;
+        Ok(found.map(|groups| groups.iter().map(|group| group.map(|it| it.as_str())).collect()))
     }
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ottla_client::fetched::{FetchedBatch, read_fetched};
+use ottla_client::fetched::{Fetched, FetchedBatch};
 use ottla_record::builder::{BatchOptions, NewRecord, build_batch};
 use ottla_record::records::Record;
 use pyo3::exceptions::PyValueError;
@@ -14,7 +14,7 @@ use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 use crate::records::{header_key, header_key_bytes};
 
 pub struct Batch {
-    pub topic: Py<PyString>,
+    pub topic: Arc<Py<PyString>>,
     pub partition: i32,
     pub records: FetchedBatch,
 }
@@ -87,11 +87,11 @@ impl ConsumerRecord {
             ..BatchOptions::default()
         };
         let data = build_batch(options, [record]).map_err(|error| PyValueError::new_err(error.to_string()))?;
-        let mut batches = read_fetched(&data, i64::MIN, &[], usize::MAX).batches;
-        let records = batches.pop().ok_or_else(|| PyValueError::new_err("not a record"))?;
+        let records = Fetched::new(data, i64::MIN, &[], usize::MAX).read_next();
+        let records = records.ok_or_else(|| PyValueError::new_err("not a record"))?;
         Ok(Self {
             batch: Arc::new(Batch {
-                topic,
+                topic: Arc::new(topic),
                 partition,
                 records,
             }),

@@ -1,10 +1,9 @@
 //! `FetchedRecords`: one partition's share of a Fetch response, which the consumer takes in slices.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use ottla_client::cursor::Cursor;
-use ottla_client::fetched::read_fetched;
-use ottla_record::batch::BatchView;
+use ottla_client::fetched::{Fetched, is_compressed};
 use ottla_record::compression::EXPANSION_LIMIT_BYTES;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -14,18 +13,30 @@ use crate::delivery::lock;
 use crate::fetched::{Batch, ConsumerRecord};
 use crate::record_slice::RecordSlice;
 
+/// How much one call decompresses by default, apart from its last batch.
+const STEP_BYTES: usize = 8 << 20;
+
 #[pyclass(frozen, module = "ottla._native")]
 pub struct FetchedRecords {
-    cursor: Mutex<Cursor<Batch>>,
-    #[pyo3(get)]
-    next_offset: i64,
-    #[pyo3(get)]
-    error: Option<String>,
+    topic: Arc<Py<PyString>>,
+    partition: i32,
+    cursor: Mutex<Cursor<Batch, PyBackedBytes>>,
+}
+
+impl FetchedRecords {
+    fn read(&self, records: usize, bytes_max: usize) {
+        lock(&self.cursor).read(records, bytes_max, |records| Batch {
+            topic: Arc::clone(&self.topic),
+            partition: self.partition,
+            records,
+        });
+    }
 }
 
 #[pymethods]
 impl FetchedRecords {
     #[new]
+    #[pyo3(signature = (topic, partition, data, fetch_offset, aborted, *, ahead_bytes=STEP_BYTES))]
     #[allow(clippy::needless_pass_by_value)] // Python passes owned values
     fn new(
         py: Python<'_>,
@@ -34,34 +45,53 @@ impl FetchedRecords {
         data: PyBackedBytes,
         fetch_offset: i64,
         aborted: Vec<(i64, i64)>,
+        ahead_bytes: usize,
     ) -> Self {
-        let read = || read_fetched(&data, fetch_offset, &aborted, EXPANSION_LIMIT_BYTES);
         // Parsing small uncompressed data is faster than reacquiring the GIL from a busy application.
-        let fetched = if data.len() < 2 << 20 && !is_compressed(&data) {
-            read()
-        } else {
-            py.detach(read)
+        let is_quick = data.len() < 2 << 20 && !is_compressed(&data);
+        let read = || {
+            let fetched = Fetched::new(data, fetch_offset, &aborted, EXPANSION_LIMIT_BYTES);
+            let made = Self {
+                topic: topic.into(),
+                partition,
+                cursor: Mutex::new(Cursor::new(fetched, fetch_offset)),
+            };
+            made.read(usize::MAX, ahead_bytes);
+            made
         };
-        let batch = |records| Batch {
-            topic: topic.clone_ref(py),
-            partition,
-            records,
-        };
-        let batches = fetched.batches.into_iter().map(batch);
-        Self {
-            cursor: Mutex::new(Cursor::new(batches, fetch_offset, fetched.next_offset)),
-            next_offset: fetched.next_offset,
-            error: fetched.error,
+        if is_quick { read() } else { py.detach(read) }
+    }
+
+    fn take(&self, py: Python<'_>, records_max: usize) -> Vec<ConsumerRecord> {
+        self.take_slice(py, records_max).records()
+    }
+
+    fn take_slice(&self, py: Python<'_>, records_max: usize) -> RecordSlice {
+        if lock(&self.cursor).lacks(records_max) {
+            py.detach(|| self.read(records_max, STEP_BYTES));
         }
-    }
-
-    fn take(&self, records_max: usize) -> Vec<ConsumerRecord> {
-        self.take_slice(records_max).records()
-    }
-
-    fn take_slice(&self, records_max: usize) -> RecordSlice {
         let runs = lock(&self.cursor).take(records_max);
         RecordSlice { runs }
+    }
+
+    #[getter]
+    fn next_offset(&self) -> i64 {
+        lock(&self.cursor).fetched.next_offset
+    }
+
+    #[getter]
+    fn error(&self) -> Option<String> {
+        lock(&self.cursor).fetched.error.clone()
+    }
+
+    #[getter]
+    fn expanded_bytes(&self) -> usize {
+        lock(&self.cursor).fetched.expanded_bytes
+    }
+
+    #[getter]
+    fn available(&self) -> usize {
+        lock(&self.cursor).available()
     }
 
     #[getter]
@@ -78,8 +108,4 @@ impl FetchedRecords {
     fn leader_epoch(&self) -> i32 {
         lock(&self.cursor).leader_epoch()
     }
-}
-
-fn is_compressed(data: &[u8]) -> bool {
-    BatchView::parse(data).is_ok_and(|batch| batch.attributes() & 7 != 0)
 }

@@ -41,7 +41,7 @@ mod _native {
     #[pymodule_export]
     use crate::delivery::Delivery;
     #[pymodule_export]
-    use crate::expressions::Expressions;
+    use crate::expressions::{Expressions, Regex};
     #[pymodule_export]
     use crate::fetched::ConsumerRecord;
     #[pymodule_export]

@@ -239,6 +239,30 @@ def test_a_broker_without_heartbeats_is_fenced(tmp_path: Path) -> None:
     with_runtime(make_runtime(tmp_path, follower), work)
 
 
+def test_a_stall_that_ends_at_a_deadline_does_not_fence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    follower = Follower()
+    monkeypatch.setattr("ottla.broker.controller.runtime.monotonic", trio.current_time)
+
+    async def work(runtime: ControllerRuntime) -> None:
+        await start_broker(runtime)
+        for seconds in [0.05] * 190:  # the watch begins within one session, and a heartbeat then starts a new one
+            await trio.testing.wait_all_tasks_blocked()
+            jump(seconds)
+            epoch = follower.delta.brokers[1].broker_epoch
+            await runtime.handle(
+                BrokerHeartbeatRequest(broker_id=1, broker_epoch=epoch, current_metadata_offset=1 << 60)
+            )
+        jump(9)
+        await trio.testing.wait_all_tasks_blocked()
+        assert runtime.live_brokers()
+        for _ in range(200):  # a broker that stays silent while the controller runs is fenced
+            jump(0.05)
+            await trio.testing.wait_all_tasks_blocked()
+        assert not runtime.live_brokers()
+
+    with_runtime(make_runtime(tmp_path, follower), work)
+
+
 def test_a_controller_that_learns_late_of_its_deposition_does_not_spin(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

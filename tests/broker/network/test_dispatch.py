@@ -13,8 +13,8 @@ from ottla._protocol.header import decode_response_frame
 from ottla._protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
 from ottla._protocol.messages.metadata import MetadataRequest
 from ottla._protocol.versions import ApiKey
-from ottla.broker.network import dispatch as module
 from ottla.broker.network.connection import NEEDS_TASK, CloseConnection, NeedsTask, Response
+from ottla.broker.network.decoding import LARGE_BYTES_MIN
 from ottla.broker.network.dispatch import Dispatcher, failure
 from ottla.broker.network.handlers import Handler, Handlers
 from ottla.broker.network.pending_reply import PendingReply
@@ -23,7 +23,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 OPEN: Any = SimpleNamespace(authorizer=None, check=lambda *_: None, on_request=lambda *_, **__: 0)
 """No authorization and no quotas."""
-CLIENT: Any = SimpleNamespace(authenticator=None, principal="User:ANONYMOUS")
+CLIENT: Any = SimpleNamespace(authenticator=None, principal="User:ANONYMOUS", is_node=lambda _: False)
 
 
 def dispatcher_of(api: ApiKey, handler: Handler, metrics: Metrics) -> Dispatcher:
@@ -150,5 +150,5 @@ def test_an_unsupported_version_is_rejected() -> None:
 
 def test_large_requests_are_offloaded_to_a_thread() -> None:
     quick = Quick(HeartbeatResponse())
-    large = encode_request(ApiKey.HEARTBEAT, 4, HeartbeatRequest(group_id="g" * module.LARGE_BYTES_MIN))
+    large = encode_request(ApiKey.HEARTBEAT, 4, HeartbeatRequest(group_id="g" * LARGE_BYTES_MIN))
     assert quick.begin(large) is NEEDS_TASK

@@ -56,6 +56,21 @@ async def test_consumed_records_are_acknowledged(servers: str, queue: str) -> No
         assert await consumer.poll(500) == []
 
 
+async def test_records_that_expand_greatly_arrive_in_several_polls(servers: str, queue: str) -> None:
+    async with Producer(servers, compression_type="zstd") as producer:
+        for number in range(10, 40):
+            await producer.send_and_wait(queue, b"%d" % number + b" " * 900_000)
+    async with sharing(servers, queue) as consumer:
+        await consumer.subscribe(queue)
+        found: list[int] = []
+        with anyio.fail_after(60):
+            while len(found) < 40:
+                records = await consumer.poll()
+                assert sum(len(record.value or b"") for record in records) < 10 << 20
+                found += [int(record.value or b"") for record in records]
+    assert found == list(range(40))
+
+
 async def fail_at_four(servers: str, queue: str, seen: list[int]) -> None:
     async with sharing(servers, queue) as consumer:
         await consumer.subscribe(queue)

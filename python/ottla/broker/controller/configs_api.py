@@ -28,6 +28,7 @@ from ottla.broker.controller.core.describe_configs import ConfigDescriber
 from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.time_slices import offload
 from ottla.broker.observability.log_levels import check_log_level, log_levels, set_log_level
 from ottla.broker.security.preflight import check_listeners
 from ottla.broker.threads import in_thread
@@ -51,7 +52,7 @@ class ConfigApi:
     async def handle_describe_configs(
         self, context: RequestContext, request: DescribeConfigsRequest
     ) -> DescribeConfigsResponse:
-        return self._describer().describe(request)
+        return await offload(partial(self._describer().describe, request))
 
     async def handle_list_config_resources(
         self, context: RequestContext, request: ListConfigResourcesRequest

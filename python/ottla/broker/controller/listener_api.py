@@ -5,10 +5,11 @@ They work even if no broker is running. Every controller serves them, and forwar
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ottla._auth.acl import CLUSTER_NAME, Operation, ResourceType
-from ottla._protocol.codec import decode_request, is_flexible
+from ottla._protocol.codec import is_flexible
 from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.header import encode_response_frame, skip_tags
 from ottla._protocol.messages.api_versions import ApiVersion
@@ -24,8 +25,10 @@ from ottla.broker.controller.quorum_api import describe_quorum
 from ottla.broker.metadata.api import CLUSTER_OPERATIONS, ENDPOINT_CONTROLLERS, NO_OPERATIONS
 from ottla.broker.metadata.versions_api import with_features
 from ottla.broker.network.connection import CloseConnection
+from ottla.broker.network.decoding import LARGE_BYTES_MIN, decode_if_small, decode_large
 from ottla.broker.network.dispatch import failure, unsupported
 from ottla.broker.network.forwarding import SERVED, Requester, Served
+from ottla.broker.network.time_slices import ClientWork, offload
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.log_levels import log_levels
 from ottla.broker.rpc.frames import RequestFrame
@@ -84,6 +87,10 @@ class AdminApi:
         Raises:
             MalformedMessage: The request cannot be served, and the connection must close.
         """
+        work = ClientWork()
+        return await work.run(partial(self._serve, work, caller, frame))
+
+    async def _serve(self, work: ClientWork, caller: Caller, frame: RequestFrame) -> bytes:
         if frame.key not in APIS:
             raise MalformedMessage(f"a controller does not serve API key {frame.key}: clients connect to a broker")
         api, version = ApiKey(frame.key), frame.version
@@ -92,8 +99,11 @@ class AdminApi:
             if isinstance(refusal, bytes):
                 return refusal
             raise MalformedMessage(f"{api.name} version {version} is not supported")
-        body = frame.body[skip_tags(frame.body, 0) :] if is_flexible(api, version) else frame.body
-        request = decode_request(api, version, body)
+        work.is_large = len(frame.body) >= LARGE_BYTES_MIN
+        body = (
+            frame.body[await offload(partial(skip_tags, frame.body, 0)) :] if is_flexible(api, version) else frame.body
+        )
+        request = decode_if_small(api, version, body) or await decode_large(work, api, version, body)
         try:
             requester = Requester(principal=caller.principal, host=caller.address[0], api=api, version=version)
             if self._listeners.acls.authorizer is not None:
@@ -103,12 +113,14 @@ class AdminApi:
                 requester.principal, requester.host, Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME
             ):
                 raise KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-            verdict = self._listeners.acls.check_for(requester, request)
+            verdict = await offload(partial(self._listeners.acls.check_for, requester, request))
             allowed = request if verdict is None else verdict.request
             response = None if allowed is None else await self._respond(api, version, allowed)
             if verdict is not None:
-                response = verdict.finish(response)
-            return encode_response_frame(api, version, response, correlation_id=frame.correlation_id)
+                response = await offload(partial(verdict.finish, response))
+            return await offload(
+                partial(encode_response_frame, api, version, response, correlation_id=frame.correlation_id)
+            )
         except KafkaError as error:
             response = failure(api, version, error.code, error.message)
         except Exception as error:
@@ -129,7 +141,7 @@ class AdminApi:
             case ApiKey.DESCRIBE_CONFIGS:
                 node_id, image = self._runtime.quorum.settings.node_id, self._runtime.committed_image()
                 describer = ConfigDescriber(node_id=node_id, image=image, static=self._config, log_levels=log_levels())
-                return describer.describe(request)
+                return await offload(partial(describer.describe, request))
             case _:
                 return await self._node.handle(request)
 

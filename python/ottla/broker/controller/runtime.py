@@ -14,6 +14,7 @@ from __future__ import annotations
 import itertools
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from time import monotonic
 from typing import Any, Final, Protocol
 
 import trio
@@ -54,6 +55,8 @@ log = EventLog("controller")
 
 STALL_THRESHOLD_MS: Final = 1_000
 """If a session expiry is noticed later than this, the controller itself probably stalled, not the broker."""
+LATE_WAKEUP_MS: Final = 100
+"""A timer that fires later than this shows that the controller was not scheduled, and may have unread heartbeats."""
 RESIGNING_S: Final = 0.25
 """Retry delay for a deposed controller. A stalled disk can delay its resignation for a long time."""
 
@@ -254,6 +257,7 @@ class ControllerRuntime:
     async def _watch_sessions(self) -> None:
         """Fence brokers whose sessions expire, unless this node was itself unable to serve their heartbeats."""
         session_ms = self._config.integer("broker.session.timeout.ms")
+        interval_ms = self._config.integer("broker.heartbeat.interval.ms")
         grace_until_ms = 0
         while True:
             await self._claimed.wait()
@@ -267,7 +271,15 @@ class ControllerRuntime:
                 await trio.sleep(session_ms / 1000)
                 continue
             if (wait_ms := max(deadline_ms, grace_until_ms) - now) > 0:
-                await trio.sleep(min(wait_ms, session_ms) / 1000)
+                # Approach the deadline in halves, so that a stall is noticed even if it ends just at the deadline.
+                step_ms = min(wait_ms // 2 if wait_ms > 2 * LATE_WAKEUP_MS else wait_ms, session_ms)
+                began_s = monotonic()  # the host's clock: advancing a test's clock is not a stall
+                await trio.sleep(step_ms / 1000)
+                woken_ms = self._monotonic_ms()
+                if (late_ms := round((monotonic() - began_s) * 1000) - step_ms) > LATE_WAKEUP_MS:
+                    # The limit lets a controller that is always late still fence a dead broker.
+                    until_ms = min(woken_ms + min(late_ms + interval_ms, session_ms), deadline_ms + 2 * session_ms)
+                    grace_until_ms = max(grace_until_ms, until_ms)
                 continue
             try:
                 await self._wait_decided()

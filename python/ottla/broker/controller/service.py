@@ -7,6 +7,7 @@ expire. A probe of the node's port then distinguishes a dead process from a lost
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -26,7 +27,9 @@ from ottla.broker.controller.runtime import ControllerRuntime
 from ottla.broker.controller.tail import MetadataTail
 from ottla.broker.controller.voters import VOTER_REQUESTS
 from ottla.broker.metadata.core.image import BrokerRegistration
+from ottla.broker.network.decoding import LARGE_BYTES_MIN
 from ottla.broker.network.forwarding import Requester
+from ottla.broker.network.time_slices import ClientWork, offload
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.rpc.broker_peers import refuses_connections
 from ottla.broker.rpc.frames import RequestFrame, response_frame
@@ -91,20 +94,7 @@ class ControllerService:
                 raise MalformedMessage(f"raft: {error}") from error
             self._runtime.on_heard(caller.node_id)
             return None
-        if request.key < messages.HELLO:
-            before, caller.responded = caller.responded, trio.Event()
-            return self._respond_in_order(caller, request, before, caller.responded)
         return self._respond(caller, request)
-
-    async def _respond_in_order(
-        self, caller: Caller, request: RequestFrame, before: trio.Event | None, responded: trio.Event
-    ) -> bytes | None:
-        """Respond after the previous request, because Kafka clients expect responses in request order."""
-        if before is not None:
-            await before.wait()
-        response = await self._respond(caller, request)
-        responded.set()
-        return response
 
     async def _respond(self, caller: Caller, request: RequestFrame) -> bytes | None:
         try:
@@ -132,7 +122,9 @@ class ControllerService:
             if request.key == messages.COMMITTED:
                 return encode_outcome(await self._runtime.committed_offset(), b"")
             if request.key == messages.CONTROLLER:
-                return await self._decide(caller, request.body)
+                work = ClientWork(is_urgent=True)
+                work.is_large = len(request.body) >= LARGE_BYTES_MIN
+                return await work.run(partial(self._decide, caller, request.body))
         except KafkaError as error:
             return encode_failure(error, leader_id=self._leader_id())
         raise MalformedMessage(f"request {request.key} is unknown")
@@ -151,11 +143,12 @@ class ControllerService:
         try:
             verdict = None
             if requester is not None:
-                verdict = self._listeners.acls.check_for(requester, request, forwarded_by=caller.principal)
+                check = partial(self._listeners.acls.check_for, requester, request, forwarded_by=caller.principal)
+                verdict = await offload(check)
             allowed = request if verdict is None else verdict.request
             response, offset = (None, -1) if allowed is None else await self._runtime.decide(allowed)
             if verdict is not None:
-                response = verdict.finish(response)
+                response = await offload(partial(verdict.finish, response))
         except KafkaError:
             raise
         except Exception as error:

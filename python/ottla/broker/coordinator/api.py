@@ -14,6 +14,7 @@ from ottla.broker.coordinator.coordinated_topic import TopicCoordinator
 from ottla.broker.metadata.endpoints import BrokerEndpoints
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.time_slices import pause
 from ottla.errors import ErrorCode, KafkaError
 
 KEY_TYPE_SHARE: Final = 2
@@ -50,6 +51,7 @@ class FindCoordinatorApi:
         def failed(error: ErrorCode, reason: str = "") -> Coordinator:
             return Coordinator(key=key, node_id=-1, port=-1, error_code=error, error_message=reason)
 
+        await pause()
         if key_type == KEY_TYPE_SHARE and _BATCHED_KEYS_VERSION <= context.version < _SHARE_KEYS_VERSION:
             return failed(ErrorCode.INVALID_REQUEST)
         if key_type not in range(len(self.coordinators)):

@@ -54,6 +54,7 @@ from ottla.broker.groups.share.runtime import ShareGroups
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import Get, PendingReply, finished
+from ottla.broker.network.time_slices import offload, pause
 from ottla.errors import ErrorCode, KafkaError
 
 NO_OPERATIONS: Final = -(2**31)
@@ -139,14 +140,16 @@ class GroupApi:
                 OffsetFetchRequestTopics(name=t.name, partition_indexes=t.partition_indexes) for t in request.topics
             )
         asked = OffsetFetchRequestGroup(group_id=request.group_id, topics=topics)
-        return _single_group_response(context, await self._fetch(context, asked, is_stable=request.require_stable))
+        group = await self._fetch(context, asked, is_stable=request.require_stable)
+        return await offload(partial(_single_group_response, context, group))
 
     async def _fetch(
         self, context: RequestContext, asked: OffsetFetchRequestGroup, *, is_stable: bool
     ) -> OffsetFetchResponseGroup:
+        await pause()
         unknown: list[OffsetFetchResponseTopics] = []
         if asked.topics is not None:
-            asked, unknown = self._with_names_and_ids(context, asked)
+            asked, unknown = await offload(partial(self._with_names_and_ids, context, asked))
         try:
             partition = self.coordinator.partition_for(asked.group_id)
             if is_stable:
@@ -221,6 +224,7 @@ class GroupApi:
     ) -> DescribeGroupsResponse:
         described = []
         for group_id in request.groups:
+            await pause()
             try:
                 group = self.coordinator.runtime.read(
                     self.coordinator.partition_for(group_id),
@@ -256,6 +260,7 @@ class GroupApi:
     async def handle_delete_groups(self, context: RequestContext, request: DeleteGroupsRequest) -> DeleteGroupsResponse:
         results: list[DeletableGroupResult] = []
         for group_id in dict.fromkeys(request.groups_names):
+            await pause()
             try:
                 error = await self._delete_share_state(context, group_id)
                 if error is not ErrorCode.NONE:

@@ -16,10 +16,8 @@ def merged(
     """Merge into one entry per topic, rejected partitions first. Without rejections, nothing is merged, as in Kafka."""
     if not rejected:
         return tuple(answered)
-    found: dict[object, Any] = {}
+    found: dict[object, tuple[TopicT, list[Any]]] = {}
     topic: Any
     for topic in (*rejected, *answered):
-        before = found.get(key(topic))
-        partitions = topic.partitions if before is None else before.partitions + topic.partitions
-        found[key(topic)] = structs.replace(topic if before is None else before, partitions=partitions)
-    return tuple(found.values())
+        found.setdefault(key(topic), (topic, []))[1].extend(topic.partitions)
+    return tuple(structs.replace(first, partitions=tuple(partitions)) for first, partitions in found.values())

@@ -27,6 +27,7 @@ def caller_of(context: RequestContext, token: int, *, is_named: bool = False) ->
         f"/{context.connection.peer[0]}",
         unique_id,
         context.may_describe,
+        context.may_create,
     )
 
 

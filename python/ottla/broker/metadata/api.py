@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from ottla._common.topics import is_internal, is_valid_name
@@ -27,6 +28,7 @@ from ottla.broker.metadata.endpoints import BrokerEndpoints
 from ottla.broker.metadata.liveness import Liveness, needs_fenced_brokers
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.time_slices import map_in_slices, offload
 from ottla.broker.observability.event_log import EventLog
 from ottla.errors import ErrorCode, KafkaError
 
@@ -75,15 +77,16 @@ class MetadataApi:
         fenced: Collection[int] = ()
         if request.topics is None or (context.version == 0 and not request.topics):
             await self._confirm_leaders(self.metadata.image.topics.values())
-            topics = tuple(self._topic(topic, operations) for topic in self.metadata.image.topics.values())
+            topics = await map_in_slices(lambda t: self._topic(t, operations), self.metadata.image.topics.values())
         else:
-            request_error = _request_error(context, request.topics)
+            request_error = await offload(partial(_request_error, context, request.topics))
             if request_error is not None:
-                return _error_response(request.topics, request_error)
+                return await offload(partial(_error_response, request.topics, request_error))
+            requested = await offload(partial(dict.fromkeys, request.topics))
             if request.allow_auto_topic_creation and self.metadata.config.boolean("auto.create.topics.enable"):
                 await self._create_missing(context, request.topics)
-            await self._confirm_leaders(filter(None, (self._find(wanted) for wanted in request.topics)))
-            topics = tuple(self._requested_topics(request.topics, operations))
+            await self._confirm_leaders(filter(None, await map_in_slices(self._find, requested)))
+            topics = await map_in_slices(partial(self._requested_topic, operations), requested)
             if topics and needs_fenced_brokers(*context.connection.software):
                 fenced = self.liveness.just_fenced()
         return MetadataResponse(
@@ -117,19 +120,20 @@ class MetadataApi:
         includes the topic.
         """
         image = self.metadata.image
-        names = {
-            wanted.name: None
-            for wanted in requested
-            if wanted.topic_id is None
-            and wanted.name
-            and is_valid_name(wanted.name)
-            and image.topic(wanted.name) is None
-        }
-        topics = tuple(
-            CreatableTopic(name=name, num_partitions=-1, replication_factor=-1)
-            for name in names
-            if not is_internal(name)
-        )
+
+        def missing() -> tuple[CreatableTopic, ...]:
+            # Check the client again: the topic may have existed when the request was authorized.
+            return tuple(
+                CreatableTopic(name=name, num_partitions=-1, replication_factor=-1)
+                for name in dict.fromkeys(wanted.name for wanted in requested if wanted.topic_id is None)
+                if name
+                and is_valid_name(name)
+                and not is_internal(name)
+                and image.topic(name) is None
+                and context.may_create(name)
+            )
+
+        topics = await offload(missing)
         if not topics:
             return
         try:
@@ -143,22 +147,14 @@ class MetadataApi:
             elif topic.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 log.warning("topic_not_created", topic=topic.name, reason=topic.error_message or topic.error_code.name)
 
-    def _requested_topics(
-        self, requested: Iterable[MetadataRequestTopic], operations: int
-    ) -> Iterable[MetadataResponseTopic]:
-        for wanted in dict.fromkeys(requested):
-            topic = self._find(wanted)
-            if wanted.topic_id is not None:
-                missing = MetadataResponseTopic(
-                    error_code=ErrorCode.UNKNOWN_TOPIC_ID, name=None, topic_id=wanted.topic_id
-                )
-            else:
-                name = wanted.name or ""
-                code = (
-                    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if is_valid_name(name) else ErrorCode.INVALID_TOPIC_EXCEPTION
-                )
-                missing = MetadataResponseTopic(error_code=code, name=name, is_internal=is_internal(name))
-            yield missing if topic is None else self._topic(topic, operations)
+    def _requested_topic(self, operations: int, wanted: MetadataRequestTopic) -> MetadataResponseTopic:
+        if (topic := self._find(wanted)) is not None:
+            return self._topic(topic, operations)
+        if wanted.topic_id is not None:
+            return MetadataResponseTopic(error_code=ErrorCode.UNKNOWN_TOPIC_ID, name=None, topic_id=wanted.topic_id)
+        name = wanted.name or ""
+        code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if is_valid_name(name) else ErrorCode.INVALID_TOPIC_EXCEPTION
+        return MetadataResponseTopic(error_code=code, name=name, is_internal=is_internal(name))
 
     def _topic(self, topic: TopicImage, operations: int) -> MetadataResponseTopic:
         away = self.metadata.in_offline_dirs

@@ -74,8 +74,10 @@ async def may_be_replaced(node_id: int, others: list[BrokerRegistration], peers:
                 if not lists_this[-1]:
                     nursery.cancel_scope.cancel()
 
+    began_s = trio.current_time()
     with trio.move_on_after(PROBE_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
             for broker in others:
                 nursery.start_soon(probe, broker)
-    return not all(lists_this) if lists_this else bool(silent)
+    was_scheduled = trio.current_time() - began_s < 2 * PROBE_TIMEOUT_S  # otherwise, responses may be unread
+    return not all(lists_this) if lists_this else bool(silent) and was_scheduled

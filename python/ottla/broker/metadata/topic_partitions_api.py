@@ -17,6 +17,7 @@ from ottla.broker.metadata.api import TOPIC_OPERATIONS
 from ottla.broker.metadata.core.image import PartitionRegistration
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.time_slices import pause
 from ottla.errors import ErrorCode
 
 PARTITIONS_MAX: Final = 2000
@@ -46,6 +47,7 @@ class TopicPartitionsApi:
         found: list[DescribeTopicPartitionsResponseTopic] = []
         left = max(1, min(request.response_partition_limit, PARTITIONS_MAX))
         for name in names:
+            await pause()
             if left == 0:
                 return _page(found, name, 0)
             topic, end_index = self._topic(name, first_index=first_index, partitions_max=left)

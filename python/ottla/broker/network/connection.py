@@ -17,6 +17,7 @@ from ottla._auth.principals import ANONYMOUS, InvalidRules
 from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import now_ms
 from ottla.broker.network.pending_reply import PendingReply
+from ottla.broker.network.time_slices import ClientWork
 from ottla.broker.observability.event_log import EventLog
 
 if TYPE_CHECKING:
@@ -32,6 +33,8 @@ UNIDENTIFIED: Final = -3
 
 PERMISSIONS_QUERY: Final = -2
 """A pseudo API key with which the data plane queries permissions (`DataPlane.permit`; `QUESTION` in Rust)."""
+SMALL_QUERY_BYTES_MAX: Final = 4096
+"""A longer query is decided in the worker thread."""
 
 
 class Dispatch(Protocol):
@@ -143,11 +146,18 @@ class Listener(Protocol):
 
     def permissions(self, client: Connection, query: bytes) -> list[tuple[int, str, bool]]: ...
 
+    async def many_permissions(self, client: Connection, query: bytes) -> list[tuple[int, str, bool]]: ...
+
+    def count_time(self, client: Connection, client_id: str | None, worked_ns: int) -> None: ...
+
+    def is_node(self, principal: str, host: str) -> bool: ...
+
 
 class Connection:
     """A client connection, from accept to close."""
 
     __slots__ = (
+        "_client_id",
         "_dispatch",
         "_is_attached",
         "_is_closed",
@@ -160,6 +170,8 @@ class Connection:
         "authenticator",
         "expires_ms",
         "identity",
+        "is_exempt",
+        "is_provisional",
         "listener_name",
         "local",
         "on_evict",
@@ -214,12 +226,42 @@ class Connection:
         """When the client must re-authenticate, in monotonic ms."""
         self._is_unidentified = listener is not None and listener.admission == UNIDENTIFIED
         self._is_attached = False
+        self.is_provisional = False
+        """Whether it was accepted above a connection limit, and is closed unless it turns out to be from a node."""
+        self.is_exempt = False
+        """Whether it may stay above the limit with any client id, because its listener is only for nodes."""
+        self._client_id: str | None = None
+
+    def is_node(self, client_id: str | None) -> bool:
+        """Return whether a request is from another node: by its client id, and by the ACLs if there are any."""
+        is_named = (
+            client_id is not None and client_id.startswith("broker-") and client_id.endswith(("-peer", "-fetcher"))
+        )
+        return is_named and self._may_be_node()
+
+    def _may_be_node(self) -> bool:
+        if self.authenticator is not None or self._is_unidentified:
+            return False
+        return self._listener is None or self._listener.is_node(self.principal, self.peer[0])
+
+    def _confirm(self) -> bool:
+        """Keep a provisional connection if it is from a node, or else close it. Return whether it is kept."""
+        self.is_provisional = False
+        if self._may_be_node() if self.is_exempt else self.is_node(self._client_id):
+            self._plane.confirm_node(self.session_id)
+            return True
+        self._plane.refuse(self.session_id, "the broker is at a connection limit")
+        return False
 
     def on_request(self, request: Request) -> None:
         """Respond to a request now, or start handling it. An internal error closes only this connection."""
         try:
             if self._is_unidentified:
                 self._identify()
+            if self.is_provisional:
+                self._client_id = request[4]
+                if self.authenticator is None and not self._confirm():
+                    return
             if request[1] == PERMISSIONS_QUERY:
                 self._permit(request)
                 return
@@ -234,6 +276,11 @@ class Connection:
             self._plane.refuse(self.session_id, str(error))
         except Exception as error:
             self._fail(error)
+
+    def set_provisional(self, *, is_exempt: bool) -> None:
+        """Note that the connection was accepted above a limit. The data plane then passes on its first request."""
+        self.is_provisional, self.is_exempt = True, is_exempt
+        self._is_unidentified = self.authenticator is None
 
     def on_closed(self, reason: str | None) -> None:
         """Clean up after the connection has closed. A running handler continues, unless it waits for other clients.
@@ -263,6 +310,8 @@ class Connection:
         """Record a successful authentication, and admit the client."""
         self.identity, self.expires_ms, self.authenticator = identity, expires_ms, None
         self._attach(identity.principal)
+        if self.is_provisional:
+            self._confirm()
 
     def authenticate_again(self) -> None:
         """Require the client to re-authenticate before any other request is served."""
@@ -300,8 +349,21 @@ class Connection:
 
     def _permit(self, query: Request) -> None:
         """Respond to the data plane's query for this principal's permissions."""
-        decided = [] if self._listener is None else self._listener.permissions(self, query[5])
-        self._plane.permit(self.session_id, decided)
+        if self._listener is None:
+            self._plane.permit(self.session_id, [])
+        elif len(query[5]) > SMALL_QUERY_BYTES_MAX:
+            self._start(self._permit_many, self._listener, query)
+        else:
+            self._plane.permit(self.session_id, self._listener.permissions(self, query[5]))
+
+    async def _permit_many(self, listener: Listener, query: Request) -> None:
+        try:
+            work = ClientWork()
+            work.is_large = True
+            self._plane.permit(self.session_id, await work.run(partial(listener.many_permissions, self, query[5])))
+            listener.count_time(self, query[4], work.worked_ns)
+        except Exception as error:
+            self._fail(error)
 
     def evict_cached_response(self) -> None:
         """Stop the data plane from repeating a cached response."""

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import functools
 import socket
-from collections.abc import Callable, Iterable, Mapping
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Mapping
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Final
 
@@ -17,19 +18,22 @@ import trio
 from ottla.broker.clock import subscribe_to_clock
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.endpoints import Endpoint
+from ottla.broker.config.keys import BROKER_KEYS
 from ottla.broker.network.connection import Connection, Dispatch, Listener, Start
+from ottla.broker.network.time_slices import SLICE_NS
 from ottla.broker.observability.event_log import EventLog
 
 if TYPE_CHECKING:
-    from ottla._native import DataPlane, Unverified
+    from ottla._native import DataPlane, Request, Unverified
     from ottla.broker.batching import RequestBatch
     from ottla.broker.observability.metrics import Metrics
 
 log = EventLog("network")
 
 BACKLOG_MAX: Final = 1024
-REQUESTS_PER_ITERATION: Final = 100
-"""Maximum number of requests to start before yielding to other tasks."""
+REQUESTS_PER_ITERATION: Final = 1000
+"""Maximum number of requests to take from the I/O thread at once."""
+_NO_LIMIT: Final = 2**31 - 1
 
 HighWatermarkMoved = Callable[[str, int, int], None]
 """Called with topic, partition and high watermark."""
@@ -48,6 +52,8 @@ class Network:
         on_closed: Callable[[int], None],
         request_batch: RequestBatch,
         metrics: Metrics,
+        listener_names: Collection[str],
+        node_listener: str | None,
     ) -> None:
         """Create the network layer.
 
@@ -57,6 +63,7 @@ class Network:
             verify: Verifies transactional writes with the transaction coordinator, then calls `DataPlane.verified`.
             on_closed: Called with the session id of each closed connection.
             request_batch: Entered around all requests that arrive together.
+            node_listener: The listener on which capacity is reserved for other nodes, if any.
         """
         self._plane = plane
         self._on_high_watermark = on_high_watermark
@@ -68,6 +75,11 @@ class Network:
         self._start: Start
         self._listeners: Mapping[str, Listener]
         self._connections = connections
+        self._listener_names, self._node_listener = listener_names, node_listener
+        self._connections_max = _NO_LIMIT
+        self._provisional: set[int] = set()
+        self._backlog: deque[tuple[int, Request | str | None]] = deque()
+        """Clients' requests (at most one per connection) and close reasons that wait for a time slice, by session."""
 
     async def run(self) -> None:
         """Start the I/O thread and dispatch its events until cancelled. Errors from callbacks propagate."""
@@ -75,7 +87,10 @@ class Network:
         subscribe_to_clock(self._plane.set_ahead)
         try:
             while True:
-                await trio.lowlevel.wait_readable(self._plane.fileno())
+                if self._backlog:
+                    await trio.lowlevel.checkpoint()
+                else:
+                    await trio.lowlevel.wait_readable(self._plane.fileno())
                 self._dispatch_events()
         finally:
             subscribe_to_clock(lambda _advances: None)
@@ -96,12 +111,15 @@ class Network:
 
     def configure(self, config: BrokerConfig) -> None:
         """Apply the connection limits. Open connections are unaffected. May raise `InvalidConfig`."""
+        self._connections_max = config.integer("max.connections")
         self._plane.limit_connections(
-            connections_max=config.integer("max.connections"),
+            connections_max=self._connections_max,
             connections_per_second_max=config.integer("max.connection.creation.rate"),
             connections_per_ip_max=config.integer("max.connections.per.ip"),
             per_ip_overrides=_per_ip_overrides(config.text("max.connections.per.ip.overrides") or ""),
             idle_ms_max=config.integer("connections.max.idle.ms"),
+            per_listener={name: _listener_limits(config, name) for name in self._listener_names},
+            node_listener=self._node_listener,
         )
 
     def close(self) -> None:
@@ -112,6 +130,7 @@ class Network:
 
     def _dispatch_events(self) -> None:
         moved, opened, requests, unverified, closed, refused = self._plane.take(REQUESTS_PER_ITERATION)
+        self._provisional.update(self._plane.take_provisional())
         with self._request_batch:
             # Keep this order. A request must see all state that its client has seen, and must be handled before its
             # connection's close event.
@@ -130,27 +149,55 @@ class Network:
                     start=self._start,
                     listener=listener,
                 )
-                if not listener.accepts(peer[0]):
+                if session_id in self._provisional:
+                    self._provisional.remove(session_id)
+                    # As in Kafka, `max.connections` does not apply to a separate inter-broker listener.
+                    is_exempt = len(self._listeners) > 1 and len(self._connections) > self._connections_max
+                    self._connections[session_id].set_provisional(is_exempt=is_exempt)
+                elif not listener.accepts(peer[0]):
                     self._plane.refuse(session_id, "connection_creation_rate")
             for session_id, request in requests:
                 connection = self._connections.get(session_id)
-                if connection is not None:
+                if connection is not None and connection.is_node(request[4]):
                     connection.on_request(request)
+                else:
+                    self._backlog.append((session_id, request))
+            self._backlog.extend(closed)
+            self._serve_backlog()
         if unverified:
             self._verify(unverified)
-        for session_id, reason in closed:
-            self._close(session_id, reason)
         for refused_peer, reason in refused:
             if refused_peer is None:
                 log.error("accept_failed", reason=reason)
             else:
                 log.warning("connection_refused", peer=refused_peer, limit=reason)
 
+    def _serve_backlog(self) -> None:
+        """Start clients' requests in order of arrival, for one time slice."""
+        ends_ns = monotonic_ns() + SLICE_NS
+        while self._backlog and monotonic_ns() < ends_ns:
+            session_id, event = self._backlog.popleft()
+            if not isinstance(event, tuple):
+                self._close(session_id, event)
+            elif (connection := self._connections.get(session_id)) is not None:
+                connection.on_request(event)
+
     def _close(self, session_id: int, reason: str | None) -> None:
         connection = self._connections.pop(session_id, None)
         if connection is not None:
             connection.on_closed(reason)
             self._on_closed(session_id)
+
+
+def _listener_limits(config: BrokerConfig, listener: str) -> tuple[int, int]:
+    """Return a listener's own limits of connections and of their rate, or raise `InvalidConfig`."""
+
+    def limit(key: str) -> int:
+        name = f"listener.name.{listener.lower()}.{key}"
+        text = next((layer[name] for _, layer in config.layers() if name in layer), None)
+        return _NO_LIMIT if text is None else int(BROKER_KEYS[key].parse(text))
+
+    return limit("max.connections"), limit("max.connection.creation.rate")
 
 
 def _per_ip_overrides(text: str) -> dict[str, int]:

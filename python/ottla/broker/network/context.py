@@ -14,6 +14,7 @@ from ottla.broker.network.forwarding import Requester
 
 if TYPE_CHECKING:
     from ottla._native import Request
+    from ottla.errors import KafkaError
 
 
 class Verdict(Protocol):
@@ -36,8 +37,14 @@ class Access(Protocol):
     def allows_topic(self, principal: str, host: str, operation: Operation, topic: str) -> bool:
         """Return whether a client may perform an operation on a topic. A denial is not logged."""
 
+    def allows_creation(self, principal: str, host: str, topic: str) -> bool:
+        """Return whether a client has CREATE on the cluster or on a topic. A denial is not logged."""
+
     def check(self, context: RequestContext, request: Any) -> Verdict | None:
-        """Authorize a request. Return None if all of it is allowed."""
+        """Authorize a request. Return None if all of it is allowed. Any thread may call this."""
+
+    def reject(self, context: RequestContext, request: Any, error: KafkaError) -> Verdict:
+        """Return the verdict that rejects a whole request with an error."""
 
 
 @dataclass(slots=True)
@@ -64,6 +71,10 @@ class RequestContext:
     def may_describe(self, topic: str) -> bool:
         """Return whether the client may see a topic that it did not request by name."""
         return self.may(Operation.DESCRIBE, topic)
+
+    def may_create(self, topic: str) -> bool:
+        """Return whether the current ACLs allow the client to create a topic. A denial is not logged."""
+        return self.access.allows_creation(self.connection.principal, self.connection.peer[0], topic)
 
     def may(self, operation: Operation, topic: str) -> bool:
         """Return whether the current ACLs allow the client an operation on a topic. A denial is not logged."""

@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Callable
 from functools import partial
 from inspect import iscoroutinefunction
 from time import monotonic_ns
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from weakref import WeakValueDictionary
 
 import trio
 from msgspec.structs import replace
 
-from ottla._protocol.codec import decode_request, request_decoder, response_class
+from ottla._protocol.codec import request_decoder, response_class
 from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.header import encode_response_frame, response_frame_encoder
 from ottla._protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
 from ottla._protocol.schema import message_shape
 from ottla._protocol.versions import API_VERSIONS, ApiKey
-from ottla.broker.clock import instant
+from ottla.broker.clock import instant, now_ms
 from ottla.broker.network.connection import NEEDS_TASK, CloseConnection, Connection, NeedsTask, Response
 from ottla.broker.network.context import Access, RequestContext, Verdict
+from ottla.broker.network.decoding import LARGE_BYTES_MIN, SMALL_ITEMS_MAX, decode_if_small, decode_large, string_error
 from ottla.broker.network.forwarding import SERVED, Served
 from ottla.broker.network.handlers import NATIVE, Handler, Handlers, respond
 from ottla.broker.network.pending_reply import Get, PendingReply
+from ottla.broker.network.time_slices import ClientWork, offload
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Metrics
 from ottla.errors import ErrorCode, KafkaError
@@ -31,12 +34,6 @@ if TYPE_CHECKING:
     from ottla._native import Request
 
 log = EventLog("dispatch")
-
-T = TypeVar("T")
-LARGE_BYTES_MIN: Final = 64 * 1024
-"""Requests of at least this size are decoded, and their responses encoded, in a worker thread."""
-LARGE_REQUESTS_MAX: Final = 2
-"""Maximum number of worker threads for large requests."""
 
 
 class RequestQuotas(Protocol):
@@ -63,7 +60,8 @@ class Dispatcher:
         self._routes = {int(api): (api, *span) for api, span in handlers.versions().items() if api not in NATIVE}
         self._sync_routes: dict[tuple[int, int], _SyncRoute] = {}
         """The routes that need no task, by API key and version. Each is added on its first request."""
-        self._threads = trio.CapacityLimiter(LARGE_REQUESTS_MAX)
+        self._large_requests = WeakValueDictionary[str, trio.Lock]()
+        """By principal, the queue of large requests that wait to be decoded and authorized."""
 
     def begin(self, connection: Connection, request: Request) -> Response | PendingReply | NeedsTask:
         """Handle a request without a task, if its handler returns a response or a `PendingReply` synchronously.
@@ -75,17 +73,18 @@ class Dispatcher:
         if route is None or len(body) >= LARGE_BYTES_MIN or connection.authenticator is not None:
             return NEEDS_TASK
         api, decode, handler = route
+        started_ns = monotonic_ns()
         try:
             message = decode(body)
         except MalformedMessage as error:
-            return self._malformed(error)
+            return NEEDS_TASK if len(body) > SMALL_ITEMS_MAX else self._malformed(error)
         context = RequestContext(self._access, connection, api, version, client_id, instant())
-        started_ns = monotonic_ns()
         try:
             response = self._handle(handler, context, message)
-            self._throttle(context, monotonic_ns() - started_ns)
         except Exception as error:
+            self._throttle(context, monotonic_ns() - started_ns)
             return self._encode(context, correlation_id, self._failed(context, error, started_ns))
+        self._throttle(context, monotonic_ns() - started_ns)
         if isinstance(response, PendingReply):
             return response.then(partial(self._finish, context, request, started_ns))
         self._count(context, started_ns)
@@ -101,32 +100,61 @@ class Dispatcher:
 
     async def _serve(self, connection: Connection, request: Request) -> Response:
         """Handle a request from an authenticated client, or one that needs no authentication."""
-        _, key, version, correlation_id, client_id, body = request
+        _, key, version, correlation_id, client_id, _ = request
         route = self._routes.get(key)
         if route is None:
             return CloseConnection(f"API key {key} is unknown")
         api, low, high = route
         if not low <= version <= high:
             return unsupported(api, version, correlation_id)
-        try:
-            message = await self._offload_if_large(body, partial(decode_request, api, version, body))
-        except MalformedMessage as error:
-            return self._malformed(error)
         handler = self._handlers[api]
         # SaslHandshake gets no synchronous route, because `__call__` must see every handshake.
         if not iscoroutinefunction(handler) and api is not ApiKey.SASL_HANDSHAKE:
-            self._sync_routes[key, version] = _SyncRoute(api, request_decoder(api, version), handler)
+            self._sync_routes[key, version] = _SyncRoute(api, request_decoder(api, version, SMALL_ITEMS_MAX), handler)
         context = RequestContext(self._access, connection, api, version, client_id, instant())
+        work = ClientWork(is_urgent=connection.is_node(client_id))
+        return await work.run(partial(self._serve_in_slices, work, handler, context, request))
+
+    async def _serve_in_slices(
+        self, work: ClientWork, handler: Handler, context: RequestContext, request: Request
+    ) -> Response:
         started_ns = monotonic_ns()
         try:
-            work = Timed(self._respond(handler, context, message))
-            response = await work
-            self._throttle(context, work.worked_ns)
+            message, verdict = await self._authorize(work, context, request[5])
+            if work.is_large:
+                await work.next_slice()
+            context.now = instant()
+            response = await self._respond(handler, context, message, verdict)
             self._count(context, started_ns)
+        except MalformedMessage as error:
+            response = self._malformed(error)
         except Exception as error:
             response = self._failed(context, error, started_ns)
-        answer: Response = await self._offload_if_large(body, partial(self._encode, context, correlation_id, response))
-        return answer
+        self._throttle(context, work.take_worked_ns())
+        encoded = await offload(partial(self._encode, context, request[3], response))
+        if work.is_large:
+            self._throttle(context, work.take_worked_ns())  # too late for this response, but not for the next one
+        return encoded
+
+    async def _authorize(self, work: ClientWork, context: RequestContext, body: bytes) -> tuple[Any, Verdict | None]:
+        """Decode and authorize a request.
+
+        The large requests of a principal pass one at a time, each within the request quota. Otherwise, a client could
+        start one on each of many connections before the first is counted.
+        """
+        api, version, principal = context.api, context.version, context.connection.principal
+        if (message := decode_if_small(api, version, body)) is not None:
+            return message, self._access.check(context, message)
+        is_node = context.connection.is_node(context.client_id)
+        async with trio.Lock() if is_node else self._large_requests.setdefault(principal, trio.Lock()):
+            await trio.sleep(self._charge(context, 0) / 1000)
+            try:
+                message = await decode_large(work, api, version, body)
+                if len(body) >= LARGE_BYTES_MIN and (error := await offload(partial(string_error, message))):
+                    return message, self._access.reject(context, message, error)
+                return message, await offload(partial(self._access.check, context, message))
+            finally:
+                self._charge(context, work.take_worked_ns())
 
     def _handle(self, handler: Handler, context: RequestContext, message: Any) -> Any:
         """Call a synchronous handler with the authorized part of a request. Return a response or a `PendingReply`."""
@@ -140,16 +168,14 @@ class Dispatcher:
             return response.then(lambda get: _finished(verdict, get()))
         return _finished(verdict, response)
 
-    async def _respond(self, handler: Handler, context: RequestContext, message: Any) -> Any:
+    async def _respond(self, handler: Handler, context: RequestContext, message: Any, verdict: Verdict | None) -> Any:
         """Call any handler with the authorized part of a request, and wait for the response."""
         if self._access.authorizer is not None:
             SERVED.set(Served(context.requester(), type(message)))  # each request has a separate task
-        verdict = self._access.check(context, message)
         if verdict is None:
             return await respond(handler, context, message)
-        if verdict.request is None:
-            return verdict.finish(None)
-        return _finished(verdict, await respond(handler, context, verdict.request))
+        response = None if verdict.request is None else await respond(handler, context, verdict.request)
+        return await offload(partial(_finished, verdict, response))
 
     def _encode_and_notify(self, context: RequestContext, request: Request, response: Any) -> Response:
         """Encode the response, and pass it to the handler's callback."""
@@ -168,11 +194,15 @@ class Dispatcher:
         return self._encode_and_notify(context, request, response)
 
     def _throttle(self, context: RequestContext, worked_ns: int) -> None:
-        """Charge the request's processing time to the client's quota."""
-        wait_ms = self._quotas.on_request(
-            context.connection.principal, context.client_id, duration_us=worked_ns // 1000, now_ms=context.now.now_ms
-        )
-        context.throttle_ms = max(context.throttle_ms, wait_ms)
+        """Charge the request's processing time to the client's quota, whether or not the request has succeeded."""
+        context.throttle_ms = max(context.throttle_ms, self._charge(context, worked_ns))
+        if context.throttle_ms:
+            context.connection.mute(context.throttle_ms)  # in case the client ignores the throttle time (KIP-219)
+
+    def _charge(self, context: RequestContext, worked_ns: int) -> int:
+        """Count time toward the client's request quota, and return the throttle time in ms."""
+        principal = context.connection.principal
+        return self._quotas.on_request(principal, context.client_id, duration_us=worked_ns // 1000, now_ms=now_ms())
 
     def _malformed(self, error: MalformedMessage) -> CloseConnection:
         self._metrics.malformed_requests += 1
@@ -195,23 +225,14 @@ class Dispatcher:
     def _encode(context: RequestContext, correlation_id: int, response: Any) -> Response:
         if isinstance(response, CloseConnection):
             return response
-        if context.throttle_ms:
-            # Report the throttle time, and mute the connection in case the client ignores it (KIP-219).
-            context.connection.mute(context.throttle_ms)
-            if hasattr(response, "throttle_time_ms"):
-                response = replace(response, throttle_time_ms=context.throttle_ms)
+        if context.throttle_ms and hasattr(response, "throttle_time_ms"):
+            response = replace(response, throttle_time_ms=context.throttle_ms)
         api, version = context.api, context.version
         try:
             return response_frame_encoder(api, version)(correlation_id, response)
         except Exception as error:
             log.error("response_not_encoded", api=api.name, version=version, client_id=context.client_id, error=error)
             return CloseConnection(f"the response to {api.name} cannot be encoded")
-
-    async def _offload_if_large(self, body: bytes, work: Callable[[], Any]) -> Any:
-        """Run `work` inline for a small request, or in a worker thread for a large one."""
-        if len(body) < LARGE_BYTES_MIN:
-            return work()
-        return await trio.to_thread.run_sync(work, limiter=self._threads)
 
 
 def _finished(verdict: Verdict, response: Any) -> Any:
@@ -242,29 +263,3 @@ def failure(api: ApiKey, version: int, code: ErrorCode, message: str | None) -> 
     return response_class(api)(
         error_code=code, **({"error_message": message} if message and "error_message" in fields else {})
     )
-
-
-class Timed(Generic[T]):
-    """An awaitable wrapper that measures running time, excluding the time spent suspended."""
-
-    def __init__(self, work: Awaitable[T]) -> None:
-        self._work = work
-        self.worked_ns = 0
-
-    def __await__(self) -> Generator[Any, Any, T]:
-        steps = self._work.__await__()
-        send, value = steps.send, None
-        while True:
-            began_ns = monotonic_ns()
-            try:
-                waits_for = send(value)
-            except StopIteration as done:
-                result: T = done.value
-                return result
-            finally:
-                self.worked_ns += monotonic_ns() - began_ns
-            try:
-                value = yield waits_for
-                send = steps.send
-            except BaseException as error:
-                send, value = steps.throw, error

@@ -27,6 +27,7 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
 )
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.time_slices import map_in_slices, offload, pause
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
 
@@ -60,16 +61,20 @@ class OffsetApi:
     disk_threads: Sequence[trio.CapacityLimiter]
 
     async def handle_list_offsets(self, context: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
-        counts = Counter((topic.name, p.partition_index) for topic in request.topics for p in topic.partitions)
+        counts = await offload(
+            lambda: Counter((t.name, p.partition_index) for t in request.topics for p in t.partitions)
+        )
         topics: dict[str, list[ListOffsetsPartitionResponse]] = {}
         for topic in request.topics:
+            await pause()
             responses = topics.setdefault(topic.name, [])
             for wanted in topic.partitions:
-                if counts[topic.name, wanted.partition_index] > 1:
-                    if not any(response.partition_index == wanted.partition_index for response in responses):
-                        responses.append(_failed(wanted, ErrorCode.INVALID_REQUEST))
-                    continue
-                responses.append(await self._list_offset(context, topic.name, wanted, request.isolation_level))
+                await pause()
+                count = counts.pop((topic.name, wanted.partition_index), 0)  # a duplicate gets one error
+                if count > 1:
+                    responses.append(_failed(wanted, ErrorCode.INVALID_REQUEST))
+                elif count:
+                    responses.append(await self._list_offset(context, topic.name, wanted, request.isolation_level))
         return ListOffsetsResponse(
             topics=tuple(
                 ListOffsetsTopicResponse(name=name, partitions=tuple(found)) for name, found in topics.items() if found
@@ -101,15 +106,12 @@ class OffsetApi:
     async def handle_offset_for_leader_epoch(
         self, context: RequestContext, request: OffsetForLeaderEpochRequest
     ) -> OffsetForLeaderEpochResponse:
-        return OffsetForLeaderEpochResponse(
-            topics=tuple(
-                OffsetForLeaderTopicResult(
-                    topic=topic.topic,
-                    partitions=tuple(self._epoch_end(topic.topic, wanted) for wanted in topic.partitions),
-                )
-                for topic in request.topics
-            )
-        )
+        topics = []
+        for topic in request.topics:
+            await pause()
+            partitions = await map_in_slices(partial(self._epoch_end, topic.topic), topic.partitions)
+            topics.append(OffsetForLeaderTopicResult(topic=topic.topic, partitions=partitions))
+        return OffsetForLeaderEpochResponse(topics=tuple(topics))
 
     def _epoch_end(self, topic: str, wanted: OffsetForLeaderPartition) -> EpochEndOffset:
         partition = self.plane.partition(topic, wanted.partition)

@@ -36,17 +36,19 @@ class ConnectionLost(KafkaError):
 class FrameStream:
     """Frames over a stream. `run` sends and receives them until either side closes."""
 
-    def __init__(self, stream: Stream, on_frame: Callable[[bytes], None]) -> None:
+    def __init__(self, stream: Stream, on_frame: Callable[[bytes], trio.Event | None]) -> None:
         """Wrap a stream.
 
         Args:
             on_frame: Called on the event loop with each frame. It raises `MalformedMessage` to close the connection.
+                If it returns an event, no more frames are read until that is set.
         """
         self.stream = stream
         self.buffer = FrameBuffer()
         self._on_frame = on_frame
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
+        self.queued_bytes_max = QUEUED_BYTES_MAX
         self._has_frames = trio.Event()
         self._scope = trio.CancelScope()
         self.is_closed = False
@@ -55,7 +57,7 @@ class FrameStream:
 
     def send_nowait(self, frame: bytes) -> bool:
         """Queue a frame. Return False if it is dropped, because the queue is full or the connection is closed."""
-        if self.is_closed or (self._queue and self._queued_bytes + len(frame) > QUEUED_BYTES_MAX):
+        if self.is_closed or (self._queue and self._queued_bytes + len(frame) > self.queued_bytes_max):
             return False
         self._queue.append(frame)
         self._queued_bytes += len(frame)
@@ -93,8 +95,8 @@ class FrameStream:
         try:
             while data := await self.stream.receive_some(RECEIVE_BYTES_MAX):
                 for frame in self.buffer.feed(data):
-                    if not self.is_closed:
-                        self._on_frame(frame)
+                    if not self.is_closed and (done := self._on_frame(frame)) is not None:
+                        await done.wait()
             self.close("the other side closed the connection")
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, MalformedMessage) as error:
             self.close(str(error.__cause__ or error))

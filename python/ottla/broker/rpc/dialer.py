@@ -12,7 +12,7 @@ from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.header import decode_response_frame, encode_request_frame
 from ottla._protocol.versions import ApiKey
 from ottla.broker.rpc.connection import ConnectionLost
-from ottla.broker.rpc.frames import FrameBuffer, framed
+from ottla.broker.rpc.frames import PEER_CLIENT_ID, FrameBuffer, framed
 from ottla.broker.rpc.tls import Stream
 from ottla.errors import KafkaError
 
@@ -76,7 +76,9 @@ async def dial(address: Address, credentials: Credentials | None) -> tuple[Strea
 
 
 async def _request(stream: Stream, api: ApiKey, message: Any) -> Any:
-    await stream.send_all(framed(encode_request_frame(api, SASL_VERSION, message, correlation_id=0, client_id="ottla")))
+    await stream.send_all(
+        framed(encode_request_frame(api, SASL_VERSION, message, correlation_id=0, client_id=PEER_CLIENT_ID))
+    )
     frames = FrameBuffer(_RESPONSE_BYTES_MAX)
     while data := await stream.receive_some(_RESPONSE_BYTES_MAX):
         for frame in frames.feed(data):

@@ -13,6 +13,8 @@ from ottla._protocol.errors import MalformedMessage
 
 FRAME_BYTES_MAX: Final = 256 << 20
 """Sized for the largest frame: the metadata snapshot of a large cluster."""
+PEER_CLIENT_ID: Final = "broker-peer"
+"""The client id by which `Connection.is_node` knows a node. Replica fetchers use `broker-ID-fetcher`."""
 _SIZE: Final = struct.Struct(">i")
 _HEAD: Final = struct.Struct(">hhih")
 _CORRELATION_ID: Final = struct.Struct(">i")

@@ -18,7 +18,7 @@ from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.broker.rpc.connection import ConnectionLost, FrameStream
 from ottla.broker.rpc.dialer import CONNECT_TIMEOUT_S, LOGIN_TIMEOUT_S, SASL_VERSION, SESSION_SHARE, Credentials, dial
 from ottla.broker.rpc.dialer import Address as Address  # noqa: PLC0414
-from ottla.broker.rpc.frames import correlation_id_of, request_frame
+from ottla.broker.rpc.frames import PEER_CLIENT_ID, correlation_id_of, request_frame
 from ottla.broker.rpc.tls import Stream
 from ottla.errors import ErrorCode, KafkaError
 
@@ -79,7 +79,7 @@ class Connection:
         """Re-authenticate before each SASL session expires (KIP-368). A failure closes the connection."""
 
         async def ask(api: ApiKey, message: Any) -> Any:
-            encode = partial(encode_request_frame, api, SASL_VERSION, message, client_id="ottla")
+            encode = partial(encode_request_frame, api, SASL_VERSION, message, client_id=PEER_CLIENT_ID)
             frame = await self.exchange(lambda number: encode(correlation_id=number), is_login=True)
             return decode_response_frame(api, SASL_VERSION, frame).message
 
@@ -142,7 +142,7 @@ class Connection:
             raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{self._name} does not serve {api.name}.")
         frame = await self.exchange(
             lambda correlation_id: encode_request_frame(
-                api, chosen, message, correlation_id=correlation_id, client_id="ottla"
+                api, chosen, message, correlation_id=correlation_id, client_id=PEER_CLIENT_ID
             )
         )
         return decode_response_frame(api, chosen, frame).message

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import socket
 from collections.abc import Awaitable, Callable
 from typing import Final
@@ -30,8 +29,8 @@ class Caller:
         self.principal = ANONYMOUS
         self.node_id = -1
         """The node id from the handshake, or -1 before it."""
-        self.responded: trio.Event | None = None
-        """Set when the response to this caller's latest Kafka protocol request is ready."""
+        self.is_served_in_order = False
+        """Whether the latest request must complete before the next is read, as Kafka's clients expect."""
         self.close: Callable[[str], None] = frames.close
 
 
@@ -46,7 +45,7 @@ async def serve_nodes(
     *,
     wrap: Callable[[trio.SocketStream], Stream] = lambda stream: stream,
     on_opened: Callable[[Caller], None] = lambda _: None,
-    connections_max: int = 1_000,
+    connections_max: int = 4_000,
 ) -> None:
     """Accept and serve connections until cancelled, then close them.
 
@@ -84,23 +83,28 @@ async def _serve_one(
     async with trio.open_nursery() as nursery:
         in_flight = 0
 
-        async def respond(work: Awaitable[bytes | None]) -> None:
+        async def respond(work: Awaitable[bytes | None], done: trio.Event | None) -> None:
             nonlocal in_flight
-            in_flight += 1
             try:
                 response = await work
             finally:
                 in_flight -= 1
             if response is not None and not frames.send_nowait(response):
                 frames.close("the peer is not reading its responses")
+            if done is not None:
+                done.set()
 
-        def on_frame(frame: bytes) -> None:
+        def on_frame(frame: bytes) -> trio.Event | None:
+            nonlocal in_flight
             work = serve(caller, parse_request(frame))
             if work is None:
-                return
+                return None
             if in_flight >= REQUESTS_MAX:
                 frames.close(f"the peer has more than {REQUESTS_MAX} requests in flight")
-            nursery.start_soon(functools.partial(respond, work))
+            in_flight += 1
+            done = trio.Event() if caller.is_served_in_order else None
+            nursery.start_soon(respond, work, done)
+            return done
 
         frames = FrameStream(stream, on_frame)
         try:

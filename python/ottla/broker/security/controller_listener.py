@@ -7,6 +7,7 @@ yet: until it has caught up, it serves only `super.users`, as in Kafka.
 from __future__ import annotations
 
 import socket
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -24,6 +25,7 @@ from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.network.connection import Authenticator, CloseConnection, FinalResponse, Identity, Response
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Metrics
+from ottla.broker.rpc.connection import QUEUED_BYTES_MAX
 from ottla.broker.rpc.frames import FRAME_BYTES_MAX, RequestFrame, response_frame
 from ottla.broker.rpc.server import Caller, Serve, serve_nodes
 from ottla.broker.rpc.tls import Stream, TlsStream
@@ -40,6 +42,10 @@ log = EventLog("controller_listener")
 
 UNAUTHENTICATED_MAX: Final = 256
 """Limit of unauthenticated connections. Beyond it the oldest is closed, so idle connections cannot lock out a node."""
+CLIENTS_MAX: Final = 64
+"""Limit of authenticated connections that are not from nodes. Beyond it, the principal with the most loses one."""
+CLIENT_QUEUED_BYTES_MAX: Final = 4 << 20
+"""The unread responses after which such a connection is closed."""
 HANDSHAKE_THREADS: Final = 2
 
 
@@ -87,6 +93,8 @@ class ControllerListeners:
         self._sessions: dict[Caller, _Session] = {}
         self._unauthenticated: dict[Caller, int] = {}
         """The time at which each unauthenticated connection was opened, oldest first."""
+        self._clients: dict[Caller, int] = {}
+        """The time of the last request of each other connection that is not from a node, oldest first."""
 
     def on_caught_up(self, image: Callable[[], MetadataImage]) -> None:
         """Use the ACLs and users of the committed metadata from now on."""
@@ -128,6 +136,10 @@ class ControllerListeners:
                 for caller, opened_ms in self._unauthenticated.items():
                     if now_ms() - opened_ms > EXCHANGE_MAX_S * 1000:
                         caller.close("it took too long to authenticate")
+                idle_ms = self._config.integer("connections.max.idle.ms")
+                for caller, active_ms in self._clients.items():
+                    if 0 <= idle_ms < now_ms() - active_ms:
+                        caller.close("idle")
 
     def _wrap(self, security: ListenerSecurity, stream: trio.SocketStream) -> Stream:
         tls = self._tls.get(security.name)
@@ -139,14 +151,26 @@ class ControllerListeners:
         )
         caller.listener_name = security.name
         caller.frames.buffer.bytes_max = self._config.integer("sasl.server.max.receive.size")
+        caller.frames.queued_bytes_max = CLIENT_QUEUED_BYTES_MAX
         self._unauthenticated[caller] = now_ms()
         if len(self._unauthenticated) > UNAUTHENTICATED_MAX:
             oldest = next(iter(self._unauthenticated))
             del self._unauthenticated[oldest]
             oldest.close("too many connections have not authenticated")
 
+    def _on_client_active(self, caller: Caller) -> None:
+        """Count a connection as a client's, and enforce the limit of those."""
+        self._clients.pop(caller, None)
+        self._clients[caller] = now_ms()
+        if len(self._clients) > CLIENTS_MAX:
+            [(principal, _)] = Counter(client.principal for client in self._clients).most_common(1)
+            oldest = next(client for client in self._clients if client.principal == principal)
+            del self._clients[oldest]
+            oldest.close("too many clients are connected to the controller")
+
     def _on_closed(self, on_closed: Callable[[Caller], None], caller: Caller) -> None:
         session = self._sessions.pop(caller)
+        self._clients.pop(caller, None)
         if self._unauthenticated.pop(caller, None) is not None and not session.is_waiting:
             log.info("connection_closed", peer=caller.peer, reason=caller.frames.reason)
         on_closed(caller)
@@ -156,6 +180,7 @@ class ControllerListeners:
     ) -> Awaitable[bytes | None] | None:
         """Authenticate, authorize and serve a request. Raising `MalformedMessage` closes the connection."""
         session = self._sessions[caller]
+        caller.is_served_in_order = False
         if session.is_waiting:
             raise MalformedMessage("a request arrived before the authentication response")
         is_expired = session.expires_ms is not None and now_ms() >= session.expires_ms
@@ -166,12 +191,17 @@ class ControllerListeners:
             return self._log_in(session, session.authenticator, request, serve)
         if caller in self._unauthenticated:
             self._identify(security, caller)
+        caller.is_served_in_order = request.key < messages.HELLO
+        if caller.is_served_in_order and caller.node_id < 0:
+            self._on_client_active(caller)
         if request.key == ApiKey.API_VERSIONS or (request.key < messages.HELLO and self.is_caught_up):
             return serve(caller, request)  # `AdminApi` applies the ACLs of each API
         if not self.acls.may_act_for_cluster(caller.principal, caller.address[0]):
             self._reject(caller, request)
             return None
-        caller.frames.buffer.bytes_max = FRAME_BYTES_MAX
+        if not caller.is_served_in_order:
+            self._clients.pop(caller, None)
+        caller.frames.buffer.bytes_max, caller.frames.queued_bytes_max = FRAME_BYTES_MAX, QUEUED_BYTES_MAX
         return serve(caller, request)
 
     def _identify(self, security: ListenerSecurity, caller: Caller) -> None:
@@ -206,8 +236,8 @@ class ControllerListeners:
             caller.frames.finish(answer.answer if isinstance(answer, FinalResponse) else None, answer.reason)
             return None
         session.is_waiting = False
-        if session.authenticator is None:
-            self._unauthenticated.pop(caller, None)
+        if session.authenticator is None and self._unauthenticated.pop(caller, None) is not None:
+            self._on_client_active(caller)  # until its first request shows that it is a node
         return answer
 
     def _reject(self, caller: Caller, request: RequestFrame) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -11,6 +12,7 @@ from ottla._auth.principals import ANONYMOUS
 from ottla.broker.clock import now_ms
 from ottla.broker.config import BrokerConfig
 from ottla.broker.network.connection import EVERYTHING, NOTHING, UNIDENTIFIED
+from ottla.broker.network.time_slices import offload
 from ottla.broker.security.authentication import Authentication, SaslAuthenticator
 from ottla.broker.security.client_quotas import ClientQuotas
 from ottla.broker.security.listener_security import ListenerSecurity, protocol_map
@@ -78,13 +80,37 @@ class SecuredListener:
         """Undo `attach`."""
         self._access.detach(principal, host)
 
+    def is_node(self, principal: str, host: str) -> bool:
+        """Return whether the principal may act as a node of the cluster."""
+        return self._access.is_node(principal, host)
+
     def permissions(self, client: Connection, query: bytes) -> list[tuple[int, str, bool]]:
         """Authorize each action and resource name in a query from the data plane."""
-        decided = []
-        for action, name in decode_query(query):
+        return self._charged(client, self._decide(client, query))
+
+    async def many_permissions(self, client: Connection, query: bytes) -> list[tuple[int, str, bool]]:
+        """Like `permissions`, in the worker thread. The decisions are those of the ACLs at the time of the return."""
+        while True:
+            authorizer = self._access.authorizer
+            decided = await offload(partial(self._decide, client, query))
+            if authorizer is self._access.authorizer:
+                return self._charged(client, decided)
+
+    def count_time(self, client: Connection, client_id: str | None, worked_ns: int) -> None:
+        """Charge time to the client's request quota, and mute the connection if that is exceeded."""
+        if wait_ms := self._quotas.on_request(
+            client.principal, client_id, duration_us=worked_ns // 1000, now_ms=now_ms()
+        ):
+            client.mute(wait_ms)
+
+    def _decide(self, client: Connection, query: bytes) -> list[tuple[int, str, bool]]:
+        may = partial(self._access.may, client.principal, client.peer[0])
+        return [(action, name, may(action, name)) for action, name in decode_query(query)]
+
+    def _charged(self, client: Connection, decided: list[tuple[int, str, bool]]) -> list[tuple[int, str, bool]]:
+        for action, name, _ in decided[:2]:  # only the query for the identity comes before that for the quotas
             if action == COUNT:
                 self._quotas.charge(client.session_id, client.principal, name)
-            decided.append((action, name, self._access.may(client.principal, client.peer[0], action, name)))
         return decided
 
 

@@ -26,12 +26,14 @@ from ottla.broker.network.forwarding import Requester
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.core.authorization import AuthorizationContext, Verdict
 from ottla.broker.security.core.authorizer import Authorizer
+from ottla.broker.security.core.rejections import refused
 from ottla.broker.security.core.rules import rule_of
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane
     from ottla.broker.metadata.runtime import Published
     from ottla.broker.network.context import RequestContext
+    from ottla.errors import KafkaError
 
 log = EventLog("authorizer")
 
@@ -223,6 +225,17 @@ class AccessControl(AclView):
             return True
         return self.authorizer.decide(principal, host, operation, ResourceType.TOPIC, topic).is_allowed
 
+    def allows_creation(self, principal: str, host: str, topic: str) -> bool:
+        """Whether a client has CREATE on the cluster or on a topic. A denial is not logged."""
+        return self._allows_cluster(principal, host, Operation.CREATE) or self.allows_topic(
+            principal, host, Operation.CREATE, topic
+        )
+
+    def _allows_cluster(self, principal: str, host: str, operation: Operation) -> bool:
+        if self.authorizer is None:
+            return True
+        return self.authorizer.decide(principal, host, operation, ResourceType.CLUSTER, CLUSTER_NAME).is_allowed
+
     def attach(self, principal: str, host: str) -> int:
         """Register a connection of this principal, and return its admission level for the data plane."""
         if self.authorizer is None or self.authorizer.is_super_user(principal):
@@ -255,6 +268,14 @@ class AccessControl(AclView):
         if self.authorizer is None:
             return None
         return self.check_for(context.requester(), request)
+
+    def reject(self, context: RequestContext, request: Any, error: KafkaError) -> Verdict:
+        """Return the verdict that rejects a whole request with an error."""
+        return Verdict(None, lambda _: refused(context.api, context.version, request, error.code, error.message))
+
+    def is_node(self, principal: str, host: str) -> bool:
+        """Like `may_act_for_cluster`, but a denial is not logged."""
+        return self._allows_cluster(principal, host, Operation.CLUSTER_ACTION)
 
 
 def _log_denied(

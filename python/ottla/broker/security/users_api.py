@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass
 
 from ottla._protocol.messages.alter_user_scram_credentials import (
@@ -21,6 +22,7 @@ from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.held_records import UserScramCredentialRecord
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.time_slices import pause
 from ottla.errors import ErrorCode, KafkaError
 
 
@@ -38,9 +40,10 @@ class UserApi:
             known.setdefault(credential.name, []).append(found)
         names = [user.name for user in request.users or ()] or list(known)
         results = []
-        for name in dict.fromkeys(names):
+        for name, count in Counter(names).items():
+            await pause()
             code, message = ErrorCode.NONE, None
-            if names.count(name) > 1:
+            if count > 1:
                 code, message = ErrorCode.DUPLICATE_RESOURCE, f"user {name!r} is named more than once"
             elif name not in known:
                 code, message = ErrorCode.RESOURCE_NOT_FOUND, f"user {name!r} has no SCRAM credentials"

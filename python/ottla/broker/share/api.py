@@ -133,6 +133,7 @@ class ShareFetchApi:
             batch_size=max(1, request.batch_size),
             is_limit_strict=request.share_acquire_mode == RECORD_LIMIT,
             may_read=partial(self._may_read, context),
+            may_create=context.may_create,
         )
 
     def _may_read(self, context: RequestContext, topic_id: uuid.UUID | None) -> bool:

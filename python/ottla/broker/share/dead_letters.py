@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from ottla._common.backoff import backoff
-from ottla._native import build_batch, decode_batches
+from ottla._native import FetchedRecords, build_batch
 from ottla._protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from ottla.broker.clock import wall_ms
 from ottla.broker.config import BrokerConfig, ResourceType
@@ -43,6 +43,8 @@ LETTERS_MAX: Final = 500
 """Maximum number of dead letters in one write."""
 READ_BYTES: Final = 1 << 20
 """Read size for the records whose key and value are copied into dead letters."""
+CONTENT_BYTES_MAX: Final = 16 << 20
+"""A write ends with the record that brings the copied keys and values to this size."""
 RETRY_MIN_S: Final = 1.0
 RETRY_MAX_S: Final = 30.0
 _DIVISIBLE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD})
@@ -97,7 +99,7 @@ class DeadLetters:
                 return
             changed = self._changed
             try:
-                await self._write(led, source, runs)
+                written = await self._write(led, source, runs)
             except (KafkaError, OSError) as error:
                 self._counters.dead_letter_failures += 1
                 if str(error) != reason:
@@ -109,27 +111,33 @@ class DeadLetters:
                 continue
             if reason:
                 log.info("dead_letter_writes_resumed", **source._asdict())
-            led.machine.on_dead_letters(runs)
+            led.machine.on_dead_letters(written)
             on_done()
-            runs, reason, delays_s = [], "", backoff(RETRY_MIN_S, RETRY_MAX_S)
+            runs, reason, delays_s = (
+                _after(runs, sum(run.size for run in written)),
+                "",
+                backoff(RETRY_MIN_S, RETRY_MAX_S),
+            )
 
-    async def _write(self, led: LedSharePartition, source: Source, runs: Sequence[Run]) -> None:
-        """Write the dead letters of some runs. May raise `KafkaError` or OSError."""
+    async def _write(self, led: LedSharePartition, source: Source, runs: Sequence[Run]) -> Sequence[Run]:
+        """Write the first dead letters of some runs, and return which. May raise `KafkaError` or OSError."""
         settings = self._settings.of(source.group_id)
         if not settings.dead_letter_topic:
             log.info("dead_letters_skipped", **source._asdict(), records=sum(run.size for run in runs))
-            return
-        topic = await self._topic(settings.dead_letter_topic)
+            return runs
+        topic = await self._topic(settings.dead_letter_topic, led.may_create)
         index = source.target(len(topic.partitions))
         contents: dict[int, Content] = {}
         if settings.copies_dead_letters:
-            contents = await in_thread(partial(_contents, led.native, runs))
+            contents, count = await in_thread(partial(_contents, led.native, runs))
+            runs = _first(runs, count)
         now = wall_ms()
         letters = [letter for run in runs for letter in source.letters(run, contents, wall_ms=now)]
         await self._append(topic.name, index, letters)
         self._counters.dead_letters += len(letters)
+        return runs
 
-    async def _topic(self, name: str) -> TopicImage:
+    async def _topic(self, name: str, may_create: Callable[[str], bool]) -> TopicImage:
         """Validate and return a dead-letter topic, creating it if necessary. May raise `KafkaError`."""
         image = self._image()
         topic = image.topic(name)
@@ -143,6 +151,9 @@ class DeadLetters:
             raise KafkaError(ErrorCode.INVALID_CONFIG, fault)
         if topic is not None:
             return topic
+        if not may_create(name):
+            text = f"there is no topic {name}, and the group's consumer may not create it: create it, or allow Create"
+            raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, text)
         configs = {DEAD_LETTERS_ENABLED: "true", "message.timestamp.type": "CreateTime"}
         wanted = CreatableTopic(
             name=name,
@@ -178,9 +189,9 @@ class DeadLetters:
                 await self._append(topic, index, [(None, None, timestamp_ms, headers)])
 
 
-def _first(runs: Sequence[Run]) -> list[Run]:
-    """Return the runs of the first `LETTERS_MAX` records."""
-    found, left = [], LETTERS_MAX
+def _first(runs: Sequence[Run], count: int = LETTERS_MAX) -> list[Run]:
+    """Return the runs of the first `count` records."""
+    found, left = [], count
     for run in runs:
         if left <= 0:
             break
@@ -190,18 +201,35 @@ def _first(runs: Sequence[Run]) -> list[Run]:
     return found
 
 
-def _contents(native: Partition, runs: Sequence[Run]) -> dict[int, Content]:
-    """Read the keys and values of the records still in the log. Blocking. May raise `KafkaError` or OSError."""
+def _after(runs: Sequence[Run], count: int) -> list[Run]:
+    """Return the runs without their first `count` records."""
+    rest = []
+    for run in runs:
+        if count < run.size:
+            rest.append(run.cut(run.first_offset + count, run.last_offset))
+        count = max(count - run.size, 0)
+    return rest
+
+
+def _contents(native: Partition, runs: Sequence[Run]) -> tuple[dict[int, Content], int]:
+    """Read the keys and values of the records still in the log. Blocking. May raise `KafkaError` or OSError.
+
+    Also returns the number of records that this covers, which is lower than that of `runs` at `CONTENT_BYTES_MAX`.
+    """
     found: dict[int, Content] = {}
+    count, left_bytes = 0, CONTENT_BYTES_MAX
     for run in runs:
         at = max(run.first_offset, native.offsets().log_start_offset)
         while at <= run.last_offset:
             data, batches = native.read_batches(at, max_bytes=READ_BYTES)
             if not batches:
                 break
-            for batch in decode_batches(data):
-                for offset, _, key, value, _ in batch.records:
-                    if at <= offset <= run.last_offset:
-                        found[offset] = (key, value)
+            fetched = FetchedRecords("", 0, data, at, [], ahead_bytes=0)
+            while (records := fetched.take(1)) and (record := records[0]).offset <= run.last_offset:
+                key, value = found[record.offset] = record.key, record.value
+                left_bytes -= len(key or b"") + len(value or b"")
+                if left_bytes <= 0:
+                    return found, count + record.offset - run.first_offset + 1
             at = batches[-1][1] + 1
-    return found
+        count += run.size
+    return found, count

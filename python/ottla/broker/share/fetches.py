@@ -47,6 +47,8 @@ class FetchParams(Struct, frozen=True, kw_only=True):
 
     Acquiring records for an unauthorized client would use up their delivery attempts.
     """
+    may_create: Callable[[str], bool] = lambda _: True
+    """Returns whether the client may create a topic, for the group's dead-letter topic."""
 
 
 @dataclass(slots=True)
@@ -236,7 +238,7 @@ class ShareFetches:
             is_new = self._partitions.get(share_key) is None
             try:
                 one = await self._partitions.load(share_key, settings)
-                one.machine.settings = settings.partitions
+                one.machine.settings, one.may_create = settings.partitions, wanted.may_create
                 loaded.append(one)
                 if is_new and self._next_offset(one, settings) is not None:
                     are_all = False

@@ -93,6 +93,8 @@ class LedSharePartition:
         """Whether a fetch is reading the log. A concurrent fetch would read the same records."""
         self.is_writing_dead_letters = False
         """Whether a task is writing or retrying its dead letters."""
+        self.may_create: Callable[[str], bool] = lambda _: False
+        """Whether the consumer that fetched last may create a topic now. The dead-letter topic is created for it."""
         self.error: ErrorCode | None = None
         """The reason why the partition was evicted; None while it is loaded."""
         self._outcomes: dict[int, WriteOutcome] = {}

@@ -37,6 +37,7 @@ from ottla._protocol.messages.describe_log_dirs import (
 )
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.time_slices import map_in_slices, pause
 from ottla.broker.storage.data_dirs import same_directory
 from ottla.broker.storage.log_moves import LogMoves
 from ottla.broker.threads import in_thread
@@ -68,7 +69,7 @@ class LogApi:
             # As in Kafka, the last entry wins if a partition is listed more than once.
             topics.setdefault(topic.name, {}).update((p.partition_index, p) for p in topic.partitions)
         deleted = {
-            name: [self._delete(name, wanted) for wanted in partitions.values()]
+            name: await map_in_slices(partial(self._delete, name), partitions.values())
             for name, partitions in topics.items()
             if partitions
         }
@@ -87,7 +88,7 @@ class LogApi:
             )
         )
 
-    async def _checkpoint(self, deleted: Mapping[str, list[DeleteRecordsPartitionResult]]) -> None:
+    async def _checkpoint(self, deleted: Mapping[str, tuple[DeleteRecordsPartitionResult, ...]]) -> None:
         """Checkpoint the new log start offsets, so that a crash does not restore the deleted records."""
         plane = self.plane
         log_dirs = {
@@ -106,6 +107,7 @@ class LogApi:
         self, topic: str, result: DeleteRecordsPartitionResult, deadline_s: float
     ) -> DeleteRecordsPartitionResult:
         """Wait until the followers have deleted the records, too."""
+        await pause()
         partition = self.plane.partition(topic, result.partition_index)
         registration = self.metadata.image.partition(topic, result.partition_index)
         is_replicated = registration is not None and len(registration.replicas) > 1
@@ -137,15 +139,17 @@ class LogApi:
     async def handle_describe_log_dirs(
         self, context: RequestContext, request: DescribeLogDirsRequest
     ) -> DescribeLogDirsResponse:
-        wanted: dict[str, Collection[int]] = {}
+        wanted: dict[str, dict[int, None]] = {}
         if request.topics is None:
-            wanted |= {topic.name: topic.partitions.keys() for topic in self.metadata.image.topics.values()}
+            wanted |= {topic.name: dict.fromkeys(topic.partitions) for topic in self.metadata.image.topics.values()}
         else:
             for topic in request.topics:  # merge the entries of each topic, and drop duplicate partitions
-                wanted[topic.topic] = dict.fromkeys([*wanted.get(topic.topic, ()), *topic.partitions])
+                await pause()
+                wanted.setdefault(topic.topic, {}).update(dict.fromkeys(topic.partitions))
         found: dict[str, dict[str, list[DescribeLogDirsPartition]]] = {log_dir: {} for log_dir in self.log_dirs}
         for name, indexes in wanted.items():
             for index in indexes:
+                await pause()
                 partition = self.plane.partition(name, index)
                 if partition is not None:
                     size = DescribeLogDirsPartition(partition_index=index, partition_size=partition.size_bytes())
@@ -177,6 +181,7 @@ class LogApi:
         wanted = {(t.name, index): to.path for to in request.dirs for t in to.topics for index in t.partitions}
         results: dict[str, list[AlterReplicaLogDirPartitionResult]] = {}
         for (name, index), path in wanted.items():
+            await pause()
             code = await self._move(name, index, path)
             results.setdefault(name, []).append(
                 AlterReplicaLogDirPartitionResult(partition_index=index, error_code=code)

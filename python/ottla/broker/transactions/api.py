@@ -33,6 +33,7 @@ from ottla._protocol.messages.list_transactions import TransactionState as Liste
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.time_slices import map_in_slices, pause
 from ottla.broker.transactions.core.transaction import NEVER_LISTED, STATE_LABELS, TopicPartition, Transaction
 from ottla.broker.transactions.runtime import TransactionCoordinator
 from ottla.errors import ErrorCode, KafkaError
@@ -85,6 +86,7 @@ class TransactionApi:
 
         A response with per-partition errors lists each partition once, because Kafka collects them in a map.
         """
+        await pause()
         partitions = [(topic.name, index) for topic in asked.topics for index in topic.partitions]
         image = self.metadata.image
         refused = {at: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION for at in partitions if image.partition(*at) is None}
@@ -145,8 +147,9 @@ class TransactionApi:
     async def handle_describe_transactions(
         self, context: RequestContext, request: DescribeTransactionsRequest
     ) -> DescribeTransactionsResponse:
-        found = [self._describe(transactional_id) for transactional_id in request.transactional_ids]
-        return DescribeTransactionsResponse(transaction_states=tuple(found))
+        return DescribeTransactionsResponse(
+            transaction_states=await map_in_slices(self._describe, request.transactional_ids)
+        )
 
     def _describe(self, transactional_id: str) -> DescribedTransaction:
         transactions = self.transactions

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from ottla._common.topics import is_valid_name
@@ -28,6 +29,7 @@ from ottla._protocol.messages.write_txn_markers import (
 )
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.time_slices import map_in_slices, pause
 from ottla.broker.transactions.markers import TransactionMarkers
 from ottla.errors import ErrorCode, KafkaError
 
@@ -47,6 +49,7 @@ class MarkerApi:
         """Write the markers. As in Kafka, the response has one entry per producer that has partitions."""
         told: dict[int, dict[str, dict[int, ErrorCode]]] = {}
         for marker in request.markers:
+            await pause()
             for (topic, index), error in (await self._write(marker)).items():
                 told.setdefault(marker.producer_id, {}).setdefault(topic, {})[index] = error
         return WriteTxnMarkersResponse(
@@ -87,10 +90,11 @@ class MarkerApi:
     async def handle_describe_producers(
         self, context: RequestContext, request: DescribeProducersRequest
     ) -> DescribeProducersResponse:
-        topics = [
-            TopicResponse(name=t.name, partitions=tuple([self._describe(t.name, p) for p in t.partition_indexes]))
-            for t in request.topics
-        ]
+        topics = []
+        for topic in request.topics:
+            await pause()
+            partitions = await map_in_slices(partial(self._describe, topic.name), topic.partition_indexes)
+            topics.append(TopicResponse(name=topic.name, partitions=partitions))
         return DescribeProducersResponse(topics=tuple(topics))
 
     def _describe(self, topic: str, index: int) -> PartitionResponse:

@@ -33,6 +33,8 @@ FETCH_VERSION_MAX = 12
 """The last version that identifies topics by name."""
 HELD_WAIT_MS = 20
 """Maximum fetch wait at a broker whose other partitions are held back and may need a fetch at any time."""
+AHEAD_BYTES_MAX = 32 << 20
+"""How much is decompressed ahead of `poll`, over all partitions. `poll` decompresses the rest when it needs it."""
 PREFERRED_REPLICA_MS = 300_000
 """How long to read from a preferred replica before checking with the leader again."""
 
@@ -170,6 +172,7 @@ class Fetcher:
             self.trouble = KafkaError(response.error_code, f"Fetch: {response.error_code.name}")
             if not self.trouble.retriable:
                 raise self.trouble
+        left_bytes = AHEAD_BYTES_MAX - self._subscription.expanded_bytes()
         for topic in response.responses:
             for data in topic.partitions:
                 partition = TopicPartition(topic.topic, data.partition_index)
@@ -186,7 +189,10 @@ class Fetcher:
                 aborted = data.aborted_transactions or () if self._options.read_committed else ()
                 transactions = sorted(((t.producer_id, t.first_offset) for t in aborted), key=lambda row: row[1])
                 offset = wanted[partition].offset
-                records = FetchedRecords(*partition, data.records or b"", offset, transactions)
+                records = FetchedRecords(
+                    *partition, data.records or b"", offset, transactions, ahead_bytes=max(left_bytes, 0)
+                )
+                left_bytes -= records.expanded_bytes
                 self._subscription.on_fetched(
                     partition,
                     records,

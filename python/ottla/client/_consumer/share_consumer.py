@@ -7,6 +7,7 @@ import base64
 import math
 import time
 import uuid
+from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -37,6 +38,7 @@ from ottla.errors import ErrorCode, KafkaError
 CLOSE_TIMEOUT_S: Final = 5.0
 UNASSIGNED_HEARTBEAT_MS: Final = 100.0
 """The initial heartbeat interval while nothing is assigned. It doubles each time."""
+BUFFERED_BYTES_MAX = 8 << 20
 ACKNOWLEDGE_DELAY_S: Final = 1.0
 """Maximum time acknowledgements wait to be piggybacked on a fetch."""
 _SESSION_LOST: Final = frozenset(
@@ -69,6 +71,18 @@ class _Acquired(NamedTuple):
     place: Place
     record: ConsumerRecord
     delivery_count: int
+    lock_ends_s: float
+
+
+class _Unread(NamedTuple):
+    """A partition's part of a response, whose records are not all in the buffer yet."""
+
+    leader: _Leader
+    place: Place
+    partition: TopicPartition
+    records: FetchedRecords
+    delivery_counts: dict[int, int]
+    """By offset, for the acquired records that were not found yet."""
     lock_ends_s: float
 
 
@@ -134,6 +148,9 @@ class ShareConsumer(Client, Generic[K, V]):
         )  # Kafka's tools would parse a leading dash as an option
         self._leaders: dict[int, _Leader] = {}
         self._buffer: list[_Acquired] = []
+        self._unread: deque[_Unread] = deque()
+        self._expanded_bytes = 0
+        """What was decompressed into the buffer since it was last empty."""
         """Acquired records not yet returned, the next one last."""
         self._unacknowledged: dict[tuple[str, int, int], _Acquired] = {}
         """Returned records that await an acknowledgement, by topic, partition and offset."""
@@ -212,6 +229,9 @@ class ShareConsumer(Client, Generic[K, V]):
                 now_s = time.monotonic()
                 while self._buffer and self._buffer[-1].lock_ends_s <= now_s:
                     self._buffer.pop()  # another member gets it
+                if not self._buffer:
+                    self._expanded_bytes = 0
+                    self._fill_buffer(now_s)
                 taken = self._buffer[-limit:][::-1]
                 del self._buffer[-limit:]
                 self._unacknowledged.update((_at(one.record), one) for one in taken)
@@ -398,29 +418,43 @@ class ShareConsumer(Client, Generic[K, V]):
             raise KafkaError(data.error_code, f"{topic}-{data.partition_index}: {data.error_code.name}")
         if not data.acquired_records:
             return
-        fetched = FetchedRecords(
-            topic, data.partition_index, data.records or b"", data.acquired_records[0].first_offset, []
-        )
-        missing = {
+        partition, first_offset = TopicPartition(topic, data.partition_index), data.acquired_records[0].first_offset
+        fetched = FetchedRecords(*partition, data.records or b"", first_offset, [], ahead_bytes=0)
+        counts = {
             offset: acquired.delivery_count
             for acquired in data.acquired_records
             for offset in range(acquired.first_offset, acquired.last_offset + 1)
         }
-        found = []
-        while records := fetched.take(self._max_records):
+        self._unread.append(_Unread(leader, place, partition, fetched, counts, lock_ends_s))
+        self._fill_buffer(time.monotonic())
+
+    def _fill_buffer(self, now_s: float) -> None:
+        """Move unread records to the buffer, until it has `BUFFERED_BYTES_MAX` of decompressed data."""
+        found: list[_Acquired] = []
+        while self._unread and (self._expanded_bytes < BUFFERED_BYTES_MAX or not (found or self._buffer)):
+            leader, place, partition, fetched, counts, lock_ends_s = self._unread[0]
+            if lock_ends_s <= now_s:
+                self._unread.popleft()  # another member gets them
+                continue
+            before_bytes = fetched.expanded_bytes
+            records = fetched.take(max(min(fetched.available, self._max_records), 1))
+            self._expanded_bytes += fetched.expanded_bytes - before_bytes
             found += [
                 _Acquired(leader, place, record, count, lock_ends_s)
                 for record in records
-                if (count := missing.pop(record.offset, None)) is not None
+                if (count := counts.pop(record.offset, None)) is not None
             ]
+            if fetched.is_empty or not counts:
+                self._unread.popleft()
+                is_corrupt = bool(counts) and fetched.error is not None
+                leader.session.acknowledge(
+                    place, counts, Acknowledgement.RELEASE if is_corrupt else Acknowledgement.GAP
+                )
+                if is_corrupt:
+                    log.warning(
+                        "%s: the batch at offset %d is corrupt: %s", partition, fetched.next_offset, fetched.error
+                    )
         self._buffer[:0] = found[::-1]
-        if fetched.error is not None:
-            leader.session.acknowledge(place, missing, Acknowledgement.RELEASE)
-            text = (
-                f"{topic}-{data.partition_index}: the batch at offset {fetched.next_offset} is corrupt: {fetched.error}"
-            )
-            raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text)
-        leader.session.acknowledge(place, missing, Acknowledgement.GAP)
 
     async def _acknowledge(
         self, leader: _Leader, *, is_last: bool = False, renewed: Collection[tuple[Place, int]] = ()
@@ -459,6 +493,7 @@ class ShareConsumer(Client, Generic[K, V]):
                     self._rejected = self._rejected or KafkaError(ErrorCode.SHARE_SESSION_NOT_FOUND, text)
                 leader.session.on_lost()
                 self._buffer = [one for one in self._buffer if one.leader is not leader]
+                self._unread = deque(one for one in self._unread if one.leader is not leader)
                 self._unacknowledged = {at: one for at, one in self._unacknowledged.items() if one.leader is not leader}
 
     def _on_rejected(self, topic: str, partition: int, code: ErrorCode) -> None:

@@ -20,6 +20,8 @@ from ottla.client._network.network import Network
 from ottla.errors import ErrorCode, KafkaError
 
 PARTITIONS_PER_REQUEST: Final = 500
+EXPANDED_BYTES_MAX: Final = 1 << 20
+RECORDS_MAX: Final = 100_000
 FETCH_VERSION_MAX: Final = 12
 """The last version that names topics."""
 
@@ -94,6 +96,8 @@ async def fetch(
 def records_of(partition: TopicPartition, offset: int, data: PartitionData) -> tuple[list[ConsumerRecord], int]:
     """Decode the result of `fetch`, skipping aborted records and those before `offset`.
 
+    It stops with the batch that reaches 1 MiB of decompressed data, or at 100 000 records.
+
     Returns:
         The records, and the offset to fetch next.
 
@@ -101,10 +105,9 @@ def records_of(partition: TopicPartition, offset: int, data: PartitionData) -> t
         KafkaError: `CORRUPT_MESSAGE` if the first batch is corrupt.
     """
     aborted = sorted(((t.producer_id, t.first_offset) for t in data.aborted_transactions or ()), key=lambda t: t[1])
-    fetched = FetchedRecords(*partition, data.records or b"", offset, aborted)
+    fetched = FetchedRecords(*partition, data.records or b"", offset, aborted, ahead_bytes=EXPANDED_BYTES_MAX)
+    records: list[ConsumerRecord] = fetched.take(1)
     if fetched.next_offset <= offset and fetched.error is not None:
         raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{partition} at offset {offset}: {fetched.error}")
-    records: list[ConsumerRecord] = []
-    while not fetched.is_empty:
-        records += fetched.take(1000)
-    return records, fetched.next_offset
+    records += fetched.take(min(fetched.available, RECORDS_MAX - 1))
+    return records, fetched.position

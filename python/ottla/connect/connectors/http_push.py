@@ -22,6 +22,12 @@ from ottla._http.listener import listen
 from ottla._http.server import serve
 from ottla.connect.api import ConnectError, Connector, Header, Secret, Setting, SourceRecord, SourceTask
 
+RECORDS_MAX = 50_000
+"""The records in one request, unless `max.request.bytes` is raised."""
+RECORD_BYTES = 500
+"""The approximate memory of an empty record."""
+HELD_BYTES_MAX = 256 << 20
+"""The estimated memory of all requests that wait for their records to be written."""
 REQUESTS_MAX = 1_000
 
 
@@ -66,6 +72,8 @@ class EndpointTask(SourceTask[C]):
         """The pending requests, by the id of their last record."""
         self._skipped: dict[int, SourceRecord] = {}
         """The skipped records by id, kept until the response to their request is sent."""
+        self._held: dict[int, int] = {}
+        """The estimated memory of each pending request, in bytes, by its id."""
         self._stop, self._ended = trio.Event(), trio.Event()
         try:
             listener = listen(self.config.host, self.config.port, setting="the settings host and port")
@@ -74,11 +82,24 @@ class EndpointTask(SourceTask[C]):
         trio.lowlevel.spawn_system_task(self._run, listener)
 
     async def _run(self, listener: socket.socket) -> None:
-        app = Starlette(routes=[Route("/{path:path}", self._take, methods=["POST", "PUT"])])
+        app = Starlette(routes=[Route("/{path:path}", self._take_and_release, methods=["POST", "PUT"])])
         limit = self.config.max_request_bytes
         # Webhooks arrive under any DNS name, so `token` protects this port instead of a Host check.
         await serve(app, listener, allowed_hosts=None, max_body_bytes=limit, until=self._stop.wait, idle_timeout_s=120)
         self._ended.set()
+
+    def reserve(self, request: Request, size_bytes: int) -> None:
+        """Count memory that a request holds until its response, or raise `Rejected` if others hold too much."""
+        own = self._held.pop(id(request), 0) + size_bytes
+        if self._held and own + sum(self._held.values()) > HELD_BYTES_MAX:
+            raise Rejected(503, "too many records are waiting to be written: retry later")
+        self._held[id(request)] = own
+
+    async def _take_and_release(self, request: Request) -> Any:
+        try:
+            return await self._take(request)
+        finally:
+            self._held.pop(id(request), None)
 
     async def _take(self, request: Request) -> Any:
         try:
@@ -164,7 +185,11 @@ class HttpPushTask(EndpointTask[HttpPushConfig]):
             found = json.loads(body) if is_json else body.decode()
         except (ValueError, RecursionError) as error:
             raise Rejected(400, f"the body is not {'JSON' if is_json else 'UTF-8'}: {error}") from None
-        return [self._record(value, request.url.path) for value in (found if isinstance(found, list) else [found])]
+        values = found if isinstance(found, list) else [found]
+        if len(values) > (records_max := max(self.config.max_request_bytes // 20, RECORDS_MAX)):
+            raise Rejected(413, f"a request may have {records_max} records: send several requests")
+        self.reserve(request, len(body) + RECORD_BYTES * len(values) + 100 * (body.count(b"{") + body.count(b"[")))
+        return [self._record(value, request.url.path) for value in values]
 
     def _record(self, value: Any, path: str) -> SourceRecord:
         name = self.config.key_field

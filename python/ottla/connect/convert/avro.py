@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import fastavro
 
+from ottla._schemas.avro import bounded_reader
 from ottla.connect.api import DataError
 from ottla.connect.convert.json_values import encoder
 from ottla.connect.convert.logical import plain_form
@@ -241,14 +242,17 @@ def avro_reader(avro: Any, referenced: Sequence[Any] = ()) -> Callable[[bytes], 
     wrapped = {"type": "record", "name": "OttlaValue", "fields": [{"name": "value", "type": avro}]}
     *_, parsed = [fastavro.parse_schema(_without_other_logical_types(part), named) for part in (*referenced, wrapped)]
     try:
+        decode = bounded_reader(parsed, named)
+    except ValueError as error:
+        raise DataError(str(error)) from None
+    try:
         schema = [reader.read(part) for part in (*referenced, avro)][-1]
     except DataError:
         schema = None
 
     def read(data: bytes) -> tuple[Schema | None, Any]:
         try:
-            found: Any = fastavro.schemaless_reader(io.BytesIO(data), parsed, None)
-            return schema, found["value"]
+            return schema, decode(data)["value"]
         except (ValueError, TypeError, EOFError, IndexError, OverflowError, StopIteration) as error:
             raise DataError(f"the bytes do not match their schema: {error or type(error).__name__}") from None
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 from ottla.connect.api import DataError, Setting
 from ottla.connect.convert.json_schemas import from_json, to_json
@@ -82,6 +82,28 @@ class JsonConfig:
     ] = True
 
 
+_SMALL_BYTES_MAX: Final = 4096
+_FIELDS_MAX: Final = 5_000_000
+
+
+def _widest(schema: Schema | None) -> int:
+    """Return the largest number of fields in any struct of a schema."""
+    if schema is None:
+        return 0
+    inner = (schema.key, schema.element, *(field.schema for field in schema.fields))
+    return max(len(schema.fields), *map(_widest, inner))
+
+
+def _check_expansion(schema: Schema | None, data: bytes, start: int) -> None:
+    """Raise `DataError` if a payload could yield too many fields: `{}` yields all those of its struct."""
+    if (
+        len(data) > _SMALL_BYTES_MAX
+        and (objects := data.count(b"{", start)) > 100
+        and objects * _widest(schema) > _FIELDS_MAX
+    ):
+        raise DataError(f"the value's {objects} objects may expand to more than {_FIELDS_MAX} fields under its schema")
+
+
 class JsonConverter:
     """`{"schema": ..., "payload": ...}`, or the payload alone with `schemas.enable=false`."""
 
@@ -121,11 +143,13 @@ class JsonConverter:
             except (ValueError, RecursionError):
                 text, end = "", 0  # `read_json` below reports the error
             if text[end:] == "}":
+                _check_expansion(schema, data, len(beginning))
                 return schema, decode(payload)
         found = read_json(data)
         if not self._with_schemas:
             return None, found
         if self._fixed is not None:
+            _check_expansion(self._fixed[0], data, 0)
             return self._fixed[0], self._fixed[1](found)
         if not isinstance(found, dict) or found.keys() != {"schema", "payload"}:
             raise DataError(
@@ -133,6 +157,7 @@ class JsonConverter:
                 "plain JSON needs schemas.enable=false in the converter's configuration"
             )
         schema, decode = self._decoder(found["schema"])
+        _check_expansion(schema, data, 0)
         return schema, decode(found["payload"])
 
     def _decoder(self, written: Any) -> tuple[Schema | None, Convert]:

@@ -15,6 +15,10 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _EPOCH_DAY: Final = EPOCH.date().toordinal()
 _EXACT: Final = Context(prec=100_000)
 _MS: Final = timedelta(milliseconds=1)
+DECIMAL_BYTES_MAX: Final = 16 << 10
+"""About 39 000 digits. Converting between bytes and digits takes quadratic time."""
+SCALE_MAX: Final = 16_383
+"""The largest scale of any supported database (PostgreSQL's)."""
 
 
 def timestamp_of(ms: int) -> datetime:
@@ -59,11 +63,15 @@ def scale_of(schema: Schema) -> int:
     text = schema.parameters.get(SCALE)
     if text is None:
         raise DataError("a decimal's schema has no parameter 'scale'")
-    return int(text)
+    if abs(scale := int(text)) > SCALE_MAX:
+        raise DataError(f"a decimal's scale is {scale}, and at most {SCALE_MAX} is supported")
+    return scale
 
 
 def decimal_of(data: bytes, scale: int) -> Decimal:
-    """Decode a decimal. `data` is the unscaled number in big-endian two's complement."""
+    """Decode a decimal. `data` is the unscaled number in big-endian two's complement. May raise `DataError`."""
+    if len(data) > DECIMAL_BYTES_MAX:
+        raise DataError(f"a decimal has {len(data)} bytes, and at most {DECIMAL_BYTES_MAX} are supported")
     return Decimal(int.from_bytes(data, "big", signed=True)).scaleb(-scale, _EXACT)
 
 

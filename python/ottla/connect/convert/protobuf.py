@@ -227,23 +227,36 @@ def _element(field: Any, depth: int) -> Schema:
     return _schema_of(field.message_type, depth + 1)
 
 
-def _value_of(message: Any, message_type: Any) -> dict[str, Any]:
+class _Budget:
+    """The fields that a value may still have. An empty message takes two bytes, and yields all of its fields."""
+
+    def __init__(self, data: bytes) -> None:
+        self._left = 100_000 + 8 * len(data)
+
+    def spend(self, fields: int) -> None:
+        self._left -= fields
+        if self._left < 0:
+            raise DataError("the value expands to more than 8 fields per byte")
+
+
+def _value_of(message: Any, message_type: Any, budget: _Budget) -> dict[str, Any]:
+    budget.spend(len(message_type.fields))
     found: dict[str, Any] = {}
     for field in message_type.fields:
         value = getattr(message, field.name)
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
             inner = field.message_type.fields_by_name["value"]
-            found[field.name] = {key: _part(inner, part) for key, part in value.items()}
+            found[field.name] = {key: _part(inner, part, budget) for key, part in value.items()}
         elif field.is_repeated:
-            found[field.name] = [_part(field, part) for part in value]
+            found[field.name] = [_part(field, part, budget) for part in value]
         elif field.has_presence and not message.HasField(field.name):
             found[field.name] = None
         else:
-            found[field.name] = _part(field, value)
+            found[field.name] = _part(field, value, budget)
     return found
 
 
-def _part(field: Any, value: Any) -> Any:
+def _part(field: Any, value: Any, budget: _Budget) -> Any:
     if field.message_type is None:
         if field.enum_type is None:
             return value
@@ -251,7 +264,7 @@ def _part(field: Any, value: Any) -> Any:
         return known.name if known is not None else str(value)
     if field.message_type.full_name == TIMESTAMP_MESSAGE:
         return timestamp_of(value.ToMilliseconds())
-    return _value_of(value, field.message_type)
+    return _value_of(value, field.message_type, budget)
 
 
 def protobuf_reader(files: Mapping[str, str]) -> Callable[[bytes], tuple[Schema, Any]]:
@@ -279,6 +292,6 @@ def protobuf_reader(files: Mapping[str, str]) -> Callable[[bytes], tuple[Schema,
             raise DataError(f"the bytes do not match their schema: {error}") from None
         if message_type.full_name not in schemas:
             schemas[message_type.full_name] = _schema_of(message_type)
-        return schemas[message_type.full_name], _value_of(message, message_type)
+        return schemas[message_type.full_name], _value_of(message, message_type, _Budget(data))
 
     return read

@@ -149,7 +149,7 @@ def header_text(value: Any, *, embedded: bool = False) -> str:
 
 
 _INTEGERS: Final = ((1 << 7, INT8), (1 << 15, INT16), (1 << 31, INT32), (1 << 63, INT64))
-_NUMBER: Final = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
+_NUMBER: Final = re.compile(r"[+-]?(\d++\.?\d*+|\.\d++)([eE][+-]?0*\d{1,4})?")
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
 _TIME: Final = re.compile(r"\d\d:\d\d:\d\d\.\d{3}(Z|[+-]\d{4})")
 _TIMESTAMP: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}(Z|[+-]\d{4})")

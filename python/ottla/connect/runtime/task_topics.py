@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import Final
 
+from ottla._common.expressions import pattern
 from ottla.client import NewTopic
 from ottla.connect.pipeline import below, names
 from ottla.connect.runtime.clients import open_admin
@@ -35,7 +35,7 @@ class TopicCreation:
         """Return the settings with which to create a topic."""
 
         def matches(text: str) -> bool:
-            return any(re.fullmatch(expression, topic) for expression in names(text))
+            return any(pattern(expression).fullmatch(topic) for expression in names(text))
 
         fitting = (g for g in self._groups if matches(g.get("include", "")) and not matches(g.get("exclude", "")))
         settings = next(fitting, self._default)

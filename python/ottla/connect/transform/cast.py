@@ -90,7 +90,7 @@ def _to_int(value: Any, bits: int) -> int:
         whole = int(value) if math.isfinite(value) else int(math.copysign(bound, value))
         return _wrap(min(max(whole, -bound), bound - 1), bits)
     if isinstance(value, str):
-        if not re.fullmatch(r"[+-]?[0-9]+", value) or not -(1 << (bits - 1)) <= int(value) < 1 << (bits - 1):
+        if not re.fullmatch(r"[+-]?[0-9]{1,4000}", value) or not -(1 << (bits - 1)) <= int(value) < 1 << (bits - 1):
             raise DataError(f"{value!r} is not a valid int{bits}")
         return int(value)
     if isinstance(value, int | Decimal):

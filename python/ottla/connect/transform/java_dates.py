@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from datetime import UTC, datetime, timedelta, timezone
 from itertools import groupby
 from typing import Final
 
+from ottla._common.expressions import Pattern
 from ottla.connect.api import DataError
 
 _MONTHS: Final = (
@@ -40,7 +40,7 @@ class JavaDateFormat:
             else:
                 self._parts.append(char)
                 position += 1
-        self._expression = re.compile("".join(self._expressions()), re.IGNORECASE)
+        self._expression = Pattern("".join(self._expressions()), flags="i")
 
     def format(self, moment: datetime) -> str:
         moment = moment.astimezone(UTC)
@@ -78,12 +78,12 @@ class JavaDateFormat:
         found = []
         for index, part in enumerate(self._parts):
             if isinstance(part, str):
-                found.append(re.escape(part))
+                found.append("".join(f"\\x{{{ord(char):x}}}" for char in part))
                 continue
             letter, count = part
             follows = self._parts[index + 1] if index + 1 < len(self._parts) else None
             # A number directly followed by another has a fixed width.
-            digits = f"{{{count}}}" if isinstance(follows, tuple) and follows[0] not in "azZXE" else "+"
+            digits = f"{{{count}}}" if isinstance(follows, tuple) and follows[0] not in "azZXE" else "{1,18}"
             found.append(
                 {
                     "M": "([a-z]+)" if count > 2 else f"([0-9]{digits})",
@@ -109,7 +109,7 @@ class JavaDateFormat:
             raise DataError(f"{text!r} does not match the configured date format")
         values: dict[str, int] = {}
         zone = UTC
-        for (letter, count), written in zip(letters, found.groups(), strict=True):
+        for (letter, count), written in zip(letters, map(str, found.groups()), strict=True):
             if letter in "ZX" and written.upper() != "Z":
                 digits = written[1:].replace(":", "").ljust(4, "0")
                 offset = timedelta(hours=int(digits[:2]), minutes=int(digits[2:]))

@@ -1,32 +1,31 @@
-"""Java's regular expressions and replacement strings, to the extent that Python's `re` is compatible."""
+"""Java's regular expressions and replacement strings, on an engine whose time is bounded."""
 
 from __future__ import annotations
 
 import re
-from typing import Final
 
-_NAMED: Final = re.compile(r"\(\?<([a-zA-Z][a-zA-Z0-9]*)>")
+from ottla._common.expressions import InvalidExpression, Match, Pattern, pattern
 
 
 def check_regex(text: str) -> str | None:
     """Return the error message for an invalid expression, or None."""
     try:
         compile_regex(text)
-    except re.error as error:
+    except InvalidExpression as error:
         return f"Invalid regex: {error}"
     return None
 
 
-def compile_regex(text: str) -> re.Pattern[str]:
+def compile_regex(text: str) -> Pattern:
     """Compile a Java regular expression.
 
     Raises:
-        re.error: The expression is invalid.
+        InvalidExpression: The expression is invalid.
     """
-    return re.compile(_NAMED.sub(r"(?P<\1>", text))
+    return pattern(text)
 
 
-def expand(found: re.Match[str], replacement: str) -> str:
+def expand(found: Match, replacement: str) -> str:
     """Expand `$1` and `${name}` as Java's Matcher does. A backslash escapes the next character.
 
     Raises:
@@ -45,12 +44,12 @@ def expand(found: re.Match[str], replacement: str) -> str:
                 group: str | int = named[1]
                 position = named.end()
             else:
-                digits = re.compile(r"[0-9]+").match(replacement, position)
+                digits = re.compile(r"[0-9]{1,9}").match(replacement, position)
                 if digits is None:
                     raise ValueError(f"{replacement!r} has a $ without a group")
                 # Use the longest run of digits that names an existing group.
                 text = digits[0]
-                while len(text) > 1 and int(text) > (found.re.groups or 0):
+                while len(text) > 1 and int(text) > len(found.groups()):
                     text = text[:-1]
                 group, position = int(text), position + len(text)
             try:

@@ -24,7 +24,7 @@ HIDDEN: Final = "••••••••"
 _SECRET: Final = re.compile(
     r"password|passwd|secret|token|credential|jaas|authoriz|user\.info|(api|access|private|store).?key", re.I
 )
-_SECRET_VALUE: Final = re.compile(r"://[^/@\s]*:[^/@\s]*@|password=|authorization", re.I)
+_SECRET_VALUE: Final = re.compile(r"://[^/@\s:]*:[^/@\s]*@|password=|authorization", re.I)
 _ORDER: Final = {
     state: i for i, state in enumerate(("FAILED", "UNASSIGNED", "RESTARTING", "PAUSED", "STOPPED", "RUNNING"))
 }

@@ -6,13 +6,15 @@ property is incompatible, since old data may have any value under that name.
 
 from __future__ import annotations
 
-import re
+import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any, Final
 
 from referencing._core import Resolver
+
+from ottla._common.expressions import pattern
 
 ALL, ANY, ONE = "allOf", "anyOf", "oneOf"
 KEYWORDS: Final = {
@@ -103,7 +105,7 @@ def node_of(place: Subschema) -> Node:
 
 
 def _distinct(place: Subschema, schemas: list[Any]) -> tuple[Subschema, ...]:
-    return tuple(place.at(s) for i, s in enumerate(schemas) if s not in schemas[:i])
+    return tuple(map(place.at, {json.dumps(s, sort_keys=True): s for s in schemas}.values()))
 
 
 class Comparison:
@@ -293,8 +295,8 @@ def _items(schema: dict[str, Any]) -> _Items:
 
 def _other_property(schema: dict[str, Any], name: str | None) -> Any:
     """Return the schema for a property that is not listed in `properties`."""
-    for pattern, inner in schema.get("patternProperties", {}).items():
-        if name is not None and re.search(pattern, name):
+    for expression, inner in schema.get("patternProperties", {}).items():
+        if name is not None and pattern(expression).search(name):
             return inner
     return schema.get("additionalProperties", schema.get("unevaluatedProperties", True))
 

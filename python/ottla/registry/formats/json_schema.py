@@ -13,6 +13,7 @@ from referencing import Registry, Resource
 from referencing.exceptions import Unresolvable
 from referencing.jsonschema import DRAFT7
 
+from ottla._common.expressions import InvalidExpression
 from ottla.registry.formats.base import ParsedSchema, SchemaError
 from ottla.registry.formats.json_comparison import Comparison, Subschema
 from ottla.registry.records import from_json, to_json
@@ -45,7 +46,10 @@ class JsonSchema:
 
     def cannot_read(self, writer: ParsedSchema) -> list[str]:
         assert isinstance(writer, JsonSchema)
-        return Comparison().differences(writer.root, self.root)
+        try:
+            return Comparison().differences(writer.root, self.root)
+        except InvalidExpression as error:
+            return [f"patternProperties cannot be compared: {error}"]
 
 
 def _load(text: str) -> Any:

@@ -310,7 +310,7 @@ impl DataPlane {
             api_key: AUTHORIZATION_QUERY,
             api_version: request.api_version,
             correlation_id: request.correlation_id,
-            client_id: None,
+            client_id: self.sessions.get(&session_id).map(|session| session.client_id.clone()),
             body,
         };
         if let Some(session) = self.sessions.get_mut(&session_id) {

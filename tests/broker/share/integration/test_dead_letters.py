@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla._native import decode_batches
+from ottla._native import build_batch, decode_batches
 from ottla._protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
@@ -78,6 +78,19 @@ def test_a_rejected_record_gets_a_dead_letter_as_kafka_writes_it(broker: BrokerP
             configure(wire, GROUP, errors_deadletterqueue_copy_record_enable="true")
         assert member.acknowledge(3, 3, REJECT) is ErrorCode.NONE
         assert letters(broker, 3)[2][:2] == (None, b"3")
+
+
+def test_records_that_expand_greatly_are_copied_in_several_writes(broker: BrokerProcess) -> None:
+    batch = build_batch([(None, bytes(900_000), 0, ())] * 20, compression="zstd")
+    with Wire(broker.port) as wire:
+        configure(wire, GROUP, errors_deadletterqueue_copy_record_enable="true")
+        assert wire.produce_batch("t", batch).error_code is ErrorCode.NONE
+        with Sharer(broker, GROUP, "t") as member:
+            assert member.fetch() == [(0, 23, 1)]
+            assert member.acknowledge(4, 23, REJECT) is ErrorCode.NONE
+            wait_until(lambda: wire.fetch("dlq.t").high_watermark >= 20)
+    found = letters(broker, 20)
+    assert (offsets(found), {len(value or b"") for _, value, _ in found}) == (list(range(4, 24)), {900_000})
 
 
 def test_a_record_is_held_until_its_dead_letter_is_written(broker: BrokerProcess) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
-from typing import Final
+from typing import Any, Final
 
 from ottla._auth.jaas import SASL_MECHANISMS, parse_login
 from ottla._auth.principals import parse_kerberos_rules
@@ -84,6 +84,8 @@ class ConfigurationControl:
         self._metadata = metadata
         self._config = config
         self._node_id = node_id
+        self._defaults: tuple[BrokerConfig, dict[str, Any]] | None = None
+        """The values that a topic without overrides has under a configuration."""
 
     def effective_config(self) -> BrokerConfig:
         """Return this node's configuration with the dynamic settings applied."""
@@ -253,12 +255,16 @@ class ConfigurationControl:
         if key is None or key.type is not ConfigType.LIST:
             raise Rejected(ErrorCode.INVALID_CONFIG, f"{name} is not a list, so APPEND and SUBTRACT do not apply.")
         entries = list(key.entries(key.default or "" if current is None else current))
-        for entry in key.entries(value or ""):
-            if operation is Operation.SUBTRACT and entry in entries:
-                entries.remove(entry)
-            elif operation is Operation.APPEND and entry not in entries:
-                entries.append(entry)
-        return ",".join(entries)
+        given = Counter(key.entries(value or ""))
+        if operation is Operation.APPEND:
+            present = set(entries)
+            return ",".join([*entries, *(entry for entry in given if entry not in present)])
+        kept = []
+        for entry in entries:
+            given[entry] -= 1
+            if given[entry] < 0:
+                kept.append(entry)
+        return ",".join(kept)
 
     def _check_configs(self, resource: ConfigResource, configs: Mapping[str, str], *, changed: Sequence[str]) -> None:
         try:
@@ -292,10 +298,10 @@ class ConfigurationControl:
 
     def _check_topic_configs(self, configs: Mapping[str, str]) -> None:
         config = self.effective_config()
+        if self._defaults is None or self._defaults[0] != config:
+            self._defaults = config, {key.name: topic_setting(key, {}, config)[0] for key in DESCRIBED_TOPIC_KEYS}
         try:
-            validate_topic_configs(
-                configs, effective={key.name: topic_setting(key, {}, config)[0] for key in DESCRIBED_TOPIC_KEYS}
-            )
+            validate_topic_configs(configs, effective=self._defaults[1])
         except InvalidConfig as wrong:
             raise Rejected(ErrorCode.INVALID_CONFIG, str(wrong)) from wrong
 

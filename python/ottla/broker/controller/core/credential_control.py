@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from ottla._auth.scram import ITERATIONS_MAX, ITERATIONS_MIN, NAMES, credential_of
@@ -27,7 +28,7 @@ class CredentialControl:
 
     def alter(self, request: AlterUserScramCredentialsRequest) -> ControllerResult[AlterUserScramCredentialsResponse]:
         """Apply the changes and return one result per user. A user may appear only once in a request."""
-        named = [deletion.name for deletion in request.deletions] + [new.name for new in request.upsertions]
+        named = Counter([*(deletion.name for deletion in request.deletions), *(new.name for new in request.upsertions)])
         known = {(c.name, c.mechanism) for c in self._metadata.records_of_type(UserScramCredentialRecord)}
         records: list[MetadataRecord] = []
         results: dict[str, AlterUserScramCredentialsResult] = {}
@@ -39,7 +40,7 @@ class CredentialControl:
             if change.name in results:
                 continue
             try:
-                if named.count(change.name) > 1:
+                if named[change.name] > 1:
                     raise Rejected(ErrorCode.DUPLICATE_RESOURCE, "A user can be changed only once in a request.")
                 records.append(_record(change, known))
             except Rejected as rejected:

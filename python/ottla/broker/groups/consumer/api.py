@@ -27,6 +27,7 @@ from ottla.broker.metadata.core.features import GROUP_VERSION_FEATURE
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import PendingReply
+from ottla.broker.network.time_slices import pause
 from ottla.errors import ErrorCode, KafkaError
 
 
@@ -67,6 +68,7 @@ class ConsumerGroupApi:
     ) -> ConsumerGroupDescribeResponse:
         described = []
         for group_id in request.group_ids:
+            await pause()
             try:
                 if not self._is_enabled():
                     raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)

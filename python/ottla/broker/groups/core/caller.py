@@ -19,3 +19,5 @@ class Caller(NamedTuple):
     """A fresh UUID string, from which the id of a new member is built."""
     may_describe: Callable[[str], bool] = lambda _: True
     """Whether the client is authorized to describe a topic. Regular expressions match only such topics."""
+    may_create: Callable[[str], bool] = lambda _: True
+    """Whether the client is authorized to create a topic. Its heartbeats create only such internal topics."""

@@ -36,6 +36,7 @@ from ottla.broker.metadata.core.features import SHARE_VERSION_FEATURE
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import PendingReply
+from ottla.broker.network.time_slices import pause
 from ottla.errors import ErrorCode, KafkaError
 
 NO_GROUP: Final = "The group id is empty."
@@ -70,6 +71,7 @@ class ShareGroupApi:
     ) -> ShareGroupDescribeResponse:
         described = []
         for group_id in request.group_ids:
+            await pause()
             try:
                 if not self._is_enabled():
                     raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
@@ -91,6 +93,7 @@ class ShareGroupApi:
     ) -> DescribeShareGroupOffsetsResponse:
         described = []
         for asked in request.groups:
+            await pause()
             try:
                 if not self._is_enabled():
                     raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)

@@ -46,6 +46,8 @@ from ottla.broker.coordinator.core.shard import Reply
 from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.network.decoding import SMALL_ITEMS_MAX
+from ottla.broker.network.time_slices import pause
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.replication.leaders import PartitionLeaders
 from ottla.broker.tasks import start_unless_stopped
@@ -244,18 +246,19 @@ class ShareGroups:
     ) -> DescribeShareGroupOffsetsResponseGroup:
         """Describe a group's offsets in the requested partitions (default: all). May raise `KafkaError`."""
         image = self._image()
-        wanted: dict[uuid.UUID, tuple[int, ...]] = {}
+        wanted: dict[uuid.UUID, list[int]] = {}
         unknown = []
         if asked.topics is None:
             group_id = asked.group_id
             found = self._groups.runtime.read(
                 self._groups.partition_for(group_id), lambda machine, _: machine.share_states.initialized(group_id)
             )
-            wanted = {topic_id: tuple(sorted(topic.partitions)) for topic_id, topic in found.items()}
+            wanted = {topic_id: sorted(topic.partitions) for topic_id, topic in found.items()}
         for topic in asked.topics or ():
+            await pause()
             topic_id = image.topic_ids.get(topic.topic_name)
             if topic_id is not None:
-                wanted[topic_id] = (*wanted.get(topic_id, ()), *topic.partitions)
+                wanted.setdefault(topic_id, []).extend(topic.partitions)
             else:
                 nowhere = tuple(
                     DescribeShareGroupOffsetsResponsePartition(partition_index=i, start_offset=-1)
@@ -270,16 +273,21 @@ class ShareGroups:
             for topic_id, partitions in wanted.items()
             if partitions
         )
-        request = ReadShareGroupStateSummaryRequest(group_id=asked.group_id, topics=data)
-        response = await self._states.read_share_group_state_summary(request)
-        topics = []
-        for result in response.results:
-            assert result.topic_id is not None
-            name = image.topics[result.topic_id].name
-            partitions = tuple([await self._described(name, partition) for partition in result.partitions])
-            topics.append(
-                DescribeShareGroupOffsetsResponseTopic(topic_name=name, topic_id=result.topic_id, partitions=partitions)
+        described: dict[uuid.UUID, list[DescribeShareGroupOffsetsResponsePartition]] = {}
+        for part in _in_parts(data):
+            await pause()
+            request = ReadShareGroupStateSummaryRequest(group_id=asked.group_id, topics=part)
+            for result in (await self._states.read_share_group_state_summary(request)).results:
+                assert result.topic_id is not None
+                name = image.topics[result.topic_id].name
+                partitions = [await self._described(name, partition) for partition in result.partitions]
+                described.setdefault(result.topic_id, []).extend(partitions)
+        topics = [
+            DescribeShareGroupOffsetsResponseTopic(
+                topic_name=image.topics[topic_id].name, topic_id=topic_id, partitions=tuple(of)
             )
+            for topic_id, of in described.items()
+        ]
         return DescribeShareGroupOffsetsResponseGroup(group_id=asked.group_id, topics=(*topics, *unknown))
 
     async def _described(self, topic: str, result: PartitionResult) -> DescribeShareGroupOffsetsResponsePartition:
@@ -294,6 +302,18 @@ class ShareGroups:
         except KafkaError as error:
             return DescribeShareGroupOffsetsResponsePartition(partition_index=result.partition, error_code=error.code)
         return replace(found, lag=end - result.start_offset - result.delivery_complete_count)
+
+
+def _in_parts(topics: tuple[ReadStateSummaryData, ...]) -> list[tuple[ReadStateSummaryData, ...]]:
+    """Divide the partitions of a request into parts that each take about one time slice."""
+    size = SMALL_ITEMS_MAX
+    if sum(len(topic.partitions) for topic in topics) <= size:
+        return [topics]
+    return [
+        (replace(t, partitions=t.partitions[at : at + size]),)
+        for t in topics
+        for at in range(0, len(t.partitions), size)
+    ]
 
 
 def _split_by_result(

@@ -22,6 +22,7 @@ from ottla.broker.metadata.core.features import STREAMS_VERSION_FEATURE
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import PendingReply
+from ottla.broker.network.time_slices import pause
 from ottla.errors import ErrorCode, KafkaError
 
 
@@ -53,6 +54,7 @@ class StreamsGroupApi:
     ) -> StreamsGroupDescribeResponse:
         described = []
         for group_id in request.group_ids:
+            await pause()
             try:
                 if not self._is_enabled():
                     raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)

@@ -12,6 +12,9 @@ from ottla._native import ConsumerRecord, FetchedRecords, RecordSlice
 from ottla.client._records import OffsetAndMetadata
 from ottla.errors import ErrorCode, KafkaError
 
+TAKE_BYTES_MAX = 8 << 20
+"""After decompressing this much, `take` does not continue with further partitions."""
+
 
 class OffsetReset(Enum):
     """Where to start without a committed offset (Kafka: auto.offset.reset)."""
@@ -188,6 +191,10 @@ class Subscription:
             found = found[self._rotation :] + found[: self._rotation]
         return found
 
+    def expanded_bytes(self) -> int:
+        """Return an upper bound of the decompressed bytes that are buffered."""
+        return sum(state.buffered.expanded_bytes for state in self.partitions.values() if state.buffered is not None)
+
     def on_fetched(
         self,
         partition: TopicPartition,
@@ -264,25 +271,29 @@ class Subscription:
 
     def _take_buffered(self, left: int, *, one_topic: bool) -> list[RecordSlice]:
         out: list[RecordSlice] = []
+        left_bytes = TAKE_BYTES_MAX
         for partition, state in list(self.partitions.items()):
             records = state.buffered
             if records is None or state.paused or (one_topic and out and out[0].topic != partition.topic):
                 continue
-            if records.is_empty and not out:
-                text = f"{partition}: the batch at offset {records.next_offset} is corrupt: {records.error}"
-                raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{text}. Seek past it to continue.")
             count = left if self.capacity is None else min(left, self.capacity(partition))
             self.is_changed |= count <= 0 and not state.is_held
             state.is_held = count <= 0
             if state.is_held:
                 continue
-            out.append(records.take_slice(count))
-            left -= len(out[-1])
+            before_bytes = records.expanded_bytes
+            if taken := records.take_slice(count):
+                out.append(taken)
+            elif records.error is not None and not out:
+                text = f"{partition}: the batch at offset {records.next_offset} is corrupt: {records.error}"
+                raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{text}. Seek past it to continue.")
+            left -= len(taken)
+            left_bytes -= records.expanded_bytes - before_bytes
             state.position = state.taken_offset = records.position
             state.leader_epoch = records.leader_epoch
             if records.is_empty and records.error is None:
                 state.buffered, self.is_changed = None, True
                 self.partitions[partition] = self.partitions.pop(partition)
-            if left <= 0:
+            if left <= 0 or (left_bytes <= 0 and out):
                 break
         return out

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Annotated
 
+from ottla._common.expressions import InvalidExpression, Pattern
 from ottla.connect.api import Json, Setting
 from ottla.connect.connectors.changes.envelope import TableId
 from ottla.connect.connectors.changes.types import Modes
@@ -17,15 +18,15 @@ _FILTER = "exclude the whole table, or drop the records with ottla.SqlTransform 
 
 
 @cache
-def _pattern(text: str) -> re.Pattern[str]:
+def _pattern(text: str) -> Pattern:
     parts = (part.strip().replace(r"\,", ",") for part in re.split(r"(?<!\\),(?!\d*\})", text))  # not in `{1,3}`
-    return re.compile("|".join(f"(?:{part})" for part in parts), re.IGNORECASE)
+    return Pattern("|".join(f"(?:{part})" for part in parts), flags="i")
 
 
 def _check_names(text: str) -> str | None:
     try:
         _pattern(text)
-    except re.error as error:
+    except InvalidExpression as error:
         return f"Not a list of regular expressions: {error}"
     return None
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -48,7 +47,7 @@ def _explained(*ignored: type[Exception]) -> Iterator[None]:
             if f"{code}</Code>" in str(error):
                 raise ConnectError(f"S3 responded with {code}: {remedy}") from error
         if not isinstance(error, ignored):
-            reason = re.split(r"\s+Debug source", str(error))[0]
+            reason = str(error).partition("Debug source")[0].rstrip()
             raise RetriableError(f"S3 (store.url, s3.region) cannot be used now: {reason}") from error
 
 

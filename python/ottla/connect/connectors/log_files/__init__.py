@@ -16,6 +16,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import IO, Annotated, Any
 
+from ottla._common.expressions import InvalidExpression, Pattern
 from ottla.connect.access import path_problem
 from ottla.connect.api import ConfigError, ConnectError, Connector, Json, Setting, SourceRecord, SourceTask
 from ottla.connect.connectors.log_files.formats import FORMATS, LogFormat, regex_format
@@ -58,8 +59,8 @@ class LogFileConfig:
     def __post_init__(self) -> None:
         for name in ("pattern", "begins"):
             try:
-                re.compile(getattr(self, name))
-            except re.error as error:
+                Pattern(getattr(self, name))
+            except InvalidExpression as error:
                 raise ConfigError(name, f"{name} is not a valid regular expression: {error}") from None
         if self.format == "regex" and not self.pattern:
             raise ConfigError("pattern", "format=regex needs a pattern")
@@ -68,7 +69,7 @@ class LogFileConfig:
 class _Log:
     """One log, followed through its rotations."""
 
-    def __init__(self, path: str, begins: re.Pattern[str] | None, *, may_lose: bool) -> None:
+    def __init__(self, path: str, begins: Pattern | re.Pattern[str] | None, *, may_lose: bool) -> None:
         self.path, self._may_lose = path, may_lose
         self._moved_at: float | None = None
         self._begins = begins
@@ -272,7 +273,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
     def start(self) -> None:
         config = self.config
         self._format: LogFormat = regex_format(config.pattern) if config.format == "regex" else FORMATS[config.format]
-        self._begins = re.compile(config.begins) if config.begins else self._format.begins
+        self._begins = Pattern(config.begins) if config.begins else self._format.begins
         self._logs: dict[str, _Log] = {}
         self._skipped: set[str] = set()
         at_end = config.start == "end" and not self.context.offsets()

@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta, timezone
 from functools import lru_cache
 from typing import Any, Final
 
+from ottla._common.expressions import InvalidExpression, Pattern
 from ottla.connect.schema import INT32, INT64, STRING, TIMESTAMP, Schema, optional, struct
 
 _MONTHS: Final = {
@@ -21,13 +22,15 @@ _MONTHS: Final = {
 }
 _QUOTED: Final = r'"((?:[^"\\]|\\.)*)"'
 _ACCESS: Final = re.compile(
-    rf"(\S+) (\S+) (\S+) \[([^\]]+)\] {_QUOTED} (\d{{3}}) (\d+|-)(?: {_QUOTED} {_QUOTED})?(.*)", re.DOTALL
+    rf"(\S+) (\S+) (\S+) \[([^\]]+)\] {_QUOTED} (\d{{3}}) (\d{1, 18}|-)(?: {_QUOTED} {_QUOTED})?(.*)", re.DOTALL
 )
 _ACCESS_TIME: Final = re.compile(r"(\d\d)/([A-Z][a-z]{2})/(\d{4}):(\d\d):(\d\d):(\d\d) ([+-])(\d\d)(\d\d)")
-_NGINX_ERROR: Final = re.compile(r"(\d{4})/(\d\d)/(\d\d) (\d\d):(\d\d):(\d\d) \[(\w+)\] (\d+)#\d+: (.*)", re.DOTALL)
+_NGINX_ERROR: Final = re.compile(
+    r"(\d{4})/(\d\d)/(\d\d) (\d\d):(\d\d):(\d\d) \[(\w+)\] (\d{1,10})#\d+: (.*)", re.DOTALL
+)
 _APACHE_ERROR: Final = re.compile(
-    r"\[\w{3} ([A-Z][a-z]{2}) (\d\d) (\d\d):(\d\d):(\d\d)(?:\.(\d+))? (\d{4})\] \[([\w-]*):?(\w+)\] "
-    r"(?:\[pid (\d+)[^\]]*\] )?(?:\[client ([^\]]+)\] )?(.*)",
+    r"\[\w{3} ([A-Z][a-z]{2}) (\d\d) (\d\d):(\d\d):(\d\d)(?:\.(\d+))? (\d{4})\] \[(?:([\w-]*+):)?(\w++)\] "
+    r"(?:\[pid (\d{1,10}+)[^\]]*\] )?(?:\[client ([^\]]+)\] )?(.*)",
     re.DOTALL,
 )
 _CATALINA: Final = re.compile(
@@ -177,12 +180,15 @@ def regex_format(pattern: str) -> LogFormat:
     """Create a format in which each named group becomes a string field.
 
     Raises:
-        re.error: The pattern is invalid.
+        InvalidExpression: The pattern is invalid.
     """
-    expression = re.compile(pattern, re.DOTALL)
+    expression = Pattern(pattern, flags="s")
 
     def parse(text: str) -> Mapping[str, Any]:
-        found = expression.fullmatch(text)
+        try:
+            found = expression.fullmatch(text)
+        except InvalidExpression:  # a line must not stop the connector
+            found = None
         return {"message": text} | (found.groupdict() if found is not None else {})
 
     return LogFormat(_schema("own", dict.fromkeys(expression.groupindex, STRING)), parse)

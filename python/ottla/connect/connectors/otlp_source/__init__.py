@@ -11,8 +11,8 @@ from starlette.responses import JSONResponse, Response
 from starlette.types import Receive, Scope, Send
 
 from ottla.connect.api import BYTES, Connector, Setting, SourceRecord
-from ottla.connect.connectors.http_push import EndpointConfig, EndpointTask, Rejected
-from ottla.connect.connectors.otlp_source.signals import flattened, parse
+from ottla.connect.connectors.http_push import RECORD_BYTES, EndpointConfig, EndpointTask, Rejected
+from ottla.connect.connectors.otlp_source.signals import flat_size, flattened, memory_bytes, parse
 
 _GRPC: Final = "/opentelemetry.proto.collector."
 _SIGNALS: Final = {
@@ -23,7 +23,12 @@ _SIGNALS: Final = {
     _GRPC + "metrics.v1.MetricsService/Export": "metrics",
     _GRPC + "trace.v1.TraceService/Export": "spans",
 }
-_GRPC_STATUS: Final = {400: 3, 401: 16, 404: 12, 413: 8, 415: 12}
+_GRPC_STATUS: Final = {400: 3, 401: 16, 404: 12, 413: 8, 415: 12, 503: 14}
+_EXPANSION_MAX: Final = 8
+"""The memory of a parsed request, and the repeated parts of its records, as multiples of `max.request.bytes`."""
+_EXPANDED_BYTES_MIN: Final = 16 << 20
+"""The limit of a small request. Each byte that it had on the network adds `_BYTES_PER_SENT_BYTE`."""
+_BYTES_PER_SENT_BYTE: Final = 4096
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -63,15 +68,29 @@ class OpenTelemetryTask(EndpointTask[OpenTelemetryConfig]):
     def records(self, request: Request, body: bytes) -> list[SourceRecord]:
         if (signal := _SIGNALS.get(request.url.path)) is None:
             raise Rejected(404, "OTLP goes to /v1/logs, /v1/metrics or /v1/traces")
+        length = request.headers.get("content-length", "")
+        sent_bytes = int(length) if length.isdecimal() else len(body)
+        bytes_max = _EXPANDED_BYTES_MIN + min(
+            _BYTES_PER_SENT_BYTE * sent_bytes, _EXPANSION_MAX * self.config.max_request_bytes
+        )
         if _is_grpc(request):
             body = self.inflated(body[5:], request.headers.get("grpc-encoding") if body[:1] == b"\1" else None)
+        is_json = "json" in request.headers.get("content-type", "")
+        too_large = Rejected(413, f"the request expands to more than {bytes_max} bytes: send smaller batches")
         try:
-            found = parse(signal, body, is_json="json" in request.headers.get("content-type", ""))
+            if (size_bytes := memory_bytes(signal, body, is_json=is_json, bytes_max=bytes_max)) > bytes_max:
+                raise too_large
+            self.reserve(request, len(body) + size_bytes)
+            found = parse(signal, body, is_json=is_json)
         except ValueError as error:
             raise Rejected(400, f"the body is not an OTLP request: {error}") from None
         topic = self.config.topic.replace("${signal}", signal)
         if self.config.encoding == "otlp_proto":
             return [SourceRecord(topic=topic, value=found.SerializeToString(), value_schema=BYTES)]
+        values, repeated_bytes = flat_size(signal, found)
+        if (flat_bytes := RECORD_BYTES * values + repeated_bytes) > bytes_max:
+            raise too_large
+        self.reserve(request, flat_bytes)
         key = "name" if signal == "metrics" else "trace_id"
         return [SourceRecord(topic=topic, key=value.get(key), value=value) for value in flattened(signal, found)]
 

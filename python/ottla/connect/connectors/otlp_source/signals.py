@@ -13,6 +13,8 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
+from ottla.connect.connectors.otlp_source.size import json_memory_bytes, protobuf_memory_bytes
+
 _REQUESTS: Final[dict[str, Any]] = {
     "logs": ExportLogsServiceRequest,
     "metrics": ExportMetricsServiceRequest,
@@ -24,6 +26,27 @@ _IDS: Final = frozenset({"traceId", "spanId", "parentSpanId"})
 def _with_base64_ids(found: dict[str, Any]) -> dict[str, Any]:
     """Re-encode the hex ids of OTLP's JSON as base64, which Protobuf's JSON parser expects."""
     return found | {name: b64encode(bytes.fromhex(found[name] or "")).decode() for name in _IDS & found.keys()}
+
+
+def memory_bytes(signal: str, body: bytes, *, is_json: bool, bytes_max: int) -> int:
+    """Estimate the memory of a parsed request, without its strings. May raise `ValueError`."""
+    return json_memory_bytes(body) if is_json else protobuf_memory_bytes(body, _REQUESTS[signal].DESCRIPTOR, bytes_max)
+
+
+def flat_size(signal: str, request: Any) -> tuple[int, int]:
+    """Return the number of values that `flattened` yields, and the bytes of the parts that they repeat."""
+    values = repeated_bytes = 0
+    for resource in getattr(request, "resource_" + signal):
+        resource_bytes = resource.resource.ByteSize()
+        for scope in getattr(resource, "scope_" + signal):
+            count = 0 if signal == "metrics" else len(getattr(scope, "log_records" if signal == "logs" else signal))
+            for metric in scope.metrics if signal == "metrics" else ():
+                points = len(getattr(metric, kind).data_points) if (kind := metric.WhichOneof("data")) else 0
+                count += points
+                repeated_bytes += points * (len(metric.name) + len(metric.description) + len(metric.unit))
+            values += count
+            repeated_bytes += count * (resource_bytes + scope.scope.ByteSize())
+    return values, repeated_bytes
 
 
 def parse(signal: str, body: bytes, *, is_json: bool) -> Any:

@@ -31,7 +31,10 @@ _MODERN: Final = re.compile(r"1 (\S+) (\S+) (\S+) (\S+) (\S+) (-|(?:\[(?:[^\]\\]
 _OLD: Final = re.compile(
     r"([A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d|\d{4}-\S+) (\S+) ([^:\[ ]+)(?:\[([^\]]*)\])?: ?(.*)", re.DOTALL
 )
-_DATA: Final = re.compile(r'\[([^\s\]]+)|([^\s=\]]+)="((?:[^"\\]|\\.)*)"')
+_DATA: Final = re.compile(r'\[([^\s\]]+)|([^\s=\]]++)(?:="((?:[^"\\]|\\.)*+)(")?)?')
+"""An element's id, or a parameter. It also consumes malformed parameters, so that no text is scanned twice."""
+_ELEMENT_CHARS_MAX: Final = 255
+"""Each key repeats its element's id. RFC 5424 allows 32 characters."""
 
 
 class FramingError(ValueError):
@@ -125,6 +128,6 @@ def _data(text: str) -> dict[str, str] | None:
     for part in _DATA.finditer(text):
         if part[1] is not None:
             element = part[1]
-        else:
+        elif part[4] and len(element) <= _ELEMENT_CHARS_MAX:
             found[f"{element}.{part[2]}"] = re.sub(r"\\(.)", r"\1", part[3])
     return found

@@ -132,7 +132,7 @@ class StreamsHeartbeats(ModernHeartbeats[StreamsGroup, StreamsMember, StreamsGro
         if metadata != old.metadata:
             records.append(group.metadata_record(new))
         configured = configure(topology.subtopologies, self._table.topics)
-        self._request_topics(group, configured, now)
+        configured = self._request_topics(group, configured, caller, now)
         if request.shutdown_application:
             group.shutdown_requested_by = request.member_id
 
@@ -180,12 +180,21 @@ class StreamsHeartbeats(ModernHeartbeats[StreamsGroup, StreamsMember, StreamsGro
             at_ms = min(at_ms, max(now.now_ms, self._revoke_by_ms.setdefault(key, now.now_ms + rebalance_timeout_ms)))
         self.timers.schedule("session", *key, at_ms)
 
-    def _request_topics(self, group: StreamsGroup, configured: Configured, now: Instant) -> None:
+    def _request_topics(self, group: StreamsGroup, configured: Configured, caller: Caller, now: Instant) -> Configured:
+        """Request the missing topics that the caller may create, and add the others to the reported problem."""
+        denied = []
         for topic in configured.missing:
+            if not caller.may_create(topic.name):
+                denied.append(topic.name)
+                continue
             requested_ms = group.requested_ms.get(topic.name)
             if requested_ms is None or now.now_ms - requested_ms >= TOPIC_RETRY_MS:
                 group.requested_ms[topic.name] = now.now_ms
                 self._missing.append(topic)
+        if not denied or configured.problem is None:
+            return configured
+        status, text = configured.problem
+        return replace(configured, problem=(status, f"{text}; unauthorized to CREATE on topics {', '.join(denied)}."))
 
     def _compute_targets(
         self, group: StreamsGroup, topology: StreamsTopologyValue, configured: Configured, updated: StreamsMember

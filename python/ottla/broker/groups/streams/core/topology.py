@@ -14,6 +14,9 @@ from msgspec.structs import replace
 from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.broker.groups.streams.core.records import Subtopology, Topic
 
+STEPS_MAX = 200_000
+"""Bounds the time that deriving partition counts takes, which is quadratic in the size of a topology."""
+
 
 class Status(IntEnum):
     """The status codes of a heartbeat response."""
@@ -87,11 +90,21 @@ def _counts(subtopologies: tuple[Subtopology, ...], count_of: Callable[[str], in
         raise _TopologyProblem(Status.MISSING_SOURCE_TOPICS, f"Source topics {', '.join(absent)} are missing.")
     counts |= {name: count for name, count in internal.items() if count}
     free = {name for name, count in internal.items() if not count}
-    for _ in range(len(free) + 1):
+    written_from: dict[str, list[tuple[str, ...]]] = {name: [] for name in free}
+    steps = len(counts)
+    for sub in subtopologies:
+        inputs = input_topics(sub)
+        steps += 1 + sum(1 + len(g.source_topics) + len(g.repartition_source_topics) for g in sub.copartition_groups)
+        for name in free.intersection(sub.repartition_sink_topics):
+            written_from[name].append(inputs)
+            steps += len(inputs)
+    for passes in range(1, len(free) + 2):
+        if passes * (steps + len(free)) > STEPS_MAX:
+            text = "The topology is too complex to derive its partition counts: set those of its repartition topics."
+            raise _TopologyProblem(Status.INCORRECTLY_PARTITIONED_TOPICS, text)
         before = dict(counts)
         for name in free:
-            writers = [sub for sub in subtopologies if name in sub.repartition_sink_topics]
-            counts[name] = max((counts.get(each, 0) for sub in writers for each in input_topics(sub)), default=0)
+            counts[name] = max((counts.get(each, 0) for inputs in written_from[name] for each in inputs), default=0)
         for sub in subtopologies:
             _copartition(sub, counts, free)
         if counts == before:

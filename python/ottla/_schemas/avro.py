@@ -1,0 +1,94 @@
+"""Reads Avro with bounded memory and nesting, whoever wrote the schema and the bytes. Requires `fastavro`."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import fastavro
+
+VALUES_PER_BYTE_MAX: Final = 64
+FREE_VALUES_MAX: Final = 10_000
+"""The values that a datum may have in addition. Nulls and records take no bytes."""
+SHALLOW_BYTES_MAX: Final = 200
+"""Data of at most this size cannot nest deeply."""
+
+
+class _Expansion:
+    """Finds how many values a schema can produce beyond `VALUES_PER_BYTE_MAX` for each byte that it reads."""
+
+    def __init__(self, named: Mapping[str, Any]) -> None:
+        self._named = named
+        self._known: dict[str, int] = {}
+        self._open: set[str] = set()
+        self.recursive: set[str] = set()
+
+    def surplus(self, schema: Any) -> int:
+        """Raise `ValueError` if the surplus has no bound."""
+        if isinstance(schema, list):
+            return max(map(self.surplus, schema), default=0) - VALUES_PER_BYTE_MAX
+        if isinstance(schema, str):
+            if schema in self._named:
+                return self.surplus(self._named[schema])
+            return 1 if schema == "null" else 1 - VALUES_PER_BYTE_MAX
+        match schema["type"]:
+            case "record" | "error":
+                return self._of_record(schema)
+            case "array":
+                _check_repeatable(self.surplus(schema["items"]))
+            case "map":
+                _check_repeatable(self.surplus(schema["values"]) - VALUES_PER_BYTE_MAX)
+            case "fixed" if schema["size"] <= 0:
+                return 1
+            case "fixed" | "enum":
+                return 1 - VALUES_PER_BYTE_MAX
+            case other:
+                return self.surplus(other)
+        return 1 - VALUES_PER_BYTE_MAX
+
+    def _of_record(self, schema: Any) -> int:
+        name = schema["name"]
+        if name in self._open:
+            self.recursive.add(name)
+            return -1  # checked below
+        if name not in self._known:
+            self._open.add(name)
+            self._known[name] = 1 + sum(self.surplus(field["type"]) for field in schema["fields"])
+            self._open.remove(name)
+            if name in self.recursive:
+                _check_repeatable(self._known[name])
+        return self._known[name]
+
+
+def _check_repeatable(surplus: int) -> None:
+    if surplus > 0:
+        raise ValueError("the Avro schema repeats values that take no bytes, so their number has no bound")
+
+
+def bounded_reader(writer: Any, named: Mapping[str, Any], reader: Any = None) -> Callable[[bytes], Any]:
+    """Return a function that decodes one datum, and raises `ValueError` if it is nested too deeply.
+
+    Args:
+        writer: The parsed schema of the data.
+        named: The named types that `fastavro.parse_schema` has collected for it.
+        reader: The parsed schema to convert to, if any.
+
+    Raises:
+        ValueError: A few bytes could expand to any number of values under this schema.
+    """
+    expansion = _Expansion(named)
+    if expansion.surplus(writer) > FREE_VALUES_MAX:
+        raise ValueError(f"the Avro schema has more than {FREE_VALUES_MAX} values that take no bytes")
+
+    def read(data: bytes) -> Any:
+        if not expansion.recursive or len(data) <= SHALLOW_BYTES_MAX:
+            return fastavro.schemaless_reader(io.BytesIO(data), writer, reader)
+        from fastavro import _read_py  # the interpreter limits the depth of this implementation
+
+        try:
+            return _read_py.schemaless_reader(io.BytesIO(data), writer, reader)
+        except RecursionError:
+            raise ValueError("the Avro value is nested too deeply") from None
+
+    return read

@@ -1,0 +1,161 @@
+"""Time slices for client work, so that Raft, heartbeats and other traffic between nodes never wait long for the loop.
+
+Once clients have used `SLICE_NS` of the event loop, further requests queue, and one of them runs per iteration. A
+connection has one request in flight, so the queue is fair by connection. A long request is divided in two ways:
+
+- Steps that read only immutable values (decoding, authorization, encoding) go through `offload` to a worker thread,
+  which the interpreter preempts.
+- A handler that loops over the entries of a request calls `pause` before each one.
+
+Both functions have no effect outside of `ClientWork.run`. See docs/decisions/floods.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from contextvars import ContextVar
+from time import monotonic_ns, thread_time_ns
+from typing import Any, Final, Generic, TypeVar
+
+import trio
+
+T = TypeVar("T")
+
+SLICE_NS: Final = 4_000_000
+RECOVERY_S_MAX: Final = 0.05
+
+
+class _Queue:
+    """The client work of one event loop, which a node's broker and controller share."""
+
+    def __init__(self) -> None:
+        self.spent_ns = 0
+        self.thread = trio.CapacityLimiter(1)
+        """More threads would only compete with the event loop for the GIL."""
+        self.long_work = trio.Lock()
+        """Lets one long request queue at a time, so that a short one waits for at most one of their slices."""
+        self._next = trio.Lock()
+
+    @property
+    def is_busy(self) -> bool:
+        return self.spent_ns >= SLICE_NS or self._next.locked()
+
+    async def wait(self) -> None:
+        async with self._next:  # a lock changes hands once per iteration, in order of arrival
+            if self.spent_ns > 4 * SLICE_NS:
+                # An atomic change cannot be divided. After a long one, give nodes time for whole round trips.
+                await trio.sleep(min(self.spent_ns / 4e9, RECOVERY_S_MAX))
+            self.spent_ns = 0
+
+
+_QUEUE: Final = trio.lowlevel.RunVar[_Queue]("client_work")
+_WORK: Final = ContextVar["ClientWork | None"]("client_work", default=None)
+
+
+class ClientWork:
+    """The work for one request.
+
+    Attributes:
+        is_large: Whether `offload` uses the thread from the start. Otherwise it does after the first slice.
+        worked_ns: The running time so far, on the loop and in the thread, without waiting.
+    """
+
+    __slots__ = ("_is_urgent", "_queue", "_slice_ends_ns", "is_large", "worked_ns")
+
+    def __init__(self, *, is_urgent: bool = False) -> None:
+        """Begin a request. An urgent one is from another node, and does not queue behind clients."""
+        try:
+            self._queue = _QUEUE.get()
+        except LookupError:
+            self._queue = _Queue()
+            _QUEUE.set(self._queue)
+        self._is_urgent = is_urgent
+        self._slice_ends_ns = 0
+        self.is_large = False
+        self.worked_ns = 0
+
+    async def run(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Wait for a time slice, and then run `work`. Call this in the request's own task."""
+        if self._queue.is_busy and not self._is_urgent:
+            await self._queue.wait()
+        _WORK.set(self)
+        return await _Timed(self, work())
+
+    async def next_slice(self) -> None:
+        """Wait for another time slice."""
+        self.is_large = True
+        if self._is_urgent:
+            await trio.lowlevel.checkpoint()
+            return
+        async with self._queue.long_work:
+            await self._queue.wait()
+
+    def take_worked_ns(self) -> int:
+        """Return the running time since the last call, including that of the current step."""
+        now_ns = monotonic_ns()
+        worked_ns = self.worked_ns + now_ns - (self._slice_ends_ns - SLICE_NS)
+        self.is_large |= worked_ns >= SLICE_NS
+        self.worked_ns -= worked_ns  # the end of the step adds its whole time
+        return worked_ns
+
+
+async def pause() -> None:
+    """Let other work run if the request has used up its time slice. State may change meanwhile."""
+    work = _WORK.get()
+    if work is not None and monotonic_ns() >= work._slice_ends_ns:
+        await work.next_slice()
+
+
+async def map_in_slices(function: Callable[[Any], T], entries: Iterable[Any]) -> tuple[T, ...]:
+    """Apply a function to each entry on the event loop, with a `pause` before each."""
+    results = []
+    for entry in entries:
+        await pause()
+        results.append(function(entry))
+    return tuple(results)
+
+
+async def offload(function: Callable[[], T]) -> T:
+    """Call a function that reads no mutable state: in the worker thread if the request is large, otherwise directly."""
+    work = _WORK.get()
+    if work is None or not (work.is_large or monotonic_ns() >= work._slice_ends_ns):
+        return function()
+
+    def timed() -> T:
+        began_ns = thread_time_ns()
+        try:
+            return function()
+        finally:
+            work.worked_ns += thread_time_ns() - began_ns
+
+    work.is_large = True
+    return await trio.to_thread.run_sync(timed, limiter=None if work._is_urgent else work._queue.thread)
+
+
+class _Timed(Generic[T]):
+    """An awaitable that charges each step of another one to a request and to its queue."""
+
+    def __init__(self, work: ClientWork, steps: Awaitable[T]) -> None:
+        self._work = work
+        self._steps = steps
+
+    def __await__(self) -> Generator[Any, Any, T]:
+        work, steps = self._work, self._steps.__await__()
+        send, value = steps.send, None
+        while True:
+            began_ns = monotonic_ns()
+            work._slice_ends_ns = began_ns + SLICE_NS
+            try:
+                waits_for = send(value)
+            except StopIteration as done:
+                result: T = done.value
+                return result
+            finally:
+                step_ns = monotonic_ns() - began_ns
+                work.worked_ns += step_ns
+                work._queue.spent_ns += step_ns
+            try:
+                value = yield waits_for
+                send = steps.send
+            except BaseException as error:
+                send, value = steps.throw, error
