@@ -95,6 +95,7 @@ def send_requests(port: int, user: str, frame: bytes, count: Synchronized[int]) 
         client.socket.sendall(frame)
         count.value += 1
         selector.register(client.socket, selectors.EVENT_READ, bytearray())
+    os.nice(19)  # a real flood does not run on the cluster's processors
     while True:
         for key, _ in selector.select():
             sock: Any = key.fileobj
@@ -110,6 +111,7 @@ def send_requests(port: int, user: str, frame: bytes, count: Synchronized[int]) 
 def hold_connections(connect: Callable[[], object], count: Synchronized[int]) -> None:
     """Open up to `IDLE_CONNECTIONS`, and leave them idle."""
     held = []
+    os.nice(10)
     while count.value < IDLE_CONNECTIONS:
         with contextlib.suppress(OSError):
             held.append(connect())
@@ -120,7 +122,6 @@ def hold_connections(connect: Callable[[], object], count: Synchronized[int]) ->
 
 def flood(name: str, ports: Ports, count: Synchronized[int]) -> None:
     """Run one flood until this process is terminated."""
-    os.nice(19)  # a real flood does not run on the cluster's processors
     if name.startswith("describe-groups"):
         frame = wire.framed(ApiKey.DESCRIBE_GROUPS, 5, DescribeGroupsRequest(groups=("",) * 60_000))
         send_requests(ports.broker, "free" if name.endswith("no-quota") else "limited", frame, count)
@@ -164,26 +165,12 @@ def leader_epochs(client: Client) -> list[int]:
     return [partition.leader_epoch for partition in client.call(ApiKey.METADATA, 9, request).topics[0].partitions]
 
 
-def wait_until_quiet(cluster: LocalCluster) -> None:
-    """Wait until the flooded node has finished the requests that it accepted: it then uses little CPU."""
-    stat = Path(f"/proc/{cluster.nodes[1].pid}/stat")
-    before, ends_s = -100, time.monotonic() + wire.PATIENCE_S
-    while (ticks := sum(map(int, stat.read_text().split()[13:15]))) - before > 3 and time.monotonic() < ends_s:
-        before = ticks
-        time.sleep(0.5)
-
-
-def measure(cluster: LocalCluster, ports: Ports, names: list[str], *, rounds: int, seconds: float) -> bool:
-    """Print one line per flood, and return whether all met the goal."""
-    login: Any = {
-        "security_protocol": "SASL_PLAINTEXT",
-        "sasl_mechanism": "PLAIN",
-        "sasl_username": "node",
-        "sasl_password": "x",
-    }
-    with Admin(cluster.bootstrap_servers, **login) as admin:
+def prepare(cluster: LocalCluster, port: int) -> Client:
+    """Set the quota, create the topic, and return the producer's connection."""
+    login: Any = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN"}
+    with Admin(cluster.bootstrap_servers, sasl_username="node", sasl_password="x", **login) as admin:
         admin.access.set_quotas({"user": "limited"}, {"request_percentage": 1})
-    producer, spawning, are_met = Client(ports.broker, "node"), multiprocessing.get_context("spawn"), []
+    producer = Client(port, "node")
     replicas = tuple(
         CreatableReplicaAssignment(partition_index=index, broker_ids=tuple((index + k) % 3 + 1 for k in range(3)))
         for index in range(3)
@@ -191,31 +178,52 @@ def measure(cluster: LocalCluster, ports: Ports, names: list[str], *, rounds: in
     topic = CreatableTopic(name=TOPIC, num_partitions=-1, replication_factor=-1, assignments=replicas)
     created = producer.call(ApiKey.CREATE_TOPICS, 7, CreateTopicsRequest(topics=(topic,), timeout_ms=60_000))
     wire.check(created.topics[0].error_code, "CreateTopics")
-    p99_ms(producer, seconds)
-    for name in names:
-        quiet, flooded, sent, epochs = [], [], 0, leader_epochs(producer)
-        for _ in range(rounds):
-            wait_until_quiet(cluster)
-            quiet.append(p99_ms(producer, seconds))
-            count = spawning.Value("i")
-            process = spawning.Process(target=flood, args=(name, ports, count))
+    p99_ms(producer, 0.5)
+    return producer
+
+
+class Round(NamedTuple):
+    """A quiet phase and the flooded phase after it."""
+
+    quiet_ms: float
+    flooded_ms: float
+    sent: int
+    is_fenced: bool
+
+
+def run_round(name: str, seconds: float) -> Round:
+    """Use a new cluster, because a node still works on a flood's requests after their sender has gone."""
+    with tempfile.TemporaryDirectory(prefix="ottla-bench-") as directory:
+        cluster, (metrics_port,) = LocalCluster(Path(directory), settings=SETTINGS), free_ports(1)
+        cluster.nodes[1].settings["ottla.http.listeners"] = f"HTTP://127.0.0.1:{metrics_port}"
+        broker, controller = parse_endpoints(cluster.nodes[1].settings["listeners"])
+        with cluster:
+            producer, spawning = prepare(cluster, broker.port), multiprocessing.get_context("spawn")
+            quiet_ms, epochs, count = p99_ms(producer, seconds), leader_epochs(producer), spawning.Value("i")
+            ports = Ports(broker.port, controller.port, metrics_port)
+            process = spawning.Process(target=flood, args=(name, ports, count), daemon=True)
             process.start()
             while not count.value and process.is_alive():
                 time.sleep(0.01)
-            flooded.append(p99_ms(producer, seconds))
+            flooded_ms, is_fenced = p99_ms(producer, seconds), leader_epochs(producer) != epochs
             if not process.is_alive():
                 raise RuntimeError(f"the flood {name} ended early")
-            sent += count.value
+            sent = count.value
             process.terminate()
             process.join()
-        ratio, is_fenced = median(flooded) / median(quiet), leader_epochs(producer) != epochs
-        are_met.append(ratio <= 3 and not is_fenced)
-        print(
-            f"{name}: {sent // rounds} per phase, p99 {median(flooded):.2f} ms, quiet {median(quiet):.2f} ms, "
-            f"{ratio:.1f} times (goal 3), {'a broker was' if is_fenced else 'no broker'} fenced",
-            flush=True,
-        )
-    return all(are_met)
+            return Round(quiet_ms, flooded_ms, sent, is_fenced)
+
+
+def measure(name: str, *, rounds: int, seconds: float) -> bool:
+    """Print one line for a flood, and return whether it met the goal."""
+    quiet, flooded, sent, fenced = zip(*(run_round(name, seconds) for _ in range(rounds)), strict=True)
+    ratio = median(flooded) / median(quiet)
+    print(
+        f"{name}: {median(sent):.0f} sent, p99 {median(flooded):.2f} ms, quiet {median(quiet):.2f} ms, "
+        f"{ratio:.1f} times (goal 3), {'a broker was' if any(fenced) else 'no broker'} fenced",
+        flush=True,
+    )
+    return bool(ratio <= 3 and not any(fenced))
 
 
 def main() -> int:
@@ -227,17 +235,9 @@ def main() -> int:
     if unknown := set(options.floods) - set(FLOODS):
         parser.error(f"there is no flood {min(unknown)}")
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    with tempfile.TemporaryDirectory(prefix="ottla-bench-") as directory:
-        cluster, (metrics_port,) = LocalCluster(Path(directory), settings=SETTINGS), free_ports(1)
-        cluster.nodes[1].settings["ottla.http.listeners"] = f"HTTP://127.0.0.1:{metrics_port}"
-        broker, controller = parse_endpoints(cluster.nodes[1].settings["listeners"])
-        with cluster:
-            ports = Ports(broker.port, controller.port, metrics_port)
-            is_met = measure(
-                cluster, ports, options.floods or list(FLOODS), rounds=options.rounds, seconds=options.seconds
-            )
+    are_met = [measure(name, rounds=options.rounds, seconds=options.seconds) for name in options.floods or FLOODS]
     print(f"load average {os.getloadavg()[0]:.1f}")
-    return 0 if is_met else 1
+    return 0 if all(are_met) else 1
 
 
 if __name__ == "__main__":

@@ -25,7 +25,7 @@ from ottla.broker.network.decoding import LARGE_BYTES_MIN, SMALL_ITEMS_MAX, deco
 from ottla.broker.network.forwarding import SERVED, Served
 from ottla.broker.network.handlers import NATIVE, Handler, Handlers, respond
 from ottla.broker.network.pending_reply import Get, PendingReply
-from ottla.broker.network.time_slices import ClientWork, offload
+from ottla.broker.network.time_slices import SLICE_NS, ClientWork, offload
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Metrics
 from ottla.errors import ErrorCode, KafkaError
@@ -132,8 +132,8 @@ class Dispatcher:
             response = self._failed(context, error, started_ns)
         self._throttle(context, work.take_worked_ns())
         encoded = await offload(partial(self._encode, context, request[3], response))
-        if work.is_large:
-            self._throttle(context, work.take_worked_ns())  # too late for this response, but not for the next one
+        if (encoding_ns := work.take_worked_ns()) >= SLICE_NS:
+            self._throttle(context, encoding_ns)  # too late for this response, but not for the next one
         return encoded
 
     async def _authorize(self, work: ClientWork, context: RequestContext, body: bytes) -> tuple[Any, Verdict | None]:

@@ -32,6 +32,8 @@ class _Queue:
         self.spent_ns = 0
         self.thread = trio.CapacityLimiter(1)
         """More threads would only compete with the event loop for the GIL."""
+        self.thread_for_small = trio.CapacityLimiter(1)
+        """A small request with a large response does not wait for large requests."""
         self.long_work = trio.Lock()
         """Lets one long request queue at a time, so that a short one waits for at most one of their slices."""
         self._next = trio.Lock()
@@ -60,7 +62,7 @@ class ClientWork:
         worked_ns: The running time so far, on the loop and in the thread, without waiting.
     """
 
-    __slots__ = ("_is_urgent", "_queue", "_slice_ends_ns", "is_large", "worked_ns")
+    __slots__ = ("_is_long", "_is_urgent", "_queue", "_slice_ends_ns", "is_large", "worked_ns")
 
     def __init__(self, *, is_urgent: bool = False) -> None:
         """Begin a request. An urgent one is from another node, and does not queue behind clients."""
@@ -70,6 +72,7 @@ class ClientWork:
             self._queue = _Queue()
             _QUEUE.set(self._queue)
         self._is_urgent = is_urgent
+        self._is_long = False
         self._slice_ends_ns = 0
         self.is_large = False
         self.worked_ns = 0
@@ -83,7 +86,7 @@ class ClientWork:
 
     async def next_slice(self) -> None:
         """Wait for another time slice."""
-        self.is_large = True
+        self._is_long = True
         if self._is_urgent:
             await trio.lowlevel.checkpoint()
             return
@@ -94,7 +97,7 @@ class ClientWork:
         """Return the running time since the last call, including that of the current step."""
         now_ns = monotonic_ns()
         worked_ns = self.worked_ns + now_ns - (self._slice_ends_ns - SLICE_NS)
-        self.is_large |= worked_ns >= SLICE_NS
+        self._is_long |= worked_ns >= SLICE_NS
         self.worked_ns -= worked_ns  # the end of the step adds its whole time
         return worked_ns
 
@@ -118,7 +121,7 @@ async def map_in_slices(function: Callable[[Any], T], entries: Iterable[Any]) ->
 async def offload(function: Callable[[], T]) -> T:
     """Call a function that reads no mutable state: in the worker thread if the request is large, otherwise directly."""
     work = _WORK.get()
-    if work is None or not (work.is_large or monotonic_ns() >= work._slice_ends_ns):
+    if work is None or not (work.is_large or work._is_long or monotonic_ns() >= work._slice_ends_ns):
         return function()
 
     def timed() -> T:
@@ -128,8 +131,9 @@ async def offload(function: Callable[[], T]) -> T:
         finally:
             work.worked_ns += thread_time_ns() - began_ns
 
-    work.is_large = True
-    return await trio.to_thread.run_sync(timed, limiter=None if work._is_urgent else work._queue.thread)
+    work._is_long = True
+    limiter = work._queue.thread if work.is_large else work._queue.thread_for_small
+    return await trio.to_thread.run_sync(timed, limiter=None if work._is_urgent else limiter)
 
 
 class _Timed(Generic[T]):

@@ -22,7 +22,7 @@ _MONTHS: Final = {
 }
 _QUOTED: Final = r'"((?:[^"\\]|\\.)*)"'
 _ACCESS: Final = re.compile(
-    rf"(\S+) (\S+) (\S+) \[([^\]]+)\] {_QUOTED} (\d{{3}}) (\d{1, 18}|-)(?: {_QUOTED} {_QUOTED})?(.*)", re.DOTALL
+    rf"(\S+) (\S+) (\S+) \[([^\]]+)\] {_QUOTED} (\d{{3}}) (\d{{1,18}}|-)(?: {_QUOTED} {_QUOTED})?(.*)", re.DOTALL
 )
 _ACCESS_TIME: Final = re.compile(r"(\d\d)/([A-Z][a-z]{2})/(\d{4}):(\d\d):(\d\d):(\d\d) ([+-])(\d\d)(\d\d)")
 _NGINX_ERROR: Final = re.compile(
