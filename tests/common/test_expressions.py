@@ -49,12 +49,27 @@ def test_an_expression_that_needs_too_much_memory_is_rejected() -> None:
         (r"(?i)A|ab", "ab", []),
         (r"\$\{(\w+)}", "${x}", ["x"]),
         (r"([\w-.]+)", "a-b.c", ["a-b.c"]),
+        (r"(\w{1,255})\W([^\s]\S)\.-", "ab/cd.-", ["ab", "cd"]),
         (r"(.*)", "\ud800", ["?"]),
     ],
 )
 def test_a_pattern_has_the_syntax_of_java(text: str, subject: str, groups: list[str] | None) -> None:
     found = Pattern(text).fullmatch(subject)
     assert (None if found is None else found.groups()) == groups
+
+
+@pytest.mark.parametrize(
+    "part", [r"[\x{0}-\x{10FFFF}]", r"[a\W]", r"[]\S]", r"\p{Any}", r"[a\PL]", "[a[:^alpha:]]", r"\pL" * 30]
+)
+def test_an_expression_that_compiles_slowly_is_rejected(part: str) -> None:
+    with pytest.raises(InvalidExpression, match="fewer Unicode classes"):
+        compiled(["(?i)" + part * 3])
+    with pytest.raises(InvalidExpression, match="fewer Unicode classes"):
+        Pattern(part * 20, flags="i")
+
+
+def test_ordinary_classes_may_ignore_case() -> None:
+    assert compiled([r"(?i)" + r"\S[^.][a-z\d-]" * 20]).matching("aBC" * 20) == [0]
 
 
 def test_backtracking_has_a_limit() -> None:

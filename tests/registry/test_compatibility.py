@@ -8,6 +8,7 @@ import pytest
 
 from ottla.registry.formats import FORMATS
 from ottla.registry.formats.base import SchemaError
+from ottla.registry.formats.json_schema import JsonSchema
 
 
 def reads(kind: str, new: object, old: object, references: dict[str, str] | None = None) -> bool:
@@ -136,3 +137,9 @@ def test_avro_text_is_written_as_java_writes_it() -> None:
         '{"type":"record","name":"R","namespace":"n","fields":[{"name":"a","type":"string"},'
         '{"name":"b","type":{"type":"enum","name":"E","symbols":["X"]}},{"name":"c","type":"E"}]}'
     )
+
+
+def test_pattern_properties_are_matched_in_linear_time() -> None:
+    old = JsonSchema(json.dumps({"type": "object", "patternProperties": {"^(a+)+$": {"type": "string"}}}), {})
+    new = JsonSchema(json.dumps({**old.document, "properties": {"a" * 100 + "b": {"type": "string"}}}), {})
+    assert new.cannot_read(old)

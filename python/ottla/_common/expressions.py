@@ -12,17 +12,47 @@ from typing import Final
 
 from ottla._native import Expressions, Regex
 
-PATTERN_CHARS_MAX: Final = 100_000
 BACKTRACKS_MAX: Final = 1_000_000
-_SPECIAL: Final = re.compile(r"\\Q(.*?)(?:\\E|\Z)|\\([wdsWDS]-|.)", re.DOTALL)
+_SPECIAL: Final = re.compile(r"\\Q(.*?)(?:\\E|\Z)|\\(.)(-?)", re.DOTALL)
+_ASCII: Final = {"w": "0-9A-Za-z_", "d": "0-9", "s": r" \t-\r", "h": r" \t"}
+"""The classes as Java and JSON Schema define them."""
+_IGNORES_CASE: Final = re.compile(r"\(\?[a-zA-Z]*i")
+_COSTLY: Final = re.compile(
+    r"(?P<wide>\\[WDSH]|\[:\^|-(?=\\[xuU]|[^\0-\u0fff]))|(?P<any>\\[pP]\{\^?(?i:any|assigned|c[no]?)\})|(?P<unicode>\\[pP])"
+    r"|(?P<open>\[(?:\^?\])?)|(?P<close>\])|\\.",
+    re.DOTALL,
+)
+_COST_MS_MAX: Final = 250
+_WIDE_MS: Final = 120
+"""The time to compile a class of most of Unicode without regard to case: each character is looked up."""
 
 
 class InvalidExpression(ValueError):
     """An expression is invalid or too large. The message gives the reason."""
 
 
+def _check_cost(text: str, cost_ms_max: float, *, ignores_case: bool = False) -> None:
+    """Raise `InvalidExpression` if compiling would take long. The engines limit only the size of the result."""
+    ignores_case = ignores_case or _IGNORES_CASE.search(text) is not None
+    cost_ms, depth = len(text) * 0.01, 0
+    for token in _COSTLY.finditer(text):
+        kind = token.lastgroup
+        is_negation = token[0] == r"\P" or text.startswith(("^", "{^"), token.end())
+        if ignores_case and (
+            kind == "any" or (depth and (kind == "wide" or (kind in ("open", "unicode") and is_negation)))
+        ):
+            cost_ms += _WIDE_MS
+        elif kind in ("unicode", "any"):
+            cost_ms += 5 if ignores_case else 0.5
+        depth = max(depth + (kind == "open" or token[0] == "[:^") - (kind == "close"), 0)
+    if cost_ms > cost_ms_max:
+        raise InvalidExpression("the expression is too large: shorten it, or use fewer Unicode classes")
+
+
 def compiled(expressions: Sequence[str]) -> Expressions:
     """Compile expressions into a set that is matched in one pass, or raise `InvalidExpression`."""
+    for text in expressions:
+        _check_cost(text, _COST_MS_MAX)
     try:
         return Expressions(expressions)
     except ValueError as error:
@@ -56,8 +86,7 @@ class Pattern:
 
     def __init__(self, text: str, *, flags: str = "") -> None:
         """Compile an expression, or raise `InvalidExpression`. `flags` are inline flags, such as `i` and `s`."""
-        if len(text) > PATTERN_CHARS_MAX:
-            raise InvalidExpression(f"the expression has more than {PATTERN_CHARS_MAX} characters")
+        _check_cost(text, 8 * _COST_MS_MAX, ignores_case="i" in flags)
         self._text, self._flags = text, flags
         self._source = _SPECIAL.sub(_translated, text)
         self._compiled: dict[str, Regex] = {}
@@ -98,9 +127,11 @@ def _translated(found: re.Match[str]) -> str:
     """Rewrite the escapes that the engine lacks or reads differently."""
     if found[1] is not None:
         return "".join(f"\\x{{{ord(char):x}}}" for char in found[1])
-    if len(found[2]) == 2:
-        return f"\\{found[2][0]}\\-"  # as in `[\w-.]`, where the hyphen makes no range
-    return {"<": "<", ">": ">", "h": r"[ \t]"}.get(found[2], found[0])
+    letter, hyphen = found[2], found[3]
+    if letter.lower() in _ASCII:
+        # In `[\w-.]`, the hyphen makes no range.
+        return f"[{'^' * letter.isupper()}{_ASCII[letter.lower()]}]" + ("\\-" if hyphen else "")
+    return letter + hyphen if letter in "<>" else found[0]
 
 
 @functools.lru_cache(maxsize=256)

@@ -13,8 +13,8 @@ pub struct Expressions(expressions::Expressions);
 impl Expressions {
     #[new]
     #[allow(clippy::needless_pass_by_value)] // Python passes owned values
-    fn new(expressions: Vec<PyBackedStr>) -> PyResult<Self> {
-        expressions::Expressions::new(expressions.iter().map(|expression| &**expression))
+    fn new(py: Python<'_>, expressions: Vec<PyBackedStr>) -> PyResult<Self> {
+        py.detach(|| expressions::Expressions::new(expressions.iter().map(|expression| &**expression)))
             .map(Self)
             .map_err(|error| PyValueError::new_err(error.to_string()))
     }

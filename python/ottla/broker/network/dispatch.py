@@ -60,8 +60,8 @@ class Dispatcher:
         self._routes = {int(api): (api, *span) for api, span in handlers.versions().items() if api not in NATIVE}
         self._sync_routes: dict[tuple[int, int], _SyncRoute] = {}
         """The routes that need no task, by API key and version. Each is added on its first request."""
-        self._large_requests = WeakValueDictionary[str, trio.Lock]()
-        """By principal, the queue of large requests that wait to be decoded and authorized."""
+        self._large_requests = WeakValueDictionary[tuple[str, bool], trio.Lock]()
+        """The queues of large requests to decode and authorize, by principal and by whether they are throttled."""
 
     def begin(self, connection: Connection, request: Request) -> Response | PendingReply | NeedsTask:
         """Handle a request without a task, if its handler returns a response or a `PendingReply` synchronously.
@@ -142,19 +142,29 @@ class Dispatcher:
         The large requests of a principal pass one at a time, each within the request quota. Otherwise, a client could
         start one on each of many connections before the first is counted.
         """
-        api, version, principal = context.api, context.version, context.connection.principal
-        if (message := decode_if_small(api, version, body)) is not None:
+        if (message := decode_if_small(context.api, context.version, body)) is not None:
             return message, self._access.check(context, message)
-        is_node = context.connection.is_node(context.client_id)
-        async with trio.Lock() if is_node else self._large_requests.setdefault(principal, trio.Lock()):
+        if context.connection.is_node(context.client_id):
+            return await self._authorize_large(work, context, body)
+        principal = context.connection.principal
+        async with self._large_requests.setdefault((principal, False), trio.Lock()):
+            if not self._charge(context, 0):
+                return await self._authorize_large(work, context, body)
+        # Wait in a second queue, because the principal's other clients may have other quotas.
+        async with self._large_requests.setdefault((principal, True), trio.Lock()):
             await trio.sleep(self._charge(context, 0) / 1000)
-            try:
-                message = await decode_large(work, api, version, body)
-                if len(body) >= LARGE_BYTES_MIN and (error := await offload(partial(string_error, message))):
-                    return message, self._access.reject(context, message, error)
-                return message, await offload(partial(self._access.check, context, message))
-            finally:
-                self._charge(context, work.take_worked_ns())
+            return await self._authorize_large(work, context, body)
+
+    async def _authorize_large(
+        self, work: ClientWork, context: RequestContext, body: bytes
+    ) -> tuple[Any, Verdict | None]:
+        try:
+            message = await decode_large(work, context.api, context.version, body)
+            if len(body) >= LARGE_BYTES_MIN and (error := await offload(partial(string_error, message))):
+                return message, self._access.reject(context, message, error)
+            return message, await offload(partial(self._access.check, context, message))
+        finally:
+            self._charge(context, work.take_worked_ns())
 
     def _handle(self, handler: Handler, context: RequestContext, message: Any) -> Any:
         """Call a synchronous handler with the authorized part of a request. Return a response or a `PendingReply`."""

@@ -118,9 +118,14 @@ async def map_in_slices(function: Callable[[Any], T], entries: Iterable[Any]) ->
     return tuple(results)
 
 
-async def offload(function: Callable[[], T]) -> T:
-    """Call a function that reads no mutable state: in the worker thread if the request is large, otherwise directly."""
+async def offload(function: Callable[[], T], *, may_be_slow: bool = False) -> T:
+    """Call a function that reads no mutable state: in the worker thread if the request is large, otherwise directly.
+
+    `may_be_slow` makes the request count as large, whatever its size.
+    """
     work = _WORK.get()
+    if work is not None:
+        work.is_large |= may_be_slow
     if work is None or not (work.is_large or work._is_long or monotonic_ns() >= work._slice_ends_ns):
         return function()
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
+from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
@@ -33,7 +34,7 @@ from ottla._protocol.messages.list_transactions import TransactionState as Liste
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
-from ottla.broker.network.time_slices import map_in_slices, pause
+from ottla.broker.network.time_slices import map_in_slices, offload, pause
 from ottla.broker.transactions.core.transaction import NEVER_LISTED, STATE_LABELS, TopicPartition, Transaction
 from ottla.broker.transactions.runtime import TransactionCoordinator
 from ottla.errors import ErrorCode, KafkaError
@@ -181,7 +182,7 @@ class TransactionApi:
     ) -> ListTransactionsResponse:
         unknown = [s for s in request.state_filters if s not in STATE_LABELS and s not in NEVER_LISTED]
         try:
-            wanted = _filter(request)
+            wanted = await offload(partial(_filter, request), may_be_slow=bool(request.transactional_id_pattern))
             found = [
                 ListedTransaction(
                     transactional_id=transactional_id,

@@ -14,6 +14,8 @@ from ottla.streams.node_specs import SourceSpec
 from ottla.streams.operators.node import Columns, Node, convert_all
 from ottla.streams.records import NO_TIMESTAMP, InputRecord, Record, SourceRecord
 
+QUEUE_BYTES_MAX = 8 << 20
+
 Queued: TypeAlias = tuple[Any, Any, int, SourceRecord]
 """Key, value, timestamp and source of a deserialized record. Timestamp -1 marks a placeholder for skipped records."""
 
@@ -21,7 +23,19 @@ Queued: TypeAlias = tuple[Any, Any, int, SourceRecord]
 class RecordQueue:
     """The buffered records of one partition. Only the first one is deserialized ahead of time."""
 
-    __slots__ = ("_extractor", "_head", "_key", "_on_error", "_raw", "_topic", "_value", "added", "node", "time")
+    __slots__ = (
+        "_extractor",
+        "_head",
+        "_key",
+        "_on_error",
+        "_raw",
+        "_size",
+        "_topic",
+        "_value",
+        "added",
+        "node",
+        "time",
+    )
 
     def __init__(
         self,
@@ -43,6 +57,8 @@ class RecordQueue:
         self._on_error = on_error
         self._raw: deque[SourceRecord] = deque()
         self._head: Queued | None = None
+        self._size = 0.0
+        """The average bytes of key and value in the buffered records."""
 
     def __bool__(self) -> bool:
         return self._head is not None
@@ -58,7 +74,13 @@ class RecordQueue:
         assert self._head is not None
         return self._head[3].offset
 
+    def is_full(self, records_max: int) -> bool:
+        """Whether it holds `records_max` records, or about `QUEUE_BYTES_MAX` of keys and values."""
+        return len(self) >= records_max or len(self) * self._size >= QUEUE_BYTES_MAX
+
     def add(self, records: Sequence[SourceRecord]) -> None:
+        new_bytes = sum([len(record.key or b"") + len(record.value or b"") for record in records])
+        self._size = (self._size * len(self) + new_bytes) / max(len(self) + len(records), 1)
         self.added += len(records)
         self._raw.extend(records)
         self._read_head()

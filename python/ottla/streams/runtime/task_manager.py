@@ -110,7 +110,7 @@ class TaskManager:
             TopicPartition(topic, task.task_id.partition)
             for task in self.running
             for topic, queue in task.task.inputs.queues.items()
-            if len(queue) >= self._environment.settings.buffered_records
+            if queue.is_full(self._environment.settings.buffered_records)
         }
 
     def on_polled(self, polled: Polled) -> bool:

@@ -282,7 +282,7 @@ class Subscription:
             if state.is_held:
                 continue
             before_bytes = records.expanded_bytes
-            if taken := records.take_slice(count):
+            if taken := records.take_slice(min(count, records.available) or count):  # decompress only if needed
                 out.append(taken)
             elif records.error is not None and not out:
                 text = f"{partition}: the batch at offset {records.next_offset} is corrupt: {records.error}"
