@@ -26,6 +26,9 @@ TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLU
 NOT_REQUESTED: Final = -(2**31)
 """The value of an authorized-operations field that the client did not request."""
 
+DENIALS_MAX: Final = 1000
+"""The denials of one request that reach the log, whose rate limit would drop the rest."""
+
 ERROR_OF: Final[Mapping[ResourceType, ErrorCode]] = {
     ResourceType.TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
     ResourceType.GROUP: ErrorCode.GROUP_AUTHORIZATION_FAILED,
@@ -52,7 +55,7 @@ class AuthorizationContext:
     Attributes:
         topic_name: Returns the name for a topic id, or None if there is no such topic.
         exists: Returns whether a topic of that name exists.
-        denials: The operations denied so far.
+        denials: The operations denied so far, up to `DENIALS_MAX`.
     """
 
     api: ApiKey
@@ -74,7 +77,7 @@ class AuthorizationContext:
                 only filters the response.
         """
         decision = self.authorizer.decide(self.principal, self.host, operation, kind, name)
-        if is_requested and not decision.is_allowed:
+        if is_requested and not decision.is_allowed and len(self.denials) < DENIALS_MAX:
             self.denials.append(Denial(operation, kind, name, decision))
         return decision.is_allowed
 
