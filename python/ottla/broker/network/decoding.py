@@ -10,7 +10,7 @@ from msgspec import Struct
 from ottla._protocol.codec import decode_request, request_decoder
 from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.versions import ApiKey
-from ottla.broker.network.time_slices import ClientWork, offload
+from ottla.broker.network.time_slices import ClientWork, offload, yield_to_loop
 from ottla.errors import ErrorCode, KafkaError
 
 STRING_BYTES_MAX: Final = 0x7FFF
@@ -47,6 +47,7 @@ def string_error(value: Any, field: str = "") -> KafkaError | None:
         code = ErrorCode.INVALID_GROUP_ID if field == "group_id" else ErrorCode.INVALID_REQUEST
         return KafkaError(code, f"The field {field} has more than {STRING_BYTES_MAX} bytes: use a shorter value.")
     if isinstance(value, Struct):
+        yield_to_loop()
         errors = (string_error(getattr(value, name), name) for name in value.__struct_fields__)
     elif isinstance(value, tuple) and value and not isinstance(value[0], int):
         errors = (string_error(item, field) for item in value)

@@ -12,6 +12,7 @@ Both functions have no effect outside of `ClientWork.run`. See docs/decisions/fl
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from contextvars import ContextVar
 from time import monotonic_ns, thread_time_ns
@@ -23,6 +24,41 @@ T = TypeVar("T")
 
 SLICE_NS: Final = 4_000_000
 RECOVERY_S_MAX: Final = 0.05
+YIELD_S_MAX: Final = 0.1
+"""How long the worker thread waits for a busy loop before it takes a time slice anyway."""
+
+
+class _LoopActivity(trio.abc.Instrument):
+    """Shows a worker thread whether the event loop has work."""
+
+    def __init__(self) -> None:
+        self.is_idle = threading.Event()
+        self.runs_until_ns = 0
+
+    def before_io_wait(self, timeout: float) -> None:
+        if timeout > 0:
+            self.is_idle.set()
+
+    def after_io_wait(self, timeout: float) -> None:
+        self.is_idle.clear()
+
+
+_LOOP: Final = ContextVar[_LoopActivity | None]("loop_activity", default=None)
+
+
+def yield_to_loop() -> None:
+    """In the worker thread, wait until the event loop is idle. Elsewhere, do nothing. The caller must hold no lock.
+
+    Otherwise the loop would have to win back the GIL after each system call, which is slow on a busy host.
+    """
+    loop = _LOOP.get()
+    if (
+        loop is not None
+        and not loop.is_idle.is_set()
+        and monotonic_ns() >= loop.runs_until_ns
+        and not loop.is_idle.wait(YIELD_S_MAX)
+    ):
+        loop.runs_until_ns = monotonic_ns() + 5 * SLICE_NS
 
 
 class _Queue:
@@ -129,7 +165,10 @@ async def offload(function: Callable[[], T], *, may_be_slow: bool = False) -> T:
     if work is None or not (work.is_large or work._is_long or monotonic_ns() >= work._slice_ends_ns):
         return function()
 
+    loop: _LoopActivity | None = None
+
     def timed() -> T:
+        _LOOP.set(loop)  # the thread has a copy of the context
         began_ns = thread_time_ns()
         try:
             return function()
@@ -137,8 +176,15 @@ async def offload(function: Callable[[], T], *, may_be_slow: bool = False) -> T:
             work.worked_ns += thread_time_ns() - began_ns
 
     work._is_long = True
-    limiter = work._queue.thread if work.is_large else work._queue.thread_for_small
-    return await trio.to_thread.run_sync(timed, limiter=None if work._is_urgent else limiter)
+    if work._is_urgent or not work.is_large:
+        return await trio.to_thread.run_sync(timed, limiter=None if work._is_urgent else work._queue.thread_for_small)
+    async with work._queue.thread:
+        loop = _LoopActivity()
+        trio.lowlevel.add_instrument(loop)
+        try:
+            return await trio.to_thread.run_sync(timed, limiter=trio.CapacityLimiter(1))
+        finally:
+            trio.lowlevel.remove_instrument(loop)
 
 
 class _Timed(Generic[T]):

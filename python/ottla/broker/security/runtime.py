@@ -23,6 +23,7 @@ from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.network.connection import EVERYTHING
 from ottla.broker.network.forwarding import Requester
+from ottla.broker.network.time_slices import yield_to_loop
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.core.authorization import AuthorizationContext, Verdict
 from ottla.broker.security.core.authorizer import Authorizer
@@ -167,6 +168,7 @@ class AclView:
             topic_name=self._topic_name,
             exists=lambda name: self._image.topic(name) is not None,
             creates_topics=self._creates_topics,
+            pause=yield_to_loop,
         )
         verdict = rule_of(authorization.api)(authorization, request)
         for operation, kind, name, decision in authorization.denials:
@@ -258,6 +260,7 @@ class AccessControl(AclView):
 
     def may(self, principal: str, host: str, action: int, name: str) -> bool:
         """Authorize one action of a data plane query."""
+        yield_to_loop()
         if action >= len(_ACTIONS):
             return True  # a quota query, which needs no permission
         operation, kind = _ACTIONS[action]

@@ -8,7 +8,7 @@ fill in the authorized operations if the client requested them.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -67,6 +67,8 @@ class AuthorizationContext:
     exists: Callable[[str], bool]
     creates_topics: bool = False
     """Whether automatic topic creation is enabled."""
+    pause: Callable[[], None] = field(default_factory=lambda: lambda: None)
+    """Called for each resource, so that the runtime can suspend a long authorization."""
     denials: list[Denial] = field(default_factory=list)
 
     def allows(self, operation: Operation, kind: ResourceType, name: str, *, is_requested: bool = True) -> bool:
@@ -76,6 +78,7 @@ class AuthorizationContext:
             is_requested: Whether the client requested this, so that a denial is recorded. False for a check that
                 only filters the response.
         """
+        self.pause()
         decision = self.authorizer.decide(self.principal, self.host, operation, kind, name)
         if is_requested and not decision.is_allowed and len(self.denials) < DENIALS_MAX:
             self.denials.append(Denial(operation, kind, name, decision))
@@ -95,7 +98,12 @@ class AuthorizationContext:
         return response_class(self.api)()
 
     def reject_entries(self, into: str, entries: Iterable[Any], code: ErrorCode) -> tuple[Any, ...]:
-        return rejected_entries(self.api, self.version, into, entries, code, _text_of(code))
+        return rejected_entries(self.api, self.version, into, self._pausing(entries), code, _text_of(code))
+
+    def _pausing(self, entries: Iterable[Any]) -> Iterator[Any]:
+        for entry in entries:
+            self.pause()
+            yield entry
 
 
 def _text_of(code: ErrorCode) -> str:
