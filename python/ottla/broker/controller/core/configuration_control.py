@@ -126,6 +126,7 @@ class ConfigurationControl:
             resource = ConfigResource(wanted.resource_type, wanted.resource_name)
             code, text = ErrorCode.NONE, None
             try:
+                _check_place(len(responses))
                 changes = [(c.name, _operation(c.config_operation), c.value) for c in wanted.configs]
                 _check_values(changes)
                 self._check_resource(resource, count=counts[resource.type, resource.name])
@@ -153,6 +154,7 @@ class ConfigurationControl:
             resource = ConfigResource(wanted.resource_type, wanted.resource_name)
             code, text = ErrorCode.NONE, None
             try:
+                _check_place(len(responses))
                 changes: list[tuple[str, Operation, str | None]] = [
                     (config.name, Operation.SET, config.value) for config in wanted.configs
                 ]
@@ -356,6 +358,12 @@ def _check_listener_setting(name: str, text: str, *, for_all: bool) -> None:
             raise ValueError(f"the mechanisms are {', '.join(SASL_MECHANISMS)}")
     except ValueError as error:
         raise InvalidConfig(f"{name}: {error}.") from None
+
+
+def _check_place(index: int) -> None:
+    """Bound the time of a request, which is validated in one step."""
+    if index >= RECORDS_MAX:
+        raise Rejected(ErrorCode.POLICY_VIOLATION, f"One request may name at most {RECORDS_MAX} resources.")
 
 
 def _check_values(changes: Sequence[tuple[str, Operation, str | None]]) -> None:
