@@ -28,6 +28,12 @@ from ottla.errors import ErrorCode, KafkaError
 
 log = logging.getLogger("ottla.connect.http")
 
+RECORDS_MAX = 50_000
+"""The records in one request, unless `max.request.bytes` is raised."""
+RECORD_BYTES = 500
+"""The approximate memory of an empty record."""
+HELD_BYTES_MAX = 256 << 20
+"""The estimated memory of all requests that wait for their records to be written."""
 REQUESTS_MAX = 1_000
 PATH_COPIES_FACTOR = 16
 """The `path` headers of one request may add up to this multiple of `max.request.bytes`."""
@@ -76,6 +82,8 @@ class EndpointTask(SourceTask[C]):
         self._rejected: dict[int, tuple[SourceRecord, Exception]] = {}
         """The records that cannot be written, by id, kept until the response to their request is sent."""
         self._rejections = 0
+        self._held: dict[int, int] = {}
+        """The estimated memory of each pending request, in bytes, by its id."""
         security = self.config.security()
         self._stop, self._ended = trio.Event(), trio.Event()
         try:
@@ -86,7 +94,7 @@ class EndpointTask(SourceTask[C]):
 
     async def _run(self, listener: socket.socket, security: PortSecurity) -> None:
         await serve(
-            Starlette(routes=[Route("/{path:path}", self._take, methods=["POST", "PUT"])]),
+            Starlette(routes=[Route("/{path:path}", self._take_and_release, methods=["POST", "PUT"])]),
             listener,
             allowed_hosts=AllowedHosts(
                 [self.config.host, *security.allowed_hosts], "the connector's ottla.allowed.hosts"
@@ -97,6 +105,19 @@ class EndpointTask(SourceTask[C]):
             idle_timeout_s=120,
         )
         self._ended.set()
+
+    def reserve(self, request: Request, size_bytes: int) -> None:
+        """Count memory that a request holds until its response, or raise `Rejected` if others hold too much."""
+        own = self._held.pop(id(request), 0) + size_bytes
+        if self._held and own + sum(self._held.values()) > HELD_BYTES_MAX:
+            raise Rejected(503, "too many records are waiting to be written: retry later")
+        self._held[id(request)] = own
+
+    async def _take_and_release(self, request: Request) -> Any:
+        try:
+            return await self._take(request)
+        finally:
+            self._held.pop(id(request), None)
 
     async def _take(self, request: Request) -> Any:
         try:
@@ -187,6 +208,9 @@ class HttpPushTask(EndpointTask[HttpPushConfig]):
         values, path = found if isinstance(found, list) else [found], request.url.path
         if len(values) * len(path) > PATH_COPIES_FACTOR * max(self.config.max_request_bytes, len(path)):
             raise Rejected(413, "every record gets the path as a header: send fewer records, or use a shorter path")
+        if len(values) > (records_max := max(self.config.max_request_bytes // 20, RECORDS_MAX)):
+            raise Rejected(413, f"a request may have {records_max} records: send several requests")
+        self.reserve(request, len(body) + RECORD_BYTES * len(values) + 100 * (body.count(b"{") + body.count(b"[")))
         return [self._record(value, path) for value in values]
 
     def _record(self, value: Any, path: str) -> SourceRecord:

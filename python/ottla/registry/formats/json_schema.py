@@ -13,6 +13,7 @@ from referencing import Registry, Resource
 from referencing.exceptions import Unresolvable
 from referencing.jsonschema import DRAFT7
 
+from ottla._common.expressions import InvalidExpression
 from ottla.registry.formats.base import ParsedSchema, SchemaError
 from ottla.registry.formats.json_comparison import Comparison, Subschema
 from ottla.registry.records import from_json, to_json
@@ -50,6 +51,8 @@ class JsonSchema:
         assert isinstance(writer, JsonSchema)
         try:
             return Comparison().differences(writer.root, self.root)
+        except InvalidExpression as error:
+            return [f"patternProperties cannot be compared: {error}"]
         except (TypeError, AttributeError, ValueError):
             for schema in (self, writer):  # a stored schema may be invalid
                 schema.validate()

@@ -8,7 +8,7 @@ fill in the authorized operations if the client requested them.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from msgspec import Struct, field
@@ -25,6 +25,9 @@ TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLU
 
 NOT_REQUESTED: Final = -(2**31)
 """The value of an authorized-operations field that the client did not request."""
+
+DENIALS_MAX: Final = 1000
+"""The denials of one request that reach the log, whose rate limit would drop the rest."""
 
 ERROR_OF: Final[Mapping[ResourceType, ErrorCode]] = {
     ResourceType.TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
@@ -51,7 +54,7 @@ class AuthorizationContext(Struct, kw_only=True):
     Attributes:
         topic_name: Returns the name for a topic id, or None if there is no such topic.
         exists: Returns whether a topic of that name exists.
-        denials: The operations denied so far.
+        denials: The operations denied so far, up to `DENIALS_MAX`.
         is_change_allowed: Whether any operation other than describing has been allowed so far.
     """
 
@@ -64,6 +67,8 @@ class AuthorizationContext(Struct, kw_only=True):
     exists: Callable[[str], bool]
     creates_topics: bool = False
     """Whether automatic topic creation is enabled."""
+    pause: Callable[[], None] = field(default_factory=lambda: lambda: None)
+    """Called for each resource, so that the runtime can suspend a long authorization."""
     denials: list[Denial] = field(default_factory=list)
     is_change_allowed: bool = False
 
@@ -74,8 +79,9 @@ class AuthorizationContext(Struct, kw_only=True):
             is_requested: Whether the client requested this, so that a denial is recorded. False for a check that
                 only filters the response.
         """
+        self.pause()
         decision = self.authorizer.decide(self.principal, self.host, operation, kind, name)
-        if is_requested and not decision.is_allowed:
+        if is_requested and not decision.is_allowed and len(self.denials) < DENIALS_MAX:
             self.denials.append(Denial(operation, kind, name, decision))
         if decision.is_allowed and operation not in (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS):
             self.is_change_allowed = True
@@ -95,7 +101,12 @@ class AuthorizationContext(Struct, kw_only=True):
         return response_class(self.api)()
 
     def reject_entries(self, into: str, entries: Iterable[Any], code: ErrorCode) -> tuple[Any, ...]:
-        return rejected_entries(self.api, self.version, into, entries, code, _text_of(code))
+        return rejected_entries(self.api, self.version, into, self._pausing(entries), code, _text_of(code))
+
+    def _pausing(self, entries: Iterable[Any]) -> Iterator[Any]:
+        for entry in entries:
+            self.pause()
+            yield entry
 
 
 def _text_of(code: ErrorCode) -> str:

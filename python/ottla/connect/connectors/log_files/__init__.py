@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import logging
-import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Annotated, Any
 
+from ottla._common.expressions import InvalidExpression, Pattern
 from ottla.connect.api import ConfigError, ConnectError, Connector, Json, Setting, SourceRecord, SourceTask
 from ottla.connect.connectors.log_files.formats import FORMATS, LogFormat, regex_format
 from ottla.connect.connectors.log_files.lines import character_boundary, record_ends
@@ -54,8 +54,8 @@ class LogFileConfig:
     def __post_init__(self) -> None:
         for name in ("pattern", "begins"):
             try:
-                re.compile(getattr(self, name))
-            except re.error as error:
+                Pattern(getattr(self, name))
+            except InvalidExpression as error:
                 raise ConfigError(name, f"{name} is not a valid regular expression: {error}") from None
         if self.format == "regex" and not self.pattern:
             raise ConfigError("pattern", "format=regex needs a pattern")
@@ -75,7 +75,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
     def start(self) -> None:
         config = self.config
         self._format: LogFormat = regex_format(config.pattern) if config.format == "regex" else FORMATS[config.format]
-        self._begins = re.compile(config.begins) if config.begins else self._format.begins
+        self._begins = Pattern(config.begins) if config.begins else self._format.begins
         bytes_max = record_bytes_max(self.context.client_settings, config.topic)
         self._splitter = MessageSplitter(config.topic, self._format.schema, bytes_max)
         self._line_bytes_max = max(READ_BYTES, min(bytes_max, LINE_BYTES_MAX))

@@ -5,8 +5,12 @@ from __future__ import annotations
 import re
 from itertools import accumulate
 
+from ottla._common.expressions import Pattern
 
-def record_ends(data: bytes, begins: re.Pattern[str] | None, *, ends_line: bool, ends_record: bool) -> list[int]:
+
+def record_ends(
+    data: bytes, begins: Pattern | re.Pattern[str] | None, *, ends_line: bool, ends_record: bool
+) -> list[int]:
     """Return the position after each complete record.
 
     Args:
