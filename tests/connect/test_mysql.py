@@ -7,60 +7,111 @@ from typing import Any
 
 import pytest
 
+from ottla.connect.connectors.changes.chunks import Chunk, Snapshot
 from ottla.connect.connectors.changes.envelope import Change, Table, TableId, records_of
-from ottla.connect.connectors.mysql.columns import SOURCE, Column
-from ottla.connect.connectors.mysql.snapshot import Position, Progress, Snapshot
+from ottla.connect.connectors.mysql import ddl
+from ottla.connect.connectors.mysql.columns import NOW, SOURCE, Column
+from ottla.connect.connectors.mysql.database import position_of
+from ottla.connect.connectors.mysql.gtids import MySqlGtids
 
-A, B = TableId("shop", "a"), TableId("shop", "b")
+A, B, C = TableId("shop", "a"), TableId("shop", "b"), TableId("shop", "c")
 COLUMNS = (Column("id", "int", "int(11)", False), Column("name", "varchar", "varchar(9)", True, "utf8mb4"))
-TABLE = Table(A, COLUMNS, ("id",), "db", SOURCE)
-
-
-def at(offset: int) -> Position:
-    return Position.of("bin.000009", offset)
+TABLE = Table(A, COLUMNS, ("id",), "db", SOURCE, identity=("id",))
 
 
 def rows(*ids: int) -> list[dict[str, Any]]:
     return [{"id": id_, "name": "old"} for id_ in ids]
 
 
+def chunk(*ids: int, until: int = 100, is_last: bool = False) -> Chunk:
+    return Chunk(table=TABLE, rows=rows(*ids), until=until, last_key=[ids[-1]], is_last=is_last)
+
+
+def taken(snapshot: Snapshot, reached: int = 100) -> Any:
+    found = snapshot.take(reached)
+    return found and found.rows
+
+
+def left(snapshot: Snapshot) -> list[TableId]:
+    return [scan.table for scan in snapshot.scans]
+
+
 def test_a_chunk_waits_for_the_binlog_and_drops_rows_that_changed_in_it() -> None:
     snapshot = Snapshot([B, A])
-    chunk = snapshot.next_chunk()
-    assert chunk is not None
-    assert (chunk.table, chunk.after) == (A, None)
-    snapshot.on_chunk(TABLE, rows(1, 2, 3), at(500), is_last=False)
-    assert snapshot.next_chunk() is None
-    snapshot.on_change(A, [(2,)])
-    assert snapshot.take(at(499)) is None
-    assert snapshot.take(at(500)) == (TABLE, rows(1, 3))
-    assert snapshot.progress == Progress(A, (3,))
-    following = snapshot.next_chunk()
-    assert following is not None
-    assert following.after == (3,)
+    assert (left(snapshot), snapshot.after) == ([A, B], None)
+    snapshot.pending = chunk(1, 2, 3, until=500)
+    assert snapshot.next_scan() is None
+    snapshot.on_change(TABLE, {"id": 2})
+    assert taken(snapshot, 499) is None
+    assert taken(snapshot, 500) == rows(1, 3)
+    assert snapshot.offset == {"snapshot": '["shop", "a"]', "snapshot_key": "[3]"}
 
 
 def test_a_row_seen_in_the_binlog_before_its_chunk_is_excluded() -> None:
     """A server writes its binlog before the change is visible to other sessions."""
     snapshot = Snapshot([A])
-    snapshot.on_change(A, [(7,)])
-    snapshot.on_chunk(TABLE, rows(7, 8), at(100), is_last=True)
-    assert snapshot.take(at(100)) == (TABLE, rows(8))
-    assert snapshot.is_done
+    snapshot.on_change(TABLE, {"id": 7})
+    snapshot.pending = chunk(7, 8, is_last=True)
+    assert taken(snapshot) == rows(8)
+    assert not snapshot.scans
 
 
-def test_a_snapshot_resumes_from_its_progress() -> None:
-    snapshot = Snapshot([A, B], Progress(B, (5,)))
-    chunk = snapshot.next_chunk()
-    assert chunk is not None
-    assert (chunk.table, chunk.after) == (B, (5,))
-    snapshot.on_chunk(TABLE, rows(6), at(100), is_last=False)
-    snapshot.on_truncated(B)
-    assert snapshot.next_chunk() == chunk
+def test_an_update_without_its_large_values_is_applied_to_the_chunk() -> None:
+    snapshot = Snapshot([A])
+    snapshot.pending = chunk(1, 2)
+    snapshot.on_partial_change(TABLE, {"id": 2, "name": "new"})
+    assert taken(snapshot) == [*rows(1), {"id": 2, "name": "new"}]
+
+
+def test_a_snapshot_resumes_from_its_offset() -> None:
+    snapshot = Snapshot([A, B], {"snapshot": '["shop", "b"]', "snapshot_key": "[5]"})
+    snapshot.add(A, "id > 1")
+    snapshot.pending = chunk(6)
+    snapshot.on_altered(B)
+    resumed = Snapshot([A, B], snapshot.offset)
+    assert (snapshot.pending, resumed.scans, resumed.after) == (None, snapshot.scans, [5])
+    assert left(resumed) == [B, A]
+
+
+def test_a_table_that_was_renamed_while_the_connector_was_stopped_is_still_read() -> None:
+    snapshot = Snapshot([A, B], {"snapshot": '["shop", "b"]'})
+    snapshot.on_renamed(C, A)
+    assert left(snapshot) == [B, A]
 
 
 def test_later_log_files_sort_later() -> None:
-    assert Position.of("bin.000010", 4) > Position.of("bin.000009", 900)
+    assert position_of("bin.000010", 4) > position_of("bin.000009", 900)
+
+
+def test_gtid_ranges_merge() -> None:
+    gtids = MySqlGtids("A:1-3:7,\nb:2")
+    for server, number in (("a", 5), ("a", 4), ("a", 8), ("b", 2), ("c", 1)):
+        gtids.add(server, number, "")
+    assert str(gtids) == "a:1-5:7-8,b:2,c:1"
+
+
+@pytest.mark.parametrize(
+    ("statement", "expected"),
+    [
+        ("RENAME TABLE a TO c, `shop`.`b` TO a", [("ALTER", C, A, {}), ("ALTER", A, B, {})]),
+        ("drop table if exists `a`, b /* generated by server */", [("DROP", A, None, {}), ("DROP", B, None, {})]),
+        ("TRUNCATE shop . a", [("TRUNCATE", A, None, {})]),
+        ("CREATE TABLE a (LIKE b)", [("CREATE", A, B, {})]),
+        ("CREATE INDEX a ON b (c)", []),
+        (
+            "CREATE TABLE a (x ENUM('a,','DEFAULT') DEFAULT _utf8'it''s\\n', `KEY` INT DEFAULT -1, KEY (x), "
+            "Y DATETIME DEFAULT NOW(), z INT DEFAULT (1 + 1))",
+            [("CREATE", A, None, {"x": "it's\n", "key": "-1", "y": NOW, "z": None})],
+        ),
+        (
+            "ALTER TABLE a ADD (x BIT DEFAULT b'1', y INT), ALTER z SET DEFAULT 1.5, ALTER v SET INVISIBLE, "
+            "RENAME INDEX i TO j, RENAME AS b",
+            [("ALTER", B, A, {"x": "b'1'", "y": None, "z": "1.5"})],
+        ),
+    ],
+)
+def test_ddl(statement: str, expected: list[Any]) -> None:
+    assert [(c.kind, c.table, c.origin, c.defaults) for c in ddl.parse(statement, "shop")] == expected
 
 
 def test_a_key_change_becomes_a_delete_and_a_create() -> None:
@@ -69,7 +120,7 @@ def test_a_key_change_becomes_a_delete_and_a_create() -> None:
     told = [(r.key, None if r.value is None else r.value["op"], [h.key for h in r.headers]) for r in records]
     assert told == [
         ({"id": 1}, "d", ["__debezium.newkey"]),
-        ({"id": 1}, None, []),
+        ({"id": 1}, None, ["__debezium.newkey"]),
         ({"id": 2}, "c", ["__debezium.oldkey"]),
     ]
 

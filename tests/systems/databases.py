@@ -103,11 +103,13 @@ class MongoDb(Server):
 class PostgreSql(Server):
     """The user postgres needs no password, and all others do. Use it with `with`, which removes its data."""
 
-    def __init__(self, directory: Path, *more: str) -> None:
-        install("postgresql")
-        home = (
-            Path(shutil.which("postgres") or max(Path("/usr/lib/postgresql").glob("*/bin/postgres"))).resolve().parent
-        )
+    def __init__(self, directory: Path, *more: str, is_latest: bool = False) -> None:
+        if is_latest:
+            home = install("postgresql-18").resolve() / "bin"
+        else:
+            install("postgresql")
+            found = shutil.which("postgres") or max(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
+            home = Path(found).resolve().parent
         port, user = free_port(), []
         self._data = tempfile.mkdtemp(prefix="ottla-postgresql-")  # pytest's folders are closed to other users
         if os.geteuid() == 0:  # PostgreSQL refuses to run as root

@@ -62,6 +62,7 @@ for name in "$@"; do
     mysql) conda mysql mysql-server=9.6 ;;
     nginx) package nginx nginx ;;
     postgresql) compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || package postgres postgresql ;;
+    postgresql-18) conda postgresql-18 postgresql=18 ;;
     prometheus) package prometheus prometheus ;;
     redis) package redis-server redis-server ;;
     rsyslog) package rsyslogd rsyslog ;;

@@ -56,8 +56,8 @@ def connector(settings: dict[str, Any], **more: Any) -> Any:
     return kind(read_config(kind.config_type, config))
 
 
-def debezium(settings: dict[str, Any], directory: Path, *arguments: Any) -> list[str]:
-    """The lines that debezium/Engine.java prints for the same settings."""
+def debezium_command(main: str, settings: dict[str, Any], directory: Path) -> list[str]:
+    """The command that runs a class of the folder `debezium` with these settings."""
     more = {
         "name": "engine",
         "poll.interval.ms": 10,
@@ -65,8 +65,14 @@ def debezium(settings: dict[str, Any], directory: Path, *arguments: Any) -> list
         "offset.storage.file.filename": directory / "offsets",
         "schema.history.internal": "io.debezium.relational.history.MemorySchemaHistory",
     }
-    (file := directory / "engine").write_text("".join(f"{k}={v}\n" for k, v in texts(settings | more).items()))
-    command = ["java", "-Dfile.encoding=UTF-8", "-cp", classpath("debezium"), "Engine", file, *map(str, arguments)]
+    lines = "".join(f"{name}={value}\n" for name, value in (texts(more) | texts(settings)).items())
+    (file := directory / "engine").write_text(lines.replace("\\", "\\\\"))
+    return ["java", "-Dfile.encoding=UTF-8", "-Duser.timezone=UTC", "-cp", classpath("debezium"), main, str(file)]
+
+
+def debezium(settings: dict[str, Any], directory: Path, *arguments: Any) -> list[str]:
+    """The lines that debezium/Engine.java prints for the same settings."""
+    command = [*debezium_command("Engine", settings, directory), *map(str, arguments)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=400)
     assert done.returncode == 0, done.stderr
     return done.stdout.strip().split("\n")

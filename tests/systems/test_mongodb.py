@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import itertools
 import json
+from base64 import b64encode
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from bson import DatetimeMS, Decimal128, Int64, ObjectId
+from bson import DatetimeMS, Decimal128, Int64, ObjectId, encode
 
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.pipeline import Transforms
@@ -118,3 +119,28 @@ def test_bad_settings(tmp_path: Path) -> None:
                 connector(settings(server), **more).validate()
     with pytest.raises(ConnectError, match=r"mongodb\.connection\.string"):
         connector(settings(server), mongodb_server_selection_timeout_ms=100).validate()
+
+
+def test_large_events(server: MongoDb, shop: Any) -> None:
+    """An update event has the new value twice, and MongoDB limits an event to 16 MB."""
+    with Source(settings(server), snapshot_mode="no_data") as source:
+        for collection in (shop.other, shop.carts):
+            collection.insert_one({"_id": 1})
+            collection.update_one({}, {"$set": {"large": "x" * 9_000_000}})
+        _, updated = (record.value for record in source.records(2))
+    assert len(updated["after"]) > len(updated["updateDescription"]["updatedFields"]) > 9_000_000
+
+
+@pytest.mark.parametrize("has_token", [True, False])
+def test_an_offset_of_debezium(server: MongoDb, shop: Any, has_token: bool) -> None:
+    with shop.watch() as stream:
+        shop.carts.insert_one({"_id": 1})
+        event = stream.next()
+    shop.carts.insert_one({"_id": 2})
+    offset = {"sec": event["clusterTime"].time, "ord": event["clusterTime"].inc + (not has_token)}
+    if has_token:
+        offset["resume_token"] = b64encode(encode(event["_id"])).decode()
+    source = Source(settings(server))
+    source.context.on_offsets([({"server_id": "db"}, offset)])
+    with source:
+        assert [record.key for record in source.records(1)] == [{"id": "2"}]

@@ -52,7 +52,10 @@ TYPES = [
     ("JSON", "'null'", "null"),
     ("JSON", "NULL", None),
     ("POINT", "POINT(0, 0)", {"x": 0, "y": 0, "wkb": "AQE" + "A" * 25, "srid": None}),
-    ("GEOMETRY", "POINT(0, 0)", {"wkb": "AQE" + "A" * 25, "srid": None}),
+    ("GEOMETRY", "POINT(0, 0)", {"wkb": "AQE" + "A" * 25, "srid": None, "extensions": None}),
+    ("VARCHAR(9) CHARACTER SET sjis", "x'815f8160'", "\\〜"),
+    ("ENUM('grün') CHARACTER SET latin1", "1", "grün"),
+    ("VARCHAR(300) CHARACTER SET dec8", "'é'", "é"),
 ]
 UUID = "123e4567-e89b-12d3-a456-426655440000"
 MARIADB_TYPES = [("UUID", f"'{UUID}'", UUID), ("INET6", "'2001:db8::'", "2001:db8::")]
@@ -131,7 +134,8 @@ def test_types_are_the_same_in_snapshot_and_log(server: MariaDb, metadata: str) 
     with Source(settings(server), **more) as source:
         assert source.values(1)[0]["after"] == row
         run(server, "SET sql_mode=''; UPDATE t SET n = 1")
-        assert source.values(1)[0]["after"] == row | {"n": 1}
+        compact = {k: v.replace(": ", ":").replace(", ", ",") for k, v in row.items() if str(v).startswith('{"a"')}
+        assert source.values(1)[0]["after"] == row | {"n": 1} | (compact if isinstance(server, MySql) else {})
     with Source(settings(server), **more) as source:
         (read,) = source.records(1)
         run(server, "DELETE FROM t")

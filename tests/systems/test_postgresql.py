@@ -34,7 +34,7 @@ TYPES = [
     ("timetz", "'12:00+02'", "10:00:00Z"),
     ("timestamp", "'1970-01-01 00:00:01.5'", 1_500_000),
     ("timestamp(0)", "'1970-01-01 00:00:01'", 1000),
-    ("timestamp", "'infinity'", 9223372036825200000),
+    ("timestamp", "'infinity'", 2**63 - 1),
     ("timestamptz", "'2020-01-01 12:00:00.5+02'", "2020-01-01T10:00:00.500000Z"),
     ("interval", "'1 day -00:00:01'", 86_399_000_000),
     ("int[]", "'{1,NULL}'", [1, None]),
@@ -64,7 +64,8 @@ def drop_slots(server: PostgreSql) -> None:
 @pytest.fixture
 def server(running: PostgreSql) -> PostgreSql:
     drop_slots(running)
-    running.execute("DROP PUBLICATION IF EXISTS dbz_publication; DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+    running.execute("DROP PUBLICATION IF EXISTS dbz_publication, dbz_publication_inserts")
+    running.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
     running.execute("CREATE TABLE t (id int PRIMARY KEY, n int)")
     return running
 
@@ -183,7 +184,6 @@ def test_bad_settings(server: PostgreSql) -> None:
         (reader, "REPLICATION"),
         (reader | {"table_include_list": "t"}, "SCHEMA.TABLE"),
         ({"publication_autocreate_mode": "disabled"}, "CREATE PUBLICATION"),
-        ({}, "keyless REPLICA IDENTITY FULL"),
     ):
         with pytest.raises(ConfigError, match=remedy):
             connector(settings(server), **more).validate()
@@ -192,6 +192,8 @@ def test_bad_settings(server: PostgreSql) -> None:
         pass
     with Source(settings(server), publication_autocreate_mode="filtered"):
         assert server.execute("SELECT tablename FROM pg_publication_tables") == [("t",)]
+    with pytest.raises(ConfigError, match="keyless REPLICA IDENTITY FULL"):
+        connector(settings(server), publication_autocreate_mode="filtered", table_include_list="public.*").validate()
 
 
 def test_a_server_without_logical_replication(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from ottla._common.extras import needs_extra
-from ottla.cli import connect_doctor
+from ottla.cli import connect_doctor, connect_verify
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, BootstrapOverFile, with_servers
 from ottla.cli.output import print_done, print_json
 
@@ -276,6 +276,31 @@ def preview(
             print(f"No records arrived within {patience:g} s.")
     except (ConnectError, ConfigError) as error:
         raise typer.BadParameter(str(error)) from error
+
+
+@app.command()
+def verify(
+    words: Annotated[list[str], typer.Argument(help="Files, or the name of a CDC source or of an SQL sink.")],
+    bootstrap_server: BootstrapOverFile = BOOTSTRAP_DEFAULT,
+    connector: Connector = None,
+    source: Annotated[str | None, typer.Option(help="The source of a sink, if there are several.")] = None,
+    url: Url = "http://localhost:8083",
+    as_json: AsJson = False,
+) -> None:
+    """Compare a source's tables with its topics, or with an SQL sink's tables, and name the rows that differ.
+
+    Example: ottla connect verify shop
+    """
+
+    def source_of_sink() -> Any:
+        if all(Path(word).exists() for word in words):
+            name = source or connect_verify.source_among(_read(list(map(Path, words))).connectors)
+            return _parts(*_chosen(words, name, url), bootstrap_server)[0]
+        configs = {name: found["info"]["config"] for name, found in _get(url, "/connectors?expand=info").items()}
+        return _parts(*_chosen([source or connect_verify.source_among(configs)], None, url), bootstrap_server)[0]
+
+    parts, settings = _parts(*_chosen(words, connector, url), bootstrap_server)
+    connect_verify.verify(parts, settings.consumer_settings(), source_of_sink, as_json=as_json)
 
 
 @app.command()

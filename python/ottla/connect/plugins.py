@@ -132,6 +132,11 @@ def _transforms() -> Iterator[Plugin]:
     yield Plugin("transformation", "io.debezium.transforms.ExtractNewRecordState", place)
     place = "ottla.connect.transform.documents:ExtractNewDocumentState"
     yield Plugin("transformation", "io.debezium.connector.mongodb.transforms.ExtractNewDocumentState", place)
+    yield Plugin(
+        "transformation", "io.debezium.transforms.outbox.EventRouter", "ottla.connect.transform.outbox:EventRouter"
+    )
+    place = "ottla.connect.transform.logical_tables:ByLogicalTableRouter"
+    yield Plugin("transformation", "io.debezium.transforms.ByLogicalTableRouter", place)
     for name in ("PythonTransform", "SqlTransform"):
         yield Plugin("transformation", f"ottla.{name}", f"ottla.connect.transform.own:{name}")
     for name in _PREDICATES:
@@ -174,6 +179,7 @@ _CONNECTORS: Final[Sequence[tuple[Kind, str, str, tuple[str, ...]]]] = (
         "sql_sink:JdbcSink",
         ("io.aiven.connect.jdbc.JdbcSinkConnector",),
     ),
+    ("sink", "io.debezium.connector.jdbc.JdbcSinkConnector", "sql_sink:DebeziumJdbcSink", ()),
     ("source", "io.debezium.connector.mariadb.MariaDbConnector", "mysql:MariaDbConnector", ()),
     (
         "sink",

@@ -13,7 +13,8 @@ and an `Enum` of strings, each optionally with `| None`. A plain `Mapping[str, s
 name as a prefix: `source_cluster` receives `source.cluster.*`.
 
 Unknown keys are ignored, except those that match the class variable `refused`: a sequence of pairs of a regular
-expression and advice for the error message.
+expression and advice for the error message. The class variable `unsupported` maps the keys of a Java plugin that are
+not implemented to the values that are still accepted, such as the default.
 """
 
 from __future__ import annotations
@@ -214,9 +215,14 @@ def paths_problem(paths: Callable[..., Iterable[str]], *arguments: Any) -> str |
 
 
 def refusals(config_type: type, texts: Mapping[str, str]) -> list[ConfigError]:
-    """Return an error for each unknown, non-empty key that matches `refused`. It names only the matching part."""
+    """Return an error for each unknown, non-empty key in `unsupported` or `refused`. It names the matching part."""
     unknown = sorted(texts.keys() - {key.name for key in keys_of(config_type)})
+    accepted: Mapping[str, tuple[str, ...]] = getattr(config_type, "unsupported", {})
     return [
+        ConfigError(name, f"{name} is not supported: {' or set it to '.join(('remove it', *accepted[name]))}")
+        for name in unknown
+        if name in accepted and texts[name].strip().lower() not in ("", *map(str.lower, accepted[name]))
+    ] + [
         ConfigError(found[0], f"{found[0]} is not supported, and ignoring it could expose data: {way_out}")
         for pattern, way_out in getattr(config_type, "refused", ())
         for name in unknown

@@ -5,7 +5,8 @@ import java.util.Properties;
 
 /**
  * Debezium's embedded engine: Engine FILE.properties COUNT [print]. Converts COUNT records to JSON, then prints the
- * seconds and the CPU seconds from the first batch to the last, and the number of records in between.
+ * seconds and the CPU seconds from the first batch after warm.up.records to the last,
+ * and the number of records in between.
  */
 public class Engine {
     static long seen, skipped, began, cpuBegan;
@@ -18,11 +19,12 @@ public class Engine {
         Properties properties = new Properties();
         properties.load(new FileReader(args[0]));
         long count = Long.parseLong(args[1]);
+        long warmUp = Long.parseLong(properties.getProperty("warm.up.records", "0"));
         DebeziumEngine.create(Json.class).using(properties).notifying((records, committer) -> {
-            if (seen == 0) {
+            if (began == 0 && seen >= warmUp) {
                 began = System.nanoTime();
                 cpuBegan = cpu();
-                skipped = records.size();
+                skipped = seen + records.size();
             }
             if (args.length > 2) records.forEach(record -> System.out.println(record.value()));
             seen += records.size();

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
@@ -117,7 +118,8 @@ class _Writer:
     def _field(self, field: Field) -> dict[str, Any]:
         made = {"name": field.name, "type": self.write(field.schema)}
         if field.schema.default is not None:
-            made["default"] = encoder(field.schema)(field.schema.default)
+            default = encoder(field.schema)(field.schema.default)
+            made["default"] = b64decode(default).decode("latin-1") if field.schema.type is SchemaType.BYTES else default
         elif field.schema.optional:
             made["default"] = None
         return made

@@ -9,6 +9,7 @@ from binascii import b2a_base64
 from collections.abc import Callable
 from decimal import Decimal
 from json.encoder import encode_basestring
+from operator import itemgetter
 from typing import Any, Final
 
 from ottla.connect.convert.json_values import encoder, write_json
@@ -38,13 +39,28 @@ def writer(schema: Schema, *, numeric: bool, keep_null: bool, name: str = "") ->
         return general
     # No string from the schema appears in the generated code, which refers to names and labels by index.
     scope: dict[str, Any] = {"general": general, "quoted": encode_basestring}
-    lines, text = ["def write(value):", "if type(value) is not dict: return general(value)"], ""
+    scope["values"] = itemgetter(*schema.field_schemas) if len(schema.field_schemas) > 1 else None
+    count, lines = len(schema.field_schemas), list[str]()
     for at, (field, part) in enumerate(schema.field_schemas.items()):
         scope[f"name{at}"], scope[f"label{at}"] = field, f"{',' if at else '{'}{encode_basestring(field)}:"
         scope[f"write{at}"] = writer(part, numeric=numeric, keep_null=keep_null, name=field)
-        lines.append(f"v{at} = value.get(name{at})")
-        text += f"{{label{at}}}{{{_shortcuts(f'v{at}', part)}write{at}(v{at})}}"
-    exec("\n ".join([*lines, f"return f'{text}}}}}'"]), scope)
+        text = f"text{at} = f'{{label{at}}}{{{_shortcuts(f'v{at}', part)}write{at}(v{at})}}'"
+        # Consecutive records often share the very object of a scalar field, whose text is then reused.
+        lines.append(text if part.type in _NESTED else f"if v{at} is not last{at}: {text}; last{at} = v{at}")
+
+    def each(pattern: str, separator: str = ", ") -> str:
+        return separator.join(pattern.format(at) for at in range(count))
+
+    get = f"{each('v{}')} = {each('value.get(name{})')}"
+    body = [
+        f"nonlocal {each('last{0}, text{0}')}",
+        "if type(value) is not dict: return general(value)",
+        *([f"try: {each('v{}')} = values(value)", f"except KeyError: {get}"] if count > 1 else [get]),
+        *lines,
+        f"return f'{each('{{text{}}}', '')}}}}}'",
+    ]
+    start = f"def create():\n {each('last{0} = text{0}', ' = ')} = object()\n def write(value):"
+    exec("\n  ".join([start, *body]) + "\n return write\nwrite = create()", scope)
     write: Write = scope["write"]
     return _remembering(write) if name and not any(f.schema.type in _NESTED for f in schema.fields) else write
 

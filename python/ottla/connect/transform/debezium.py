@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, ClassVar, Final
 
 from ottla.connect.api import ConnectRecord, Header, Setting
 from ottla.connect.schema import STRING, Field, PerSchema, Schema, optional
-from ottla.connect.transform import R, Transform
+from ottla.connect.transform import KeepNulls, R, Transform, copied
 
 
 @dataclass(frozen=True, kw_only=True)
-class ExtractNewRecordStateConfig:
+class ExtractNewRecordStateConfig(KeepNulls):
     delete_tombstone_handling_mode: Annotated[
         str,
         Setting(
@@ -27,9 +27,14 @@ class ExtractNewRecordStateConfig:
     add_fields_prefix: Annotated[str, Setting("The name prefix of added fields.")] = "__"
     add_headers: Annotated[tuple[str, ...], Setting("Like add.fields, but added as headers.")] = ()
     add_headers_prefix: Annotated[str, Setting("The name prefix of added headers.")] = "__"
+    route_by_field: Annotated[str | None, Setting("A column whose value replaces the topic.")] = None
+    unsupported: ClassVar = {"drop.fields.header.name": (), "array.encoding": ("array",)}
 
 
-_OUTER: Final = ("op", "ts_ms", "ts_us", "ts_ns")
+_PARTS: Final = {
+    **dict.fromkeys(("op", "ts_ms", "ts_us", "ts_ns"), ""),
+    **dict.fromkeys(("id", "total_order", "data_collection_order"), "transaction"),
+}
 
 
 def _found(wanted: str, schema: Schema | None, envelope: dict[str, Any]) -> tuple[str, Schema, Any]:
@@ -37,7 +42,7 @@ def _found(wanted: str, schema: Schema | None, envelope: dict[str, Any]) -> tupl
     name, _, shown = wanted.partition(":")
     part, _, rest = name.rpartition(".")
     if not part:
-        part, rest = ("" if name in _OUTER else "source"), name
+        part, rest = _PARTS.get(name, "source"), name
     inside = schema if schema is None or not part else schema.field_schemas.get(part)
     value = (envelope.get(part) or {}) if part else envelope
     found = None if inside is None else inside.field_schemas.get(rest)
@@ -52,37 +57,41 @@ class ExtractNewRecordState(Transform[ExtractNewRecordStateConfig]):
     def __init__(self, config: ExtractNewRecordStateConfig) -> None:
         super().__init__(config)
         self._rewrites = config.delete_tombstone_handling_mode.startswith("rewrite")
-        self._schemas = PerSchema(self._schema)
+        self._schemas = PerSchema(lambda envelope: PerSchema(lambda row: self._schema(envelope, row)))
 
-    def _schema(self, envelope: Schema) -> Schema:
-        row = envelope.field_schemas["after"]
+    def _schema(self, envelope: Schema, row: Schema) -> Schema:
         added = [_found(name, envelope, {}) for name in self.config.add_fields]
-        fields = [Field(self.config.add_fields_prefix + name, schema) for name, schema, _ in added]
-        if self._rewrites:
-            fields.append(Field("__deleted", optional(STRING)))
+        fields = [Field("__deleted", optional(STRING))] * self._rewrites
+        fields += [Field(self.config.add_fields_prefix + name, schema) for name, schema, _ in added]
         return replace(row, optional=False, fields=(*row.fields, *fields))
 
     def apply(self, record: R) -> R | None:
-        mode = self.config.delete_tombstone_handling_mode
-        if record.value is None:
-            return record if mode == "rewrite-with-tombstone" else None
         envelope = record.value
+        if envelope is None:
+            return record if self.config.delete_tombstone_handling_mode == "rewrite-with-tombstone" else None
         if not isinstance(envelope, dict) or not {"op", "after"} <= envelope.keys():
             return record
-        return None if envelope["op"] == "t" else self._extracted(record, envelope, mode)
+        if envelope["op"] == "t":
+            return None
+        row = envelope["before" if envelope["op"] == "d" else "after"] or {}
+        return self.extracted(record, row, record.value_schema and record.value_schema.field_schemas["after"])
 
-    def _extracted(self, record: R, envelope: dict[str, Any], mode: str) -> R | None:
-        schema, is_deleted = record.value_schema, envelope["op"] == "d"
-        headers = record.headers + self._headers(record, envelope)
+    def extracted(self, record: R, row: dict[str, Any], row_schema: Schema | None) -> R | None:
+        """Return the record for a change event, given its new row or the old row of a deletion."""
+        config, envelope, schema = self.config, record.value, record.value_schema
+        is_deleted, headers = envelope["op"] == "d", record.headers + self._headers(record, envelope)
+        topic = str(row.get(config.route_by_field) or record.topic) if config.route_by_field else record.topic
         if is_deleted and not self._rewrites:
-            return None if mode == "drop" else record.derive(value=None, value_schema=None, headers=headers)
-        row = dict((envelope["before"] if is_deleted else envelope["after"]) or {})
-        for name in self.config.add_fields:
-            shown, _, value = _found(name, schema, envelope)
-            row[self.config.add_fields_prefix + shown] = value
+            is_dropped = config.delete_tombstone_handling_mode == "drop"
+            return None if is_dropped else record.derive(topic=topic, value=None, value_schema=None, headers=headers)
+        row = copied(row_schema, row, replace_null=config.replace_null_with_default) if row_schema else dict(row)
         if self._rewrites:
             row["__deleted"] = str(is_deleted).lower()
-        return record.derive(value=row, value_schema=None if schema is None else self._schemas(schema), headers=headers)
+        for name in config.add_fields:
+            shown, _, value = _found(name, schema, envelope)
+            row[config.add_fields_prefix + shown] = value
+        schema = self._schemas(schema)(row_schema) if schema and row_schema else None
+        return record.derive(topic=topic, value=row, value_schema=schema, headers=headers)
 
     def _headers(self, record: ConnectRecord, envelope: dict[str, Any]) -> tuple[Header, ...]:
         found = (_found(name, record.value_schema, envelope) for name in self.config.add_headers)

@@ -74,7 +74,7 @@ class CassandraTask(ChangesTask[CassandraConfig]):
         prefix, own = self.config.topic_prefix, {"table": table.table, "ts_us": time_us, "ts_ns": None}
         source = source_of("cassandra", prefix, table.database, time_us // 1000, snapshot=value["op"] == "r", **own)
         return SourceRecord(
-            topic=f"{prefix}.{table}",
+            topic=self.config.topic(*table),
             key=key,
             value={**value, "source": source, **times(now_ms())},
             source_partition=self.config.partition,

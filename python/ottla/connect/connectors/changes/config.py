@@ -3,28 +3,32 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from functools import cache
 from typing import Annotated
 
-from ottla.connect.api import Json, Setting
-from ottla.connect.connectors.changes.envelope import TableId
+from ottla.connect.api import Json, Schema, Setting
+from ottla.connect.connectors.changes.envelope import UNAVAILABLE, C, Table, TableId, topic_name
 from ottla.connect.connectors.changes.types import Modes
+from ottla.connect.connectors.changes.unsupported import UNSUPPORTED
 
+_SEPARATOR = r"(?<!\\),(?!\d*\})"  # not in `{1,3}`
 _MASK = "use column.exclude.list, or the transforms ExtractNewRecordState and MaskField"
 _DROP = "drop the fields with the transforms ExtractNewRecordState (MongoDB: ExtractNewDocumentState) and ReplaceField"
 _FILTER = "exclude the whole table, or drop the records with ottla.SqlTransform or ottla.PythonTransform"
 
 
 @cache
-def _pattern(text: str) -> re.Pattern[str]:
-    parts = (part.strip().replace(r"\,", ",") for part in re.split(r"(?<!\\),(?!\d*\})", text))  # not in `{1,3}`
+def list_pattern(text: str) -> re.Pattern[str]:
+    """Compile an include or exclude list, for `fullmatch`."""
+    parts = (part.strip().replace(r"\,", ",") for part in re.split(_SEPARATOR, text))
     return re.compile("|".join(f"(?:{part})" for part in parts), re.IGNORECASE)
 
 
 def _check_names(text: str) -> str | None:
     try:
-        _pattern(text)
+        list_pattern(text)
     except re.error as error:
         return f"Not a list of regular expressions: {error}"
     return None
@@ -42,10 +46,26 @@ def plain_names(listed: str | None) -> list[str]:
     return [entry for entry in entries if re.fullmatch(r"[\w-]+(\.[\w-]+)?", entry)]
 
 
+def unmatched(listed: str | None, found: Sequence[object]) -> list[str]:
+    """Return the entries of an include list that match none of the names in `found`."""
+    entries = (entry.strip() for entry in re.split(_SEPARATOR, listed or "") if entry.strip())
+    return [entry for entry in entries if not any(list_pattern(entry).fullmatch(str(name)) for name in found)]
+
+
+def _check_key_columns(text: str) -> str | None:
+    for entry in filter(str.strip, text.split(";")):
+        table, _, columns = entry.rpartition(":")
+        if not table.strip() or not columns.strip():
+            return "Expected TABLE:COLUMN,COLUMN;TABLE:COLUMN"
+        if problem := _check_names(table) or _check_names(columns):
+            return problem
+    return None
+
+
 def is_listed(name: str, include: str | None, exclude: str | None) -> bool:
-    if include and not _pattern(include).fullmatch(name):
+    if include and not list_pattern(include).fullmatch(name):
         return False
-    return not (exclude and _pattern(exclude).fullmatch(name))
+    return not (exclude and list_pattern(exclude).fullmatch(name))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,7 +81,16 @@ class ChangesConfig:
         (r"snapshot\.(select\.statement|collection\.filter)\.overrides$|snapshot\.include\.collection\.list$", _FILTER),
         (r"gtid\.source\.(in|ex)cludes$|log\.mining\.(username|clientid)\.(in|ex)clude\.list$", _FILTER),
     )
+    unsupported = UNSUPPORTED
     topic_prefix: Annotated[str, Setting("A name for this server. Topics are named PREFIX.DATABASE.TABLE.")]
+    topic_delimiter: Annotated[str, Setting("The separator between the parts of a topic name.")] = "."
+    heartbeat_interval_ms: Annotated[
+        int, Setting("How often to write a record to the heartbeat topic. 0 writes none.", minimum=0)
+    ] = 0
+    topic_heartbeat_prefix: Annotated[str | None, Setting("The heartbeat topic's name before topic.prefix.")] = None
+    heartbeat_topics_prefix: Annotated[str, Setting("An older name of topic.heartbeat.prefix.")] = (
+        "__debezium-heartbeat"
+    )
     snapshot_mode: Annotated[
         str,
         Setting(
@@ -77,6 +106,10 @@ class ChangesConfig:
     @property
     def partition(self) -> Json:
         return {"server": self.topic_prefix}
+
+    def topic(self, *parts: str) -> str:
+        """Return the name of the topic for a table, or for another stream such as `transaction`."""
+        return topic_name(self.topic_delimiter.join((self.topic_prefix, *parts)))
 
     @property
     def takes_snapshot(self) -> bool:
@@ -100,7 +133,7 @@ class TablesConfig(ChangesConfig):
         str,
         Setting(
             "How dates and times are written: as Debezium's types, as Connect's types, or as strings.",
-            choices=("adaptive", "adaptive_time_microseconds", "connect", "isostring"),
+            choices=("adaptive", "adaptive_time_microseconds", "connect", "isostring", "microseconds", "nanoseconds"),
         ),
     ] = "adaptive"
 
@@ -113,3 +146,75 @@ class TablesConfig(ChangesConfig):
 
     def wants_column(self, table: TableId, column: str) -> bool:
         return is_listed(f"{table}.{column}", self.column_include_list, self.column_exclude_list)
+
+
+@dataclass(frozen=True, kw_only=True)
+class LogConfig(TablesConfig):
+    """The settings that the MySQL and PostgreSQL sources share."""
+
+    message_key_columns: Annotated[
+        str | None,
+        Setting(
+            "Key columns in place of the primary key, as regular expressions: SCHEMA.TABLE:COLUMN,COLUMN;...",
+            check=_check_key_columns,
+        ),
+    ] = None
+    binary_handling_mode: Annotated[
+        str, Setting("How binary columns are written.", choices=("bytes", "base64", "base64-url-safe", "hex"))
+    ] = "bytes"
+    unavailable_value_placeholder: Annotated[
+        str, Setting("The value of a large column that an update did not change and the log omits.")
+    ] = UNAVAILABLE
+    skip_messages_without_change: Annotated[bool, Setting("Skip updates that change no captured column.")] = False
+    provide_transaction_metadata: Annotated[
+        bool, Setting("Number the changes of each transaction, and write its BEGIN and END to a topic.")
+    ] = False
+    topic_transaction: Annotated[str, Setting("The transaction topic's name after topic.prefix.")] = "transaction"
+    heartbeat_action_query: Annotated[str | None, Setting("A statement to run at each heartbeat.")] = None
+    signal_data_collection: Annotated[
+        str | None, Setting("The table of signals, as SCHEMA.TABLE, with the columns id, type and data.")
+    ] = None
+    incremental_snapshot_chunk_size: Annotated[int, Setting("Number of rows per snapshot chunk.", minimum=1)] = 2048
+
+    @property
+    def modes(self) -> Modes:
+        return replace(super().modes, binary=self.binary_handling_mode)
+
+    @property
+    def lists(self) -> dict[str, str]:
+        """The include and exclude lists that select tables, by field name."""
+        kinds = ("database", "schema", "table")
+        fields = (f"{kind}_{side}_list" for kind in kinds for side in ("include", "exclude"))
+        return {name: text for name in fields if (text := getattr(self, name, None))}
+
+    def wants(self, table: TableId) -> bool:
+        return str(table) == self.signal_data_collection or self.selects(table, self.lists)
+
+    def selects(self, table: TableId, lists: Json) -> bool:
+        """Return whether `lists`, which may be those of an earlier configuration, select a table."""
+        return all(
+            is_listed(name, lists.get(f"{kind}_include_list"), lists.get(f"{kind}_exclude_list"))
+            for kind, name in (("database", table.database), ("schema", table.database), ("table", str(table)))
+        )
+
+    def table(self, table: TableId, layout: Sequence[C], identity: tuple[str, ...], source: Schema) -> Table[C]:
+        """Describe a table from all its columns and its primary key."""
+        key: dict[str, None] = {}
+        for entry in filter(str.strip, (self.message_key_columns or "").split(";")):
+            tables, _, columns = entry.rpartition(":")
+            if is_listed(str(table), tables, None):
+                for wanted in re.split(_SEPARATOR, columns):
+                    key |= dict.fromkeys(column.name for column in layout if is_listed(column.name, wanted, None))
+        excluded = {column.name for column in layout if not self.wants_column(table, column.name)}
+        hidden = frozenset(excluded & {*key, *identity})
+        return Table(
+            table,
+            tuple(column for column in layout if column.name not in excluded - hidden),
+            tuple(key) or identity,
+            self.topic_prefix,
+            source,
+            layout=tuple(layout),
+            identity=identity,
+            hidden=hidden,
+            name=self.topic(*table),
+        )

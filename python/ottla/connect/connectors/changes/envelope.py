@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, Final, Generic, Literal, NamedTuple, Protocol, TypeVar
 
@@ -17,7 +17,18 @@ Converter = Callable[[Any], Any]
 
 UNAVAILABLE: Final = "__debezium_unavailable_value"
 """The placeholder for a large value that an update did not change and the database log therefore omits."""
-_TRANSACTION: Final = struct({"id": STRING, "total_order": INT64, "data_collection_order": INT64}, name="event.block")
+NEW_KEY: Final = "__debezium.newkey"
+OLD_KEY: Final = "__debezium.oldkey"
+TRANSACTION: Final = optional(
+    struct({"id": STRING, "total_order": INT64, "data_collection_order": INT64}, name="event.block", version=1)
+)
+_MARKS: Final = "true,first,first_in_data_collection,last_in_data_collection,last,false,incremental"
+_new: Final = object.__new__
+
+
+def named(schema: Schema, name: str, **parameters: str) -> Schema:
+    """Give a schema a Debezium name, as in `named(STRING, "data.Json")`."""
+    return replace(schema, name="io.debezium." + name, version=1, parameters=parameters)
 
 
 def source_schema(package: str, **own: Schema) -> Schema:
@@ -27,27 +38,27 @@ def source_schema(package: str, **own: Schema) -> Schema:
         "connector": STRING,
         "name": STRING,
         "ts_ms": INT64,
-        "snapshot": optional(STRING, default="false"),
+        "snapshot": optional(named(STRING, "data.Enum", allowed=_MARKS), default="false"),
         "db": STRING,
         "sequence": optional(STRING),
         "ts_us": optional(INT64),
         "ts_ns": optional(INT64),
     }
-    return struct(shared | own, name=f"io.debezium.connector.{package}.Source")
+    return struct(shared | own, name=f"io.debezium.connector.{package}.Source", version=1)
 
 
 def source_of(connector: str, prefix: str, db: str, ts_ms: int, *, snapshot: bool = False, **own: Any) -> Json:
     """Return a value of `source_schema`. `ts_ms` is the time of the change in the database."""
-    shared = {"version": "ottla", "connector": connector, "name": prefix, "snapshot": str(snapshot).lower(), "db": db}
-    return {**shared, "sequence": None, **times(ts_ms), **own}
+    shared = {"version": "ottla", "connector": connector, "name": prefix, "db": db, "sequence": None}
+    return {**shared, "snapshot": "true" if snapshot else None, **times(ts_ms), **own}
 
 
 def times(ts_ms: int) -> dict[str, int]:
     return {"ts_ms": ts_ms, "ts_us": ts_ms * 1000, "ts_ns": ts_ms * 1_000_000}
 
 
-def envelope_schema(topic: str, row: Schema, source: Schema, **own: Schema) -> Schema:
-    fields = {"before": row, "after": row, **own, "source": source, "transaction": optional(_TRANSACTION), "op": STRING}
+def envelope_schema(topic: str, row: Schema, source: Schema) -> Schema:
+    fields = {"before": row, "after": row, "source": source, "transaction": TRANSACTION, "op": STRING}
     return struct(fields | dict.fromkeys(times(0), optional(INT64)), name=topic + ".Envelope", version=2)
 
 
@@ -87,7 +98,7 @@ C = TypeVar("C", bound=ColumnLike)
 
 @dataclass(frozen=True)
 class Table(Generic[C]):
-    """A table with its captured columns. `key` is empty if the table has no key."""
+    """A table with its captured columns. `key` names the columns of the record key, and may be empty."""
 
     id: TableId
     columns: tuple[C, ...]
@@ -97,10 +108,16 @@ class Table(Generic[C]):
     source: Schema
     layout: tuple[C, ...] = ()
     """All columns in table order, including excluded ones."""
+    identity: tuple[str, ...] = ()
+    """The primary key, which differs from `key` with `message.key.columns`."""
+    hidden: frozenset[str] = frozenset()
+    """Excluded columns that are read because a key needs them."""
+    name: str = ""
+    """The topic's name, if it is not PREFIX.DATABASE.TABLE."""
 
     @cached_property
     def topic(self) -> str:
-        return topic_name(f"{self.prefix}.{self.id}")
+        return self.name or topic_name(f"{self.prefix}.{self.id}")
 
     @cached_property
     def partition(self) -> Json:
@@ -118,16 +135,17 @@ class Table(Generic[C]):
 
     @cached_property
     def value_schema(self) -> Schema:
-        row = struct({column.name: column.schema for column in self.columns}, name=self.topic + ".Value")
+        fields = {column.name: column.schema for column in self.columns if column.name not in self.hidden}
+        row = struct(fields, name=self.topic + ".Value")
         return envelope_schema(self.topic, optional(row), self.source)
 
     @cached_property
     def converters(self) -> list[tuple[str, Converter]]:
         return [(column.name, column.convert) for column in self.columns if column.convert is not None]
 
-    def key_of(self, row: Row) -> tuple[Any, ...]:
-        """Return the unconverted values of the key columns."""
-        return tuple([row[name] for name in self.key])
+    def identity_of(self, row: Row) -> tuple[Any, ...]:
+        """Return the unconverted values of the primary key."""
+        return tuple([row[name] for name in self.identity])
 
     def convert(self, row: Row | None) -> dict[str, Any] | None:
         """Convert a row to its schema. Unknown columns are dropped, and missing ones are null."""
@@ -137,6 +155,17 @@ class Table(Generic[C]):
         for name, convert in self.converters:
             made[name] = convert(made[name])
         return made
+
+    def key_of(self, row: Row | None) -> dict[str, Any] | None:
+        """Return the record key of a converted row."""
+        key = self.key
+        if not key or row is None:
+            return None
+        return {key[0]: row[key[0]]} if len(key) == 1 else {name: row[name] for name in key}
+
+    def shown(self, row: Row | None) -> Row | None:
+        """Return a converted row without its `hidden` columns."""
+        return {k: v for k, v in row.items() if k not in self.hidden} if self.hidden and row is not None else row
 
 
 @dataclass(frozen=True)
@@ -150,58 +179,68 @@ class Change:
     source: Json
 
 
-def records_of(change: Change, *, now_ms: int, offset: Json, tombstones: bool) -> Sequence[SourceRecord]:
+def records_of(change: Change, *, now_ms: int, offset: Json, tombstones: bool) -> list[SourceRecord]:
     """Return the record for a change, followed by a tombstone for a deletion.
 
     A key change becomes a deletion and a creation, marked with Debezium's headers.
     """
-    table = change.table
+    table, blank = change.table, blank_envelope(now_ms) | {"source": change.source}
 
-    def record(operation: Operation | None, before: Row | None, after: Row | None, *headers: Header) -> SourceRecord:
-        key = _key(table, after or before)
-        value = {"before": before, "after": after, "source": change.source, "transaction": None, "op": operation}
+    def record(operation: Operation | None, key: Any, before: Any, after: Any, *headers: Header) -> SourceRecord:
+        value = blank | {"before": table.shown(before), "after": table.shown(after), "op": operation}
         return SourceRecord(
             topic=table.topic,
             key=key,
             key_schema=None if key is None else table.key_schema,
-            value=value | times(now_ms) if operation else None,
+            value=value if operation else None,
             value_schema=table.value_schema if operation else None,
             headers=headers,
             source_partition=table.partition,
             source_offset=offset,
         )
 
+    def deletion(*headers: Header) -> list[SourceRecord]:
+        deleted = record("d", old_key, before, None, *headers)
+        return [deleted, record(None, old_key, None, None, *headers)] if tombstones else [deleted]
+
     before, after = table.convert(change.before), table.convert(change.after)
-    old_key, new_key = _key(table, before), _key(table, after)
+    old_key, new_key = table.key_of(before), table.key_of(after)
     if before is not None and after is not None and old_key != new_key:
-        return (
-            record("d", before, None, Header("__debezium.newkey", new_key, table.key_schema)),
-            *([record(None, before, None)] if tombstones else []),
-            record("c", None, after, Header("__debezium.oldkey", old_key, table.key_schema)),
-        )
-    if change.operation == "d" and tombstones and table.key:
-        return record("d", before, None), record(None, before, None)
-    return (record(change.operation, before, after),)
+        created = record("c", new_key, None, after, Header(OLD_KEY, old_key, table.key_schema))
+        return [*deletion(Header(NEW_KEY, new_key, table.key_schema)), created]
+    return deletion() if change.operation == "d" else [record(change.operation, new_key, before, after)]
+
+
+def blank_envelope(now_ms: int) -> dict[str, Any]:
+    """Return an envelope with only its times. Copying it is faster than building one for each record."""
+    return {"before": None, "after": None, "source": None, "transaction": None, "op": "r", **times(now_ms)}
+
+
+def row_record(table: Table[Any], value: dict[str, Any], offset: Json) -> SourceRecord:
+    """Return the record for an envelope whose `after` has exactly the table's columns, and convert that in place."""
+    after, key = value["after"], table.key
+    for name, convert in table.converters:
+        after[name] = convert(after[name])
+    made = _new(SourceRecord)  # calling the constructor with keywords would double the time of this function
+    made.key = {key[0]: after[key[0]]} if len(key) == 1 else table.key_of(after)
+    if table.hidden:
+        value["after"] = table.shown(after)
+    made.topic, made.key_schema, made.value_schema = table.topic, table.key_schema, table.value_schema
+    made.value, made.source_partition, made.source_offset = value, table.partition, offset
+    made.partition, made.timestamp_ms, made.headers = None, None, ()
+    return made
 
 
 def snapshot_records(table: Table[Any], rows: Iterable[Row], source: Json, offset: Json) -> list[SourceRecord]:
     """Return records for rows with exactly the table's columns. They share `offset`, so one poll must return all."""
-    shared = {"before": None, "after": None, "source": source, "transaction": None, "op": "r", **times(source["ts_ms"])}
-    topic, key_schema, value_schema, partition = table.topic, table.key_schema, table.value_schema, table.partition
-    converters, key, records = table.converters, table.key, []
+    blank, records = blank_envelope(source["ts_ms"]) | {"source": source}, []
     for row in rows:
-        value = shared.copy()
-        value["after"] = after = {**row}
-        for name, convert in converters:
-            after[name] = convert(after[name])
-        made = object.__new__(SourceRecord)  # calling the constructor with keywords would double the time of this loop
-        made.key = {key[0]: after[key[0]]} if len(key) == 1 else _key(table, after)
-        made.topic, made.key_schema, made.value_schema = topic, key_schema, value_schema
-        made.value, made.source_partition, made.source_offset = value, partition, offset
-        made.partition, made.timestamp_ms, made.headers = None, None, ()
-        records.append(made)
+        value = blank.copy()
+        value["after"] = {**row}
+        records.append(row_record(table, value, offset))
     return records
 
 
-def _key(table: Table[Any], row: Row | None) -> dict[str, Any] | None:
-    return {name: row[name] for name in table.key} if table.key and row is not None else None
+def mark(record: SourceRecord, snapshot: str) -> None:
+    """Set `source.snapshot` of a snapshot's first or last record."""
+    record.value["source"] = {**record.value["source"], "snapshot": snapshot}

@@ -28,5 +28,10 @@ class Reader:
     def little(self, size: int, *, signed: bool = False) -> int:
         return int.from_bytes(self.take(size), "little", signed=signed)
 
+    def packed(self) -> int:
+        """Read MySQL's length-encoded integer."""
+        first = self.big(1)
+        return first if first < 251 else self.little({252: 2, 253: 3}.get(first, 8))
+
     def c_string(self) -> str:
         return self.take(self._data.find(0, self._at) + 1 - self._at)[:-1].decode()

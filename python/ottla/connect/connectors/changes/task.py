@@ -8,9 +8,18 @@ from collections.abc import Generator, Iterable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from typing import Any, Final, TypeVar
 
-from ottla.connect.api import Json, SourceContext, SourceRecord, SourceTask
+from ottla.connect.api import INT64, STRING, Json, SourceContext, SourceRecord, SourceTask, struct
 from ottla.connect.connectors.changes.config import ChangesConfig, TablesConfig
-from ottla.connect.connectors.changes.envelope import Change, Row, Table, TableId, records_of, snapshot_records
+from ottla.connect.connectors.changes.envelope import (
+    Change,
+    Row,
+    Table,
+    TableId,
+    mark,
+    named,
+    records_of,
+    snapshot_records,
+)
 
 log = logging.getLogger("ottla.connect.changes")
 
@@ -22,6 +31,8 @@ WAIT_S: Final = 0.5
 """Maximum time that a poll waits for a change."""
 ADVANCE_INTERVAL_S: Final = 5.0
 LOST: Final = "Changes may be lost. Set snapshot.mode=when_needed to read everything again"
+_SERVER_NAME: Final = named(struct({"serverName": STRING}), "connector.common.ServerNameKey")
+_HEARTBEAT: Final = named(struct({"ts_ms": INT64}), "connector.common.Heartbeat")
 
 
 def now_ms() -> int:
@@ -42,7 +53,7 @@ class ChangesTask(SourceTask[C]):
         self.follows = config.snapshot_mode != "initial_only"
         self.rows_expected = self._rows_read = 0
         self._batches = self._run()
-        self._advance_at_s = 0.0
+        self._advance_at_s = self._heartbeat_at_s = 0.0
 
     def explained(self) -> AbstractContextManager[None]:
         """Translate driver errors into errors that name the setting at fault and the fix."""
@@ -74,8 +85,11 @@ class ChangesTask(SourceTask[C]):
 
     def start(self) -> None:
         committed = self.context.offset(self.config.partition)
+        offset = {} if self.config.snapshot_mode == "always" else committed
+        if offset.get("snapshot_completed") or offset.get("last_snapshot_record"):  # written by Debezium
+            offset = {name: value for name, value in offset.items() if "snapshot" not in name and name != "initsync"}
         with self.explained():
-            self.offset = self._reported = self.connect({} if self.config.snapshot_mode == "always" else committed)
+            self.offset = self._reported = self.connect(offset)
         if self.offset != committed:
             self.context.begin_at(self.config.partition, self.offset)
 
@@ -83,12 +97,14 @@ class ChangesTask(SourceTask[C]):
         if self.offset.get("snapshot"):
             held: Sequence[SourceRecord] = ()
             for records in self.snapshot():  # hold one batch back, so that the last can mark the snapshot as complete
-                if held:
+                if held and records:
                     yield held
-                held = records
+                held = records or held
             self.offset = {name: value for name, value in self.offset.items() if not name.startswith("snapshot")}
             for record in held:
                 record.source_offset = self.offset
+            if held:
+                mark(held[-1], "last")
             self.rows_expected = 0
             self.count_rows(0)
             yield held
@@ -100,12 +116,30 @@ class ChangesTask(SourceTask[C]):
     def poll(self) -> Sequence[SourceRecord]:
         with self.explained():
             records = next(self._batches)
+            if self.config.heartbeat_interval_ms and time.monotonic() >= self._heartbeat_at_s:
+                beat = self.heartbeat()
+                beat.source_offset = records[-1].source_offset if records else self.offset
+                records = [*records, beat]
         if not records and self.offset != self._reported and time.monotonic() >= self._advance_at_s:
             # The log advances even if only other tables change. Advance the offset too, or it would fall out of the
             # retained log.
             self._reported, self._advance_at_s = self.offset, time.monotonic() + ADVANCE_INTERVAL_S
             self.context.advance(self.config.partition, self.offset)
         return records
+
+    def heartbeat(self) -> SourceRecord:
+        """Return a record for the heartbeat topic."""
+        config = self.config
+        self._heartbeat_at_s = time.monotonic() + config.heartbeat_interval_ms / 1000
+        prefix = config.topic_heartbeat_prefix or config.heartbeat_topics_prefix
+        return SourceRecord(
+            topic=prefix + config.topic_delimiter + config.topic_prefix,
+            key={"serverName": config.topic_prefix},
+            key_schema=_SERVER_NAME,
+            value={"ts_ms": now_ms()},
+            value_schema=_HEARTBEAT,
+            source_partition=config.partition,
+        )
 
     def stop(self) -> None:
         with self.resources:
@@ -115,16 +149,21 @@ class ChangesTask(SourceTask[C]):
 class TablesTask(ChangesTask[T]):
     """A CDC source task whose records are table rows."""
 
-    def on_rows(self, table: Table[Any], rows: Sequence[Row], source: Json, last_key: str) -> list[SourceRecord]:
-        """Return the records for a snapshot batch. `tables_left` returns `last_key` after a restart."""
-        self.offset = {**self.offset, "snapshot": str(table.id), "snapshot_key": last_key}
+    def on_rows(
+        self, table: Table[Any], rows: Sequence[Row], source: Json, last_key: str, place: TableId | None = None
+    ) -> list[SourceRecord]:
+        """Return the records for a snapshot batch. `tables_left` returns `last_key` after a restart.
+
+        `place` is the name under which `tables_left` returned the table, if it has been renamed since.
+        """
+        self.offset = {**self.offset, "snapshot": str(place or table.id), "snapshot_key": last_key}
         self.count_rows(len(rows))
         return snapshot_records(table, rows, source, self.offset)
 
-    def on_change(self, change: Change) -> Sequence[SourceRecord]:
+    def on_change(self, change: Change) -> list[SourceRecord]:
         """Return the records for a change. `offset` must already point after it."""
         if change.operation not in self.config.skipped_operations:
             return records_of(change, now_ms=now_ms(), offset=self.offset, tombstones=self.config.tombstones_on_delete)
         if change.operation == "t":
             log.warning("%s was truncated; skipped.operations=none would write that to its topic", change.table.id)
-        return ()
+        return []

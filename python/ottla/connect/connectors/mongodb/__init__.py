@@ -14,4 +14,4 @@ class MongoDbConnector(Connector[MongoDbConfig]):
 
     def validate(self) -> None:
         with explained(), open_client(self.config) as client:
-            watch(client, self.config, None).close()
+            watch(client, self.config, {}).close()

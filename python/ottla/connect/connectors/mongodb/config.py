@@ -45,6 +45,9 @@ class MongoDbConfig(ChangesConfig):
             choices=("lookup", "post_image"),
         ),
     ] = "lookup"
+    skipped_operations: Annotated[
+        tuple[str, ...], Setting("Operations to skip: create, update, delete.", choices=("c", "u", "d", "t", "none"))
+    ] = ()
 
     @property
     def partition(self) -> Json:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import re
 import time
+from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import islice
@@ -14,6 +16,7 @@ from pymongo import MongoClient, errors
 from pymongo.change_stream import ChangeStream
 
 from ottla.connect.api import ConfigError, ConnectError, Json, SourceRecord
+from ottla.connect.connectors.changes.config import list_pattern
 from ottla.connect.connectors.changes.envelope import TableId
 from ottla.connect.connectors.changes.task import LOST, WAIT_S, Batches, ChangesTask, now_ms
 from ottla.connect.connectors.mongodb.config import MongoDbConfig
@@ -64,10 +67,46 @@ def open_client(config: MongoDbConfig) -> MongoClient[Any]:
         raise ConfigError(_ADDRESS, f"{_ADDRESS} must look like mongodb://HOST:PORT/?replicaSet=NAME") from None
 
 
-def watch(client: MongoClient[Any], config: MongoDbConfig, token: str | None) -> ChangeStream[Any]:
-    """Open the change stream after a resume token, or at the current time."""
+def _pipeline(config: MongoDbConfig) -> list[Json]:
+    """Have the server drop the events of other collections, before it looks up their documents."""
+
+    def is_captured(place: str) -> Json:
+        database = f"${place}.db"
+        name = {"$concat": [database, ".", {"$ifNull": [f"${place}.coll", ""]}]}
+        tests: list[Json] = [{"$eq": [{"$type": database}, "string"]}]
+        for value, listed, is_wanted in (
+            (database, config.database_include_list, True),
+            (database, config.database_exclude_list, False),
+            (name, config.collection_include_list, True),
+            (name, config.collection_exclude_list, False),
+        ):
+            if listed:
+                match = {"input": value, "regex": f"^(?:{list_pattern(listed).pattern})$", "options": "i"}
+                tests.append({"$eq": [{"$regexMatch": match}, is_wanted]})
+        return {"$expr": {"$and": tests}}
+
+    return [{"$match": {"$or": [{"operationType": "invalidate"}, is_captured("ns"), is_captured("to")]}}]
+
+
+def _imported(offset: Json) -> Json:
+    """Convert Debezium's offset, whose token is a BSON document in base64, or which has only a time."""
+    if offset.get("initsync") or offset.get("snapshot"):  # its snapshot is not finished
+        return {}
+    token = offset.get("resume_token")
+    if not token:
+        return {"sec": offset["sec"], "ord": offset["ord"]}
+    return {"resume_token": token if re.fullmatch("[0-9A-Fa-f]+", token) else bson.decode(b64decode(token))["_data"]}
+
+
+def watch(client: MongoClient[Any], config: MongoDbConfig, offset: Json) -> ChangeStream[Any]:
+    """Open the change stream after an offset, or at the current time."""
+    token, pipeline = offset.get("resume_token"), _pipeline(config)
+    if client.server_info()["versionArray"] >= [7]:  # an event may exceed 16 MB, since it has up to three documents
+        pipeline.append({"$changeStreamSplitLargeEvent": {}})
     full = "updateLookup" if config.capture_mode_full_update_type == "lookup" else "required"
     return (client[config.capture_target] if config.capture_target else client).watch(
+        pipeline,
+        start_at_operation_time=bson.Timestamp(offset["sec"], max(offset["ord"], 0)) if "sec" in offset else None,
         full_document=full if "update_full" in config.capture_mode else None,
         full_document_before_change="whenAvailable" if "pre_image" in config.capture_mode else None,
         start_after={"_data": token} if token else None,
@@ -86,8 +125,9 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
 
     def connect(self, offset: Json) -> Json:
         self._client = self.resources.enter_context(open_client(self.config))
+        offset = _imported(offset) if "sec" in offset else offset
         try:
-            with watch(self._client, self.config, offset.get("resume_token")) as stream:
+            with watch(self._client, self.config, offset) as stream:
                 stream.try_next()  # the first read detects a lost position and guarantees a resume token
                 token: Any = stream.resume_token
         except errors.OperationFailure as error:
@@ -132,7 +172,7 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
 
     def changes(self) -> Batches:
         while True:  # dropping the watched database ends a stream
-            with watch(self._client, self.config, self.offset["resume_token"]) as stream:
+            with watch(self._client, self.config, self.offset) as stream:
                 while stream.alive:
                     yield self._next(stream)
 
@@ -141,6 +181,8 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
         until = time.monotonic() + WAIT_S
         while stream.alive and len(records) < self.config.max_batch_size and time.monotonic() < until:
             event = stream.try_next()
+            while event is not None and (split := event.pop("splitEvent", None)) and split["fragment"] < split["of"]:
+                event |= stream.next()
             self.offset = {"resume_token": stream.resume_token["_data"]}
             if event is None:
                 break
@@ -148,7 +190,8 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
             if not any(map(self.config.wants, places)):
                 continue
             if event["operationType"] in OPERATIONS:
-                records += records_of(self.config, event, self.offset, now_ms=now_ms())
+                if OPERATIONS[event["operationType"]] not in self.config.skipped_operations:
+                    records += records_of(self.config, event, self.offset, now_ms=now_ms())
             else:
                 log.warning("%s of %s: the topics do not show this", event["operationType"], places[0])
         return records

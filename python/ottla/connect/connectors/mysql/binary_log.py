@@ -1,266 +1,212 @@
-"""A reader of row changes from MySQL's binary log. Calls block, but only briefly while the log is idle."""
+"""A sans-I/O reader of the binary log's events: transactions, row changes and statements.
+
+In a source offset, `file`, `pos` and `gtids` point after the last complete transaction, and `events` counts the row and
+DDL events read of the next one. Debezium counts all `event`s from the BEGIN at `pos`, and the `row`s read of the next.
+"""
 
 from __future__ import annotations
 
 import logging
-import random
 import re
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
-from typing import Any, Final
+import struct
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
-import pymysql
-from pymysqlreplication import BinLogStreamReader
-from pymysqlreplication.event import (
-    FormatDescriptionEvent,
-    GtidEvent,
-    HeartbeatLogEvent,
-    MariadbGtidEvent,
-    NotImplementedEvent,
-    QueryEvent,
-    XAPrepareEvent,
-    XidEvent,
-)
-from pymysqlreplication.gtid import Gtid, GtidSet
-from pymysqlreplication.row_event import DeleteRowsEvent, RowsEvent, TableMapEvent, UpdateRowsEvent, WriteRowsEvent
+import zstandard
 
-from ottla.connect.api import ConnectError
-from ottla.connect.connectors.changes import envelope
-from ottla.connect.connectors.changes.envelope import Operation, Row, TableId
-from ottla.connect.connectors.mysql.columns import SOURCE, Table
-from ottla.connect.connectors.mysql.config import MySqlConfig
-from ottla.connect.connectors.mysql.database import connection_settings, explain
-from ottla.connect.connectors.mysql.rows import Read, column_of, decoder, images, is_stored_as
-from ottla.connect.connectors.mysql.snapshot import Position
+from ottla.connect.api import Json
+from ottla.connect.connectors.changes.reader import Reader
+from ottla.connect.connectors.mysql.database import position_of
+from ottla.connect.connectors.mysql.gtids import MariaDbGtids, MySqlGtids
+from ottla.connect.connectors.mysql.layouts import ROW_EVENTS, Layout, Layouts, RowChange, inflated
 
 log = logging.getLogger("ottla.connect.mysql")
 
-READ_AGAIN: Final = "and read all rows again (snapshot.mode=always for one start)."
+_QUERY, _ROTATE, _FORMAT, _XID, _LOAD, _TABLE_MAP, _INCIDENT, _HEARTBEAT = 2, 4, 15, 16, 18, 19, 26, 27
+_GTID, _ANONYMOUS_GTID, _XA_PREPARE, _PAYLOAD, _TAGGED_GTID = 33, 34, 38, 40, 42
+_MARIADB_GTID, _COMPRESSED_QUERY = 162, 165
+_HEADER: Final = struct.Struct("<IBIII").unpack_from
+"""The time in seconds, the type, the server id, the size, and the position after the event. Flags follow."""
+_GTID_BODY: Final = struct.Struct("<16sQ17xIHB").unpack_from
+"""The server, the transaction's number, and three parts of the commit time in microseconds."""
+_QUERY_BODY: Final = struct.Struct("<I4xB2xH").unpack_from
+"""The thread id, and the sizes of the database's name and of the session's variables."""
 _ACCOUNTS: Final = re.compile(r"\w+\s+(OR\s+REPLACE\s+)?(USER|ROLE|SERVER)\b", re.IGNORECASE)
 """Statements that may contain passwords. They are not written to the schema change topic."""
-_HEARTBEAT_S: Final = 0.2
-_TAGGED_GTID: Final = 42
-_COMPRESSED: Final = frozenset({40, 165, 166, 167, 168, 169, 170, 171})  # compressed events of MySQL and MariaDB
 _COMMENT: Final = re.compile(r"^(?:\s|/\*.*?\*/|--[^\n]*\n|#[^\n]*\n)*", re.DOTALL)
-_OPERATIONS: Final[Mapping[type, Operation]] = {WriteRowsEvent: "c", UpdateRowsEvent: "u", DeleteRowsEvent: "d"}
+_ALL: Final = 1 << 62
 
-logging.getLogger("pymysqlreplication").setLevel(logging.ERROR)
-
-
-@dataclass(frozen=True, slots=True)
-class RowsChanged:
-    """Rows that one statement changed, as (before, after)."""
-
-    table: Table
-    operation: Operation
-    rows: Sequence[tuple[Row | None, Row | None]]
-    time_s: int
+Rows = tuple[Layout, list[RowChange], int]
+"""The changes of a row event, and how many of them were delivered before a restart."""
 
 
-@dataclass(frozen=True, slots=True)
-class OtherRows:
-    """Row changes in tables that are not captured."""
-
-
-@dataclass(frozen=True, slots=True)
-class TablesChanged:
-    """A DDL statement such as ALTER TABLE. `database` is empty if none was selected."""
+class Statement(NamedTuple):
+    """DDL, or else a statement that was logged instead of its rows. `database` is empty if none was selected."""
 
     database: str
-    statement: str
-    time_s: int
+    text: str
+    is_ddl: bool
 
 
-@dataclass(frozen=True, slots=True)
-class StatementLogged:
-    """The log holds a statement instead of the rows that it changed."""
-
-    database: str
-    statement: str
-
-
-@dataclass(frozen=True, slots=True)
-class Committed:
-    """The end of a transaction."""
-
-
-Event = RowsChanged | OtherRows | TablesChanged | StatementLogged | Committed
+@lru_cache(maxsize=100)
+def _uuid(data: bytes) -> str:
+    return str(UUID(bytes=data))
 
 
 class BinaryLog:
-    """One connection to the binary log. After an error, a new one starts at the end of the last transaction."""
+    """The state of the reader. Its attributes describe the event that `read` yielded last."""
 
-    def __init__(
-        self,
-        config: MySqlConfig,
-        position: Position,
-        gtids: str | None,
-        describe: Callable[[TableId], Table | None],
-        *,
-        is_mariadb: bool,
-    ) -> None:
-        self._config, self._describe, self._is_mariadb = config, describe, is_mariadb
-        self._connections = 0
-        settings = connection_settings(config) | {"read_timeout": 60}
-        self._reader = BinLogStreamReader(
-            connection_settings=settings,
-            server_id=config.database_server_id or random.randrange(100_000, 1 << 31),
-            blocking=True,
-            resume_stream=True,
-            log_file=position.file,
-            log_pos=position.offset,
-            auto_position=gtids,
-            is_mariadb=is_mariadb and gtids is not None,
-            slave_heartbeat=_HEARTBEAT_S,
-            filter_non_implemented_events=False,
-            pymysql_wrapper=self._connect,
-            enable_logging=False,
-        )
-        self._gtids = _gtid_set(gtids, is_mariadb=is_mariadb)
+    def __init__(self, offset: Json, layouts: Layouts, *, is_mariadb: bool) -> None:
+        self._layouts = layouts
+        self.file, self.end = str(offset["file"]), int(offset["pos"])
+        self.start = self.time_us = self.server_id = 0
+        self.thread: int | None = None
         self.gtid: str | None = None
-        """The GTID of the current transaction."""
-        self._layouts: dict[int, tuple[Table, list[tuple[str, Read]]] | None] = {}
-        """Layouts by table map id. A table gets a new id whenever its definition changes."""
-        self.is_in_transaction = False
-        self.is_idle = False
-        """Whether the last `read` reached the end of the log."""
-
-    def _connect(self, **settings: Any) -> pymysql.Connection[Any]:
-        # Prevent the reader from reconnecting automatically, which would resume in the middle of a transaction.
-        self._connections += 1
-        if self._connections > 2:
-            raise ConnectError(f"{self._config.database_hostname} ended the connection to its binary log")
-        settings["database"] = settings.pop("db", settings.get("database"))  # the reader uses a deprecated name
-        return pymysql.connect(**settings, init_command="SET SESSION net_write_timeout=600")
-
-    @property
-    def position(self) -> Position:
-        """The position after the last event read."""
-        return Position.of(self._reader.log_file, self._reader.log_pos)
+        text = offset.get("gtids")
+        self.gtids = None if not text else MariaDbGtids(text) if is_mariadb else MySqlGtids(text)
+        self.checksum_size = 0
+        self.committed = self.file, self.end
+        self._origin, self._number, self._commit_time_us = "", 0, 0
+        self._is_open = False
+        """Whether a transaction's first event was read, but not its last."""
+        self._has_begun = False
+        """Whether the transaction lasts until a COMMIT, unlike a single DDL statement."""
+        self._events, self._events_to_skip = 0, int(offset.get("events", 0))
+        self._imported = {name: int(offset.get(name, 0)) for name in ("event", "row")} if "row" in offset else {}
+        self._imported_left: int | None = None
+        """In the transaction that Debezium read last, the number of events up to the one that it stopped in."""
+        self._tables: dict[bytes, Layout | None] = {}
 
     @property
-    def gtids(self) -> str | None:
-        """The GTID set of all transactions read so far, excluding the current one."""
-        if isinstance(self._gtids, dict):
-            return ",".join(self._gtids.values()) or None
-        return None if self._gtids is None else str(self._gtids)
+    def position(self) -> int:
+        return position_of(self.file, self.end)
 
-    def close(self) -> None:
-        self._reader.close()
+    @property
+    def offset(self) -> Json:
+        found: dict[str, Any] = {"file": self.committed[0], "pos": self.committed[1], **self._imported}
+        if self.gtids is not None:
+            found["gtids"] = str(self.gtids)
+        if events := max(self._events, self._events_to_skip):
+            found["events"] = events
+        return found
 
-    def read(self) -> Event | None:
-        """Return the next event, or None if it is irrelevant or the log is idle."""
-        try:
-            event = self._reader.fetchone()
-        except pymysql.MySQLError as error:
-            raise explain(self._config, error) from error
-        self.is_idle = event is None or isinstance(event, HeartbeatLogEvent)
-        if isinstance(event, RowsEvent):
-            return self._rows(event)
-        if isinstance(event, TableMapEvent):
-            if event.table_id not in self._layouts:
-                self._layouts[event.table_id] = self._layout(event)
-        elif isinstance(event, FormatDescriptionEvent):  # a new file: the server may have restarted, and reuse ids
-            self._layouts.clear()
-        elif isinstance(event, GtidEvent | MariadbGtidEvent):
-            self.gtid = event.gtid
-            self.is_in_transaction = self._is_mariadb and not event.flags & 1  # MariaDB logs no BEGIN
-        elif isinstance(event, XidEvent | XAPrepareEvent):
-            return self._committed()
-        elif isinstance(event, QueryEvent):
-            return self._query(event)
-        elif isinstance(event, NotImplementedEvent) and event.event_type == _TAGGED_GTID:
-            self._gtids = None  # the set would lack this transaction, so use file and position from now on
-        elif isinstance(event, NotImplementedEvent) and event.event_type in _COMPRESSED:
-            raise ConnectError(
-                "The binary log is compressed, which this connector cannot read: SET GLOBAL "
-                f"{'log_bin_compress' if self._is_mariadb else 'binlog_transaction_compression'} = OFF, {READ_AGAIN}"
-            )
-        return None
+    def read(self, events: list[bytes]) -> Iterator[Rows | Statement | None]:
+        """Yield the changes of captured tables and the statements, and None at the end of each transaction.
 
-    def _committed(self) -> Committed:
-        self.is_in_transaction = False
-        if self.gtid is not None:
-            if isinstance(self._gtids, dict):
-                self._gtids[self.gtid.partition("-")[0]] = self.gtid
-            elif self._gtids is not None and Gtid(self.gtid) not in self._gtids:
-                self._gtids.merge_gtid(Gtid(self.gtid))
-            self.gtid = None
-        return Committed()
-
-    def _query(self, event: QueryEvent) -> Event | None:
-        statement = event.query[_COMMENT.match(event.query).end() :]  # type: ignore[union-attr]
-        verb, second, *_ = *re.findall(r"\w+", statement[:40].upper()), "", ""
-        database = event.schema.decode(errors="replace")
-        if verb == "BEGIN" or (verb, second) == ("XA", "START"):
-            self.is_in_transaction = True
-            return None
-        if verb in ("INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "WITH"):
-            return StatementLogged(database, statement)
-        if "ROLLBACK" in (verb, second):
-            log.warning(
-                "%s at %s:%d undoes changes that may be in the topics already",
-                statement,
-                self.position.file,
-                self.position.offset,
-            )
-        if not self.is_in_transaction or "COMMIT" in (verb, second) or (verb, second) == ("ROLLBACK", ""):
-            self._committed()
-        if verb in ("ALTER", "CREATE", "DROP", "RENAME", "TRUNCATE") and not _ACCOUNTS.match(statement):
-            return TablesChanged(database, statement, event.timestamp)
-        return None if self.is_in_transaction else Committed()
-
-    def _layout(self, event: TableMapEvent) -> tuple[Table, list[tuple[str, Read]]] | None:
-        """Return the table as of the logged change with its column decoders, or None if it is not captured.
-
-        The log names columns only with binlog_row_metadata=FULL. Otherwise the current table must match the log.
+        `offset` covers an item once it is yielded, but a statement only when the next item is requested.
         """
-        config, table_id = self._config, TableId(event.schema, event.table)
-        if not config.wants(table_id):
-            return None
-        present = self._describe(table_id)
-        if event.columns[0].name:
-            known = present.by_name if present else {}
-            columns = [column_of(logged, known.get(logged.name), config.modes) for logged in event.columns]
-        elif present is None:
-            log.warning(
-                "changes of %s are skipped: the table no longer exists, and binlog_row_metadata is not FULL", table_id
-            )
-            return None
-        elif len(present.layout) == len(event.columns) and all(map(is_stored_as, present.layout, event.columns)):
-            columns = list(present.layout)
-        else:
-            raise ConnectError(
-                f"{table_id} had other columns or types when this change was logged, and the log does not name them: "
-                f"SET GLOBAL binlog_row_metadata = 'FULL', {READ_AGAIN}"
-            )
-        nullable = int.from_bytes(event.null_bitmask, "little")
-        columns = [replace(column, nullable=bool(nullable >> at & 1)) for at, column in enumerate(columns)]
-        key = tuple(logged.name for logged in event.columns if logged.is_primary)
-        if present and set(present.key) <= {c.name for c in columns} and set(key) in (set(), set(present.key)):
-            key = present.key
-        wanted = tuple(c for c in columns if c.name in key or config.wants_column(table_id, c.name))
-        decoders = [(c.name, decoder(logged, c)) for logged, c in zip(event.columns, columns, strict=True)]
-        return envelope.Table(table_id, wanted, key, config.topic_prefix, SOURCE), decoders
+        known = self._layouts.by_table_map
+        for event in events:
+            time_s, kind, server_id, size, end = _HEADER(event)
+            last = size - self.checksum_size
+            if self._imported_left is not None and kind != _HEARTBEAT:
+                self._imported_left -= 1
+            if kind in ROW_EVENTS:
+                layout = self._tables[event[19:25]]
+                changes = layout and layout.changes(kind, event, last)
+                self._events += 1
+                if end:
+                    self.start, self.end = end - size, end
+                if layout and changes:
+                    self.time_us, self.server_id = self._commit_time_us or time_s * 1_000_000, server_id
+                    yield layout, changes, self._delivered() if self._events_to_skip or self._imported else 0
+                continue
+            if kind == _PAYLOAD:
+                self.start = end - size
+                yield from self.read(self._unpacked(event[:last], end))
+                continue
+            if end and kind != _FORMAT:
+                self.end = end
+            if kind == _TABLE_MAP:
+                body = event[19:last]
+                self._tables[body[:6]] = known[body] if body in known else self._layouts.parse(body)
+            elif kind in (_XID, _XA_PREPARE):
+                self._commit()
+                yield None
+            elif kind == _GTID:
+                server, self._number, low, middle, high = _GTID_BODY(event.ljust(68, b"\0"), 20)
+                self._commit_time_us = low | middle << 32 | (high & 127) << 48 if last >= 68 else 0
+                self._origin, self._is_open = _uuid(server), True
+                self.gtid = f"{self._origin}:{self._number}"
+            elif kind == _QUERY and event[last - 6 : last] == b"\0BEGIN" and not self._imported:
+                self._is_open = self._has_begun = True
+                self.thread = _QUERY_BODY(event, 19)[0]
+            elif kind in (_QUERY, _COMPRESSED_QUERY, _LOAD):
+                self.start, self.time_us, self.server_id = max(end - size, 0), time_s * 1_000_000, server_id
+                yield from self._on_query(kind, event[:last])
+            else:
+                self._on_other(kind, server_id, event, last)
 
-    def _rows(self, event: RowsEvent) -> RowsChanged | OtherRows:
-        if (layout := self._layouts[event.table_id]) is None:
-            return OtherRows()
-        (table, decoders), operation = layout, _OPERATIONS.get(type(event))
-        bitmaps = event.columns_present_bitmap, getattr(event, "columns_present_bitmap2", event.columns_present_bitmap)
-        if operation is None or any(~int.from_bytes(bits, "little") % (1 << len(decoders)) for bits in bitmaps):
-            raise ConnectError(
-                f"A session logged only parts of the rows of {table.id}. Keep binlog_row_image at FULL and "
-                f"binlog_row_value_options empty, {READ_AGAIN}"
-            )
-        found = images(event.packet.read(event.event_size - event.packet.read_bytes), decoders)
-        if operation == "u":
-            return RowsChanged(table, operation, list(zip(found[::2], found[1::2], strict=True)), event.timestamp)
-        rows = [(None, row) if operation == "c" else (row, None) for row in found]
-        return RowsChanged(table, operation, rows, event.timestamp)
+    def _delivered(self) -> int:
+        left = self._imported_left
+        if self._events <= self._events_to_skip or (left is not None and left > 0):
+            return _ALL
+        return self._imported["row"] if left == 0 else 0
 
+    def _on_other(self, kind: int, server_id: int, event: bytes, last: int) -> None:
+        if kind == _MARIADB_GTID:
+            self._number, domain, flags = struct.unpack_from("<QIB", event, 19)
+            self._origin, self.gtid = str(domain), f"{domain}-{server_id}-{self._number}"
+            self._is_open, self._has_begun = True, not flags & 1  # MariaDB logs no BEGIN
+        elif kind in (_ANONYMOUS_GTID, _TAGGED_GTID):  # the set would lack this one, so use positions from now on
+            self._is_open, self.gtids = True, None
+        elif kind == _ROTATE:
+            self.end, self.file = int.from_bytes(event[19:27], "little"), event[27:last].decode()
+        elif kind == _FORMAT:
+            self.checksum_size = 4 * (event[-5] == 1)
+            self._tables.clear()
+        elif kind == _HEARTBEAT and not (self._is_open or self._events_to_skip or self._imported):
+            self.committed = self.file, self.end  # the log may be in a new file
+        elif kind == _INCIDENT:
+            log.error("the server reports at %s:%d that changes are missing from its log", self.file, self.end)
 
-def _gtid_set(text: str | None, *, is_mariadb: bool) -> GtidSet | dict[str, str] | None:
-    if text is None:
-        return None
-    return {part.partition("-")[0]: part for part in text.split(",")} if is_mariadb else GtidSet(text)
+    def _commit(self) -> None:
+        if self.gtids is not None and self.gtid is not None:
+            self.gtids.add(self._origin, self._number, self.gtid)
+        self.committed, self.gtid = (self.file, self.end), None
+        self._is_open = self._has_begun = False
+        self._events = self._events_to_skip = self._commit_time_us = 0
+        if self._imported:
+            self._imported, self._imported_left = {}, None
+
+    def _on_query(self, kind: int, event: bytes) -> Iterator[Statement | None]:
+        self.thread, name_size, variables_size = _QUERY_BODY(event, 19)
+        at = 32 + variables_size + 13 * (kind == _LOAD)
+        database, data = event[at : at + name_size].decode(errors="replace"), event[at + name_size + 1 :]
+        text = _COMMENT.sub("", (inflated(data) if kind == _COMPRESSED_QUERY else data).decode(errors="replace"), 1)
+        verb, second, *_ = *re.findall(r"\w+", text[:40].upper()), "", ""
+        if verb == "BEGIN" or (verb, second) == ("XA", "START"):
+            self._is_open = self._has_begun = True
+            if self._imported and (self.file, self.start) == self.committed:
+                self._imported_left = self._imported["event"]
+            return
+        if verb in ("INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "WITH"):
+            yield Statement(database, text, is_ddl=False)
+        elif "ROLLBACK" in (verb, second):
+            log.warning("%s at %s:%d undoes changes that may be in the topics already", text, self.file, self.end)
+        elif verb in ("ALTER", "CREATE", "DROP", "RENAME", "TRUNCATE") and not _ACCOUNTS.match(text):
+            if self._events >= self._events_to_skip:
+                yield Statement(database, text, is_ddl=True)
+            self._events += 1
+            # MySQL logs CREATE TABLE ... SELECT without a BEGIN.
+            self._has_begun |= text.endswith(" START TRANSACTION")
+        if not self._has_begun or "COMMIT" in (verb, second) or (verb, second) == ("ROLLBACK", ""):
+            self._commit()
+            yield None
+
+    def _unpacked(self, event: bytes, end: int) -> list[bytes]:
+        """Return the events of a compressed transaction, with room for checksums. Only the last has a position."""
+        header, fields, events, at = Reader(event[19:]), {}, [], 0
+        while field := header.packed():
+            fields[field] = Reader(header.take(header.packed())).packed()
+        data = header.take(header.left)
+        if fields.get(2) == 0:
+            data = zstandard.ZstdDecompressor().decompressobj(read_across_frames=True).decompress(data)
+        while at < len(data):
+            size = _HEADER(data, at)[3]
+            place = struct.pack("<II", size + self.checksum_size, end * (at + size >= len(data)))
+            events.append(data[at : at + 9] + place + data[at + 17 : at + size] + bytes(self.checksum_size))
+            at += size
+        return events

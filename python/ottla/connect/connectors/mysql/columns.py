@@ -8,31 +8,43 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Mapping
-from dataclasses import dataclass, field
-from datetime import UTC, date, datetime, timedelta
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from functools import cached_property
 from typing import Any, Final
 
-from ottla.connect import api
 from ottla.connect.api import (
     BOOLEAN,
     BYTES,
-    DATE,
     FLOAT32,
     FLOAT64,
+    INT8,
     INT16,
     INT32,
     INT64,
     STRING,
-    TIMESTAMP,
+    DataError,
     Schema,
-    SchemaType,
+    array,
     optional,
 )
 from ottla.connect.connectors.changes import envelope
-from ottla.connect.connectors.changes.envelope import Converter, source_schema
-from ottla.connect.connectors.changes.types import JSON, MICROSECOND, ZONED, Modes, clock_text, named
+from ottla.connect.connectors.changes.envelope import Converter, named, source_schema
+from ottla.connect.connectors.changes.types import (
+    EPOCH,
+    GEOMETRY,
+    JSON,
+    MICROSECOND,
+    POINT,
+    ZONED,
+    Modes,
+    clock_text,
+    enum_schema,
+    zero,
+)
+from ottla.connect.convert.json_values import encoder
 
 SOURCE: Final = source_schema(
     "mysql",
@@ -46,7 +58,7 @@ SOURCE: Final = source_schema(
     query=optional(STRING),
 )
 _INTEGERS: Final[Mapping[str, tuple[Schema, Schema]]] = {  # signed, unsigned
-    "tinyint": (INT16, INT16),
+    "tinyint": (INT8, INT16),
     "smallint": (INT16, INT32),
     "mediumint": (INT32, INT32),
     "int": (INT32, INT64),
@@ -55,7 +67,10 @@ _INTEGERS: Final[Mapping[str, tuple[Schema, Schema]]] = {  # signed, unsigned
 _TEXTS: Final = frozenset({"char", "varchar", "tinytext", "text", "mediumtext", "longtext", "uuid", "inet4", "inet6"})
 GEOMETRIES: Final = ("geometry", "point", "linestring", "polygon", "multipoint", "multilinestring", "multipolygon",
                      "geometrycollection", "geomcollection")  # fmt: skip
+_DATES: Final = ("date", "datetime", "timestamp")
 _BINARIES: Final = frozenset({"binary", "varbinary", "tinyblob", "blob", "mediumblob", "longblob"})
+NOW: Final = "\0now"
+"""The default CURRENT_TIMESTAMP."""
 
 
 @dataclass(frozen=True)
@@ -68,6 +83,13 @@ class Column:
     nullable: bool
     charset: str | None = None
     modes: Modes = field(default_factory=Modes)
+    default: str | None = None
+    """The default as unquoted text, or `NOW`."""
+    is_padded: bool = False
+    """Whether a TIMESTAMP keeps the trailing zeros of its fraction, as in Debezium's streamed records."""
+    is_auto_increment: bool = False
+    is_row_end: bool = False
+    """Whether this is the end of the period in a system-versioned table of MariaDB."""
 
     @property
     def unsigned(self) -> bool:
@@ -88,11 +110,28 @@ class Column:
     def selection(self) -> str:
         """The column's SELECT expression. The server rounds FLOAT to six digits unless it is used in arithmetic."""
         quoted = quote(self.name)
-        return f"{quoted} + 0E0" if self.data_type == "float" else quoted
+        return {"float": f"{quoted} + 0E0", "vector": f"CAST({quoted} AS BINARY)"}.get(self.data_type, quoted)
 
     @cached_property
     def schema(self) -> Schema:
-        return optional(self._described[0]) if self.nullable else self._described[0]
+        return replace(self._described[0], optional=self.nullable, default=self._default())
+
+    def _default(self) -> Any:
+        schema, convert = self._described
+        if self.default is None or schema.type in ("struct", "array"):
+            return None
+        if self.data_type == "timestamp":
+            if self.default == NOW and self.nullable:
+                return None
+            convert = ZONED[1]
+        with suppress(
+            ValueError, ArithmeticError, DataError
+        ):  # an expression or a zero date, or the type has changed since
+            value = _parsed(self, self.default)
+            value = convert(value) if convert else value
+            encoder(schema)(value)
+            return value
+        return zero(schema) if self.data_type in _DATES and not self.nullable else None
 
     @cached_property
     def convert(self) -> Converter | None:
@@ -100,64 +139,59 @@ class Column:
         plain = self._described[1]
         if plain is None:
             return None
-        missing = None if self.nullable else _zero(self._described[0])
-        # PyMySQL returns invalid dates such as 0000-00-00 as strings
-        if self.data_type in ("date", "datetime", "timestamp"):
-            return lambda value: missing if value is None or isinstance(value, str) else plain(value)
-        return lambda value: missing if value is None else plain(value)
+        if self.data_type not in _DATES:
+            return lambda value: None if value is None else plain(value)
+        invalid = None if self.nullable else zero(self._described[0])  # a date such as 0000-00-00 arrives as a string
+        return lambda value: invalid if value is None or type(value) is str else plain(value)
 
     @cached_property
     def _described(self) -> tuple[Schema, Converter | None]:
         kind = self.data_type
         if kind == "bigint" and self.unsigned and self.modes.is_unsigned_precise:
-            return self.modes.decimal_type(20, 0)
+            return Modes().decimal_type(20, 0)
         if kind in _INTEGERS:
             return _INTEGERS[kind][self.unsigned], None
         if kind in _TEXTS:
             return STRING, None
-        if kind in _BINARIES:
-            return BYTES, _bytes
         if kind == "decimal":
             schema, convert = self.modes.decimal_type(*(*self.arguments, 0)[:2])
             return schema, None if self.modes.decimal == "precise" else convert
-        if kind == "float":
-            return FLOAT32, _single
-        if kind == "double":
+        if kind == "float" and len(self.arguments) < 2:
+            return FLOAT32, shortest_single
+        if kind in ("float", "double"):
             return FLOAT64, None
         if kind == "bit":
             bits = self.arguments[0] if self.arguments else 1
             if bits == 1:
                 return BOOLEAN, any
             return named(BYTES, "data.Bits", length=str(bits)), lambda v: v[::-1]
-        if kind in ("date", "datetime", "timestamp", "time", "year"):
+        if kind in (*_DATES, "time", "year"):
             return self._time()
         if kind == "json":
             return JSON, None
-        if kind == "enum":
-            return named(STRING, "data.Enum", allowed=",".join(self.members)), None
-        if kind == "set":
-            return named(STRING, "data.EnumSet", allowed=",".join(self.members)), None
+        if kind in ("enum", "set"):
+            return enum_schema("data.Enum" if kind == "enum" else "data.EnumSet", self.members), None
         if kind in GEOMETRIES:
-            point = {"x": FLOAT64, "y": FLOAT64} if kind == "point" else {}
-            schema = api.struct({**point, "wkb": BYTES, "srid": optional(INT32)})
-            return (
-                (named(schema, "data.geometry.Point"), _point)
-                if point
-                else (named(schema, "data.geometry.Geometry"), _geometry)
-            )
-        return BYTES, _bytes  # newer types, as raw bytes
+            return (POINT, _point) if kind == "point" else (GEOMETRY, lambda v: _geometry(v) | {"extensions": None})
+        if kind == "vector":
+            return named(array(FLOAT32), "data.FloatVector"), _vector
+        schema, convert = self.modes.binary_type()  # newer types too
+        return schema, lambda value: convert(value if isinstance(value, bytes) else str(value).encode())
 
     def _time(self) -> tuple[Schema, Converter | None]:
+        digits = (self.arguments or (0,))[0]
         match self.data_type:
             case "year":
                 return named(INT32, "time.Year"), int
+            case "timestamp" if self.is_padded and digits:
+                return ZONED[0], lambda value: value.isoformat(timespec="microseconds")[: 20 + digits] + "Z"
             case "timestamp":
                 return ZONED
             case "date":
                 return self.modes.date_type()
             case "time":
                 return self.modes.time_type(6)
-        return self.modes.timestamp_type((self.arguments or (0,))[0])
+        return self.modes.timestamp_type(digits)
 
     def key_value(self, text: Any) -> Any:
         """Invert `key_text`, for use in a query condition."""
@@ -174,21 +208,30 @@ def quote(name: str) -> str:
     return "`" + name.replace("`", "``") + "`"
 
 
-def _zero(schema: Schema) -> Any:
-    """Return the substitute for an invalid value, such as 0000-00-00, in a NOT NULL column."""
-    if schema == DATE:
-        return date(1970, 1, 1)
-    if schema == TIMESTAMP:
-        return datetime(1970, 1, 1, tzinfo=UTC)
-    if schema.name in ("io.debezium.time.ZonedTimestamp", "io.debezium.time.IsoTimestamp"):
-        return "1970-01-01T00:00:00Z"
-    if schema.name == "io.debezium.time.IsoDate":
-        return "1970-01-01Z"
-    return {SchemaType.STRING: "", SchemaType.BYTES: b"", SchemaType.BOOLEAN: False}.get(schema.type, 0)
+def _parsed(column: Column, text: str) -> Any:
+    """Convert the text of a default to the value that a query would return."""
+    kind, data = column.data_type, None
+    if found := re.fullmatch(r"b'([01]*)'|0x([0-9a-fA-F]*)", text):
+        data = bytes.fromhex(found[2]) if found[1] is None else int("0" + found[1], 2).to_bytes(8)
+    if kind == "bit":
+        return (int(text) if data is None else int.from_bytes(data)).to_bytes(((column.arguments or (1,))[0] + 7) // 8)
+    if kind in _BINARIES:
+        return text.encode() if data is None else data
+    if kind in _DATES:
+        moment = EPOCH if text == NOW else datetime.fromisoformat(text)
+        return date(moment.year, moment.month, moment.day) if kind == "date" else moment
+    if kind == "time":
+        hours, minutes, seconds = map(float, [*text.lstrip("-").split(":"), "0", "0"][:3])
+        return timedelta(hours=hours, minutes=minutes, seconds=seconds) * (-1 if text.startswith("-") else 1)
+    if kind == "decimal":
+        return Modes().decimal_type(*(*column.arguments, 0)[:2])[1](text)
+    if kind in _INTEGERS or kind == "year":
+        return int(Decimal(text))
+    return float(text) if kind in ("float", "double") else text
 
 
-def _bytes(value: Any) -> bytes:
-    return value if isinstance(value, bytes) else str(value).encode()
+def _vector(value: bytes) -> list[float]:
+    return [shortest_single(number) for (number,) in struct.iter_unpack("<f", value)]
 
 
 def _geometry(value: bytes) -> dict[str, Any]:
@@ -200,9 +243,14 @@ def _point(value: bytes) -> dict[str, Any]:
     return {"x": x, "y": y, **_geometry(value)}
 
 
-def _single(value: Any) -> float:
-    """Round to single precision, since a query returns a double."""
-    return float(struct.unpack("f", struct.pack("f", value))[0])
+def shortest_single(value: float) -> float:
+    """Return the shortest decimal number that rounds to the same single-precision value."""
+    single = struct.pack("f", value)
+    for digits in (6, 7, 8):
+        with suppress(OverflowError):
+            if struct.pack("f", short := float(f"{value:.{digits}g}")) == single:
+                return short
+    return float(f"{value:.9g}")
 
 
 def key_text(value: Any) -> Any:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
-from ottla.connect.api import Secret, Setting
+from ottla.connect.api import Json, Secret, Setting
 from ottla.connect.connectors.certificates import check_certificates
-from ottla.connect.connectors.changes.config import TablesConfig, is_listed, names
+from ottla.connect.connectors.changes.config import LogConfig, is_listed, names
 from ottla.connect.connectors.changes.envelope import TableId
 from ottla.connect.connectors.changes.types import Modes
 from ottla.connect.paths import local_path
@@ -16,7 +16,7 @@ _SYSTEM: Final = frozenset({"mysql", "information_schema", "performance_schema",
 
 
 @dataclass(frozen=True, kw_only=True)
-class MySqlConfig(TablesConfig):
+class MySqlConfig(LogConfig):
     database_hostname: Annotated[str, Setting("The server's host name.", group="Connection")] = "localhost"
     database_port: Annotated[int, Setting("The server's port.", group="Connection", minimum=1, maximum=65535)] = 3306
     database_user: Annotated[
@@ -48,8 +48,10 @@ class MySqlConfig(TablesConfig):
     ] = None
     database_include_list: Annotated[str | None, names("The databases to read")] = None
     database_exclude_list: Annotated[str | None, names("The databases to exclude")] = None
-    incremental_snapshot_chunk_size: Annotated[int, Setting("Number of rows per snapshot chunk.", minimum=1)] = 2048
     include_schema_changes: Annotated[bool, Setting("Write DDL statements to the topic PREFIX.")] = True
+    schema_history_internal_store_only_captured_tables_ddl: Annotated[
+        bool, Setting("Write only the DDL statements of captured tables.")
+    ] = False
     bigint_unsigned_handling_mode: Annotated[
         str,
         Setting(
@@ -64,5 +66,5 @@ class MySqlConfig(TablesConfig):
     def wants_database(self, name: str) -> bool:
         return name not in _SYSTEM and is_listed(name, self.database_include_list, self.database_exclude_list)
 
-    def wants(self, table: TableId) -> bool:
-        return self.wants_database(table.database) and super().wants(table)
+    def selects(self, table: TableId, lists: Json) -> bool:
+        return table.database not in _SYSTEM and super().selects(table, lists)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 import ssl
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import datetime
+from functools import cached_property
 from itertools import repeat
 from typing import Any, Final
 
@@ -18,19 +20,21 @@ from ottla._auth.tls import client_context
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.config import plain_names
 from ottla.connect.connectors.changes.envelope import Row, TableId
-from ottla.connect.connectors.mysql.columns import SOURCE, Column, Table, quote
+from ottla.connect.connectors.mysql.columns import NOW, SOURCE, Column, Table, key_text, quote
 from ottla.connect.connectors.mysql.config import MySqlConfig
-from ottla.connect.connectors.mysql.snapshot import Chunk, Position
+from ottla.connect.connectors.mysql.ddl import default_of
 
 _NEEDED: Final = {  # variable: (required value, fix)
     "log_bin": ("ON", "Start the server with --log-bin"),
     "binlog_format": ("ROW", "SET GLOBAL binlog_format = 'ROW'"),
     "binlog_row_image": ("FULL", "SET GLOBAL binlog_row_image = 'FULL'"),
-    "binlog_row_value_options": ("", "SET GLOBAL binlog_row_value_options = ''"),
-    "binlog_transaction_compression": ("OFF", "SET GLOBAL binlog_transaction_compression = OFF"),
-    "log_bin_compress": ("OFF", "SET GLOBAL log_bin_compress = OFF"),
 }
 _MISSING: Final = (1049, 1146)  # the codes of an unknown database and an unknown table
+
+
+def position_of(file: str, offset: int) -> int:
+    """Return a number that orders positions in the binary log. Its files are numbered: `mysql-bin.000012`."""
+    return int(file.rpartition(".")[2]) << 64 | offset
 
 
 def _datetime(text: str) -> datetime | str:
@@ -102,6 +106,10 @@ class Database:
         except pymysql.MySQLError as error:
             raise explain(config, error) from error
         self.is_mariadb = "mariadb" in self._connection.get_server_info().lower()
+        self.hidden_columns: dict[TableId, int] = {}
+        """For each described table, how many columns the log has after those that a query returns."""
+        self.versioned: set[TableId] = set()
+        """The described tables that are system-versioned."""
 
     def close(self) -> None:
         self._connection.close()
@@ -128,7 +136,7 @@ class Database:
                     "database.hostname",
                     f"The server's {name} is {value or 'empty'} and has to be {wanted or 'empty'}: {remedy}.",
                 )
-        self.position()
+        self.log_end()
         self._check_grants()
 
     def _check_grants(self) -> None:
@@ -153,9 +161,9 @@ class Database:
             if error.__cause__ is None or error.__cause__.args[0] not in _MISSING:
                 raise
 
-    def position(self) -> Position:
+    def log_end(self) -> int:
         """Return the current end of the binary log."""
-        return Position.of(*self._status()[:2])
+        return position_of(*self._status()[:2])
 
     def _status(self) -> tuple[Any, ...]:
         try:
@@ -168,15 +176,15 @@ class Database:
             raise ConfigError("database.hostname", "The server writes no binary log: start it with --log-bin.")
         return rows[0]
 
-    def committed(self) -> tuple[Position, str | None]:
-        """Return the position after the transactions now visible to queries, and their GTIDs if there are any."""
+    def committed(self) -> tuple[str, int, str | None]:
+        """Return the file and offset after the transactions now visible to queries, and their GTIDs if there are any."""
         if self.is_mariadb:
             status = dict(self.query("SHOW STATUS LIKE 'binlog_snapshot_%'"))
             at = status["Binlog_snapshot_file"], int(status["Binlog_snapshot_position"])
-            return Position.of(*at), self.query("SELECT BINLOG_GTID_POS(%s, %s)", at)[0][0] or None
+            return *at, self.query("SELECT BINLOG_GTID_POS(%s, %s)", at)[0][0] or None
         row, has_gtids = self._status(), self.query("SELECT @@gtid_mode")[0][0] == "ON"
         has_gtids &= not re.search(r":\D", row[4])  # the log reader does not support tagged GTIDs: use positions
-        return Position.of(*row[:2]), (has_gtids and row[4].replace("\n", "")) or None
+        return row[0], row[1], (has_gtids and row[4].replace("\n", "")) or None
 
     def has_log(self, file: str) -> bool:
         return any(row[0] == file for row in self.query("SHOW BINARY LOGS"))
@@ -184,7 +192,8 @@ class Database:
     def tables(self) -> list[TableId]:
         """Return the captured tables that currently exist."""
         rows = self.query(
-            "SELECT table_schema, table_name FROM information_schema.tables WHERE table_type='BASE TABLE'"
+            "SELECT table_schema, table_name FROM information_schema.tables "
+            "WHERE table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')"
         )
         return [table for table in (TableId(*row) for row in rows) if self._config.wants(table)]
 
@@ -193,57 +202,103 @@ class Database:
 
         The key is the primary key, or else the first unique index without nullable columns.
         """
+        where = "WHERE table_schema=%s AND table_name=%s"
         rows = self.query(
-            "SELECT column_name, data_type, column_type, is_nullable, character_set_name "
-            "FROM information_schema.columns WHERE table_schema=%s AND table_name=%s ORDER BY ordinal_position",
-            (table.database, table.table),
+            "SELECT column_name, data_type, column_type, is_nullable, character_set_name, column_default, extra, "
+            f"generation_expression FROM information_schema.columns {where} ORDER BY ordinal_position",
+            table,
         )
-        columns = tuple(
-            Column(name, kind.lower(), _text(whole), nullable == "YES", charset, self._config.modes)
-            for name, kind, whole, nullable, charset in rows
-        )
-        if not columns:
+        if not rows:
             self._check_grant(table)
             return None
+        columns = [self._column(*row) for row in rows]
+        row_end = next((column.name for column in columns if column.is_row_end), None)
         indexes: dict[str, list[tuple[str, bool]]] = {}
-        for index, column, nullable, part in self.query(
-            "SELECT index_name, column_name, nullable, sub_part FROM information_schema.statistics "
-            "WHERE table_schema=%s AND table_name=%s AND non_unique=0 ORDER BY index_name='PRIMARY' DESC, index_name, "
-            "seq_in_index",
-            (table.database, table.table),
+        hidden: set[Any] = set()
+        for index, place, column, nullable, part, is_repeating, kind in self.query(
+            "SELECT index_name, seq_in_index, column_name, nullable, sub_part, non_unique, index_type "
+            f"FROM information_schema.statistics {where} ORDER BY index_name='PRIMARY' DESC, index_name, seq_in_index",
+            table,
         ):
-            indexes.setdefault(index, []).append(
-                (column, column is not None and nullable != "YES" and (part is None or index == "PRIMARY"))
-            )
+            if column is None or (kind == "HASH" and not int(is_repeating)):  # an expression, or MariaDB's long key
+                hidden.add((index, column is None and place))
+            if not int(is_repeating) and (column != row_end or row_end is None):
+                is_usable = column is not None and nullable != "YES" and (part is None or index == "PRIMARY")
+                indexes.setdefault(index, []).append((column, is_usable))
+        self.versioned.discard(table)
+        if self.is_mariadb and ("SYSTEM VERSIONED",) in self.query(
+            f"SELECT table_type FROM information_schema.tables {where}", table
+        ):
+            self.versioned.add(table)
+        self.hidden_columns[table] = len(hidden) + 2 * (table in self.versioned and row_end is None)
         key = next((tuple(n for n, _ in parts) for parts in indexes.values() if all(ok for _, ok in parts)), ())
-        wanted = tuple(c for c in columns if c.name in key or self._config.wants_column(table, c.name))
-        return Table(table, wanted, key, self._config.topic_prefix, SOURCE, layout=columns)
+        key = tuple(name for name in key if any(column.name == name for column in columns))
+        # A key has the same form in snapshots and in the log, or one row would have two keys.
+        keys = self._config.table(table, columns, key, SOURCE).key
+        return self._config.table(table, [replace(c, is_padded=c.name in keys) for c in columns], key, SOURCE)
 
-    def read(self, table: Table, chunk: Chunk, limit: int) -> list[Row]:
-        """Return the rows after the chunk's key, in key order."""
-        names = [column.name for column in table.columns]
-        columns = ", ".join(column.selection for column in table.columns)
-        where = _where_after(table, [self._connection.escape(value) for value in chunk.after or ()])
-        order = ", ".join(quote(name) for name in table.key)
-        sql = f"SELECT {columns} FROM {_name(table.id)}{where} ORDER BY {order} LIMIT {limit}"
-        return _named(names, self.query(sql))
-
-    def read_all(self, table: Table, batch: int) -> Iterator[list[Row]]:
-        """Stream all rows of a table without a key from one consistent query."""
-        names = [column.name for column in table.columns]
-        columns = ", ".join(column.selection for column in table.columns)
-        connection = pymysql.connect(
-            **connection_settings(self._config), init_command="SET SESSION time_zone='+00:00', SESSION sql_mode=''"
+    def _column(self, name: str, kind: str, whole: Any, nullable: str, charset: str | None, *more: Any) -> Column:
+        default, extra, generation = (None if value is None else _text(value) for value in more)
+        if default is not None and self.is_mariadb:  # MariaDB shows SQL text, and MySQL the value
+            default = default_of(default)
+        elif default is not None and "DEFAULT_GENERATED" in (extra or ""):
+            default = NOW if default.startswith("CURRENT_TIMESTAMP") else None
+        return Column(
+            name,
+            kind.lower(),
+            _text(whole),
+            nullable == "YES",
+            charset,
+            self._config.modes,
+            default=default,
+            is_auto_increment="auto_increment" in (extra or ""),
+            is_row_end=generation == "ROW END",
         )
+
+    def default_charset(self, table: TableId) -> str | None:
+        sql = "SELECT table_collation FROM information_schema.tables WHERE table_schema=%s AND table_name=%s"
+        return next((name.partition("_")[0] for (name,) in self.query(sql, table) if name), None)
+
+    @cached_property
+    def charsets(self) -> dict[int, str]:
+        """The character set of each collation id."""
+        rows = self.query("SELECT id, character_set_name FROM information_schema.collations")
+        if any(number is None for number, _ in rows):  # MariaDB 10.10 has collations for several character sets
+            view = "information_schema.collation_character_set_applicability"
+            rows = self.query(f"SELECT id, character_set_name FROM {view}")
+        return dict(rows)
+
+    def decoded(self, charset: str, characters: Sequence[bytes]) -> Sequence[str]:
+        """Have the server decode byte strings, as it does for a query."""
+        parts = (f"CONVERT(CONVERT(x'{data.hex()}' USING {quote(charset)}) USING utf8mb4)" for data in characters)
+        return ["?" if text is None else text for text in self.query("SELECT " + ", ".join(parts))[0]]
+
+    def can_chunk(self, table: Table) -> bool:
+        # Servers sort these types by number and compare them as text, so chunks cannot follow such a key.
+        kinds = {table.by_name[name].data_type for name in table.identity}
+        return bool(kinds) and kinds.isdisjoint(("enum", "set", "bit"))
+
+    def resume_key(self, table: Table, row: Row) -> list[Any]:
+        return [key_text(value) for value in table.identity_of(row)]
+
+    def read(self, table: Table, after: list[Any] | None, condition: str | None, limit: int) -> list[Row]:
+        """Return the rows after a key, in key order."""
+        key = [table.by_name[name].key_value(text) for name, text in zip(table.identity, after or (), strict=False)]
+        select = _select(table, condition, _after(table, [self._connection.escape(value) for value in key]))
+        order = ", ".join(map(quote, table.identity))
+        return _named(list(table.by_name), self.query(f"{select} ORDER BY {order} LIMIT {limit}"))
+
+    def read_all(self, table: Table, condition: str | None) -> Iterator[list[Row]]:
+        """Stream all rows of a table from one consistent query."""
+        session = "SET SESSION time_zone='+00:00', SESSION sql_mode='', SESSION net_write_timeout=600"
         try:
-            with connection.cursor(SSCursor) as cursor:
-                cursor.execute(f"SELECT {columns} FROM {_name(table.id)}")
-                while rows := cursor.fetchmany(batch):
-                    yield _named(names, rows)
+            with pymysql.connect(**connection_settings(self._config), init_command=session) as connection:
+                cursor = connection.cursor(SSCursor)
+                cursor.execute(_select(table, condition))
+                while rows := cursor.fetchmany(self._config.max_batch_size):
+                    yield _named(list(table.by_name), rows)
         except pymysql.MySQLError as error:
             raise explain(self._config, error) from error
-        finally:
-            connection.close()
 
     def estimate(self, tables: Sequence[TableId]) -> int:
         """Estimate the total number of rows in these tables."""
@@ -264,10 +319,15 @@ def _name(table: TableId) -> str:
     return f"{quote(table.database)}.{quote(table.table)}"
 
 
-def _where_after(table: Table, after: Sequence[str]) -> str:
+def _select(table: Table, *conditions: str | None) -> str:
+    where = " AND ".join(f"({condition})" for condition in conditions if condition) or "TRUE"
+    return f"SELECT {', '.join(column.selection for column in table.columns)} FROM {_name(table.id)} WHERE {where}"
+
+
+def _after(table: Table, after: Sequence[str]) -> str:
     """Build `(a > 1) OR (a = 1 AND b > 2)`, which can use the index, unlike `(a, b) > (1, 2)`."""
     parts = []
     for at, literal in enumerate(after):
-        same = "".join(f"{quote(table.key[n])} = {after[n]} AND " for n in range(at))
-        parts.append(f"({same}{quote(table.key[at])} > {literal})")
-    return " WHERE " + " OR ".join(parts) if parts else ""
+        same = "".join(f"{quote(table.identity[n])} = {after[n]} AND " for n in range(at))
+        parts.append(f"({same}{quote(table.identity[at])} > {literal})")
+    return " OR ".join(parts)

@@ -18,5 +18,5 @@ class PostgresConnector(Connector[PostgresConfig]):
 
     def validate(self) -> None:
         with explained(), open_connection(self.config) as connection:
-            Database(self.config, connection).check()
+            Database(self.config, connection).publication.check()
             open_connection(self.config, replication="database").close()

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated
 
 from ottla.connect.api import Secret, Setting
-from ottla.connect.connectors.changes.config import TablesConfig, is_listed, names
-from ottla.connect.connectors.changes.envelope import TableId
+from ottla.connect.connectors.changes.config import LogConfig, names
+from ottla.connect.connectors.changes.types import Modes
 from ottla.connect.paths import libpq_root_certificate, libpq_sockets, library_path
 
 
@@ -17,7 +17,7 @@ def _check_name(text: str) -> str | None:
 
 
 @dataclass(frozen=True, kw_only=True)
-class PostgresConfig(TablesConfig):
+class PostgresConfig(LogConfig):
     database_hostname: Annotated[str, Setting("The server's host name.", paths=libpq_sockets)] = "localhost"
     database_port: Annotated[int, Setting("The server's port.", minimum=1, maximum=65535)] = 5432
     database_dbname: Annotated[str, Setting("The database to read.")]
@@ -38,12 +38,32 @@ class PostgresConfig(TablesConfig):
         str,
         Setting(
             "all_tables: create a missing publication for all tables, as a superuser. filtered: set it to the captured "
-            "tables at each start. disabled: it has to exist.",
-            choices=("all_tables", "filtered", "disabled"),
+            "tables at each start. no_tables: create an empty one. disabled: it has to exist.",
+            choices=("all_tables", "filtered", "no_tables", "disabled"),
         ),
     ] = "all_tables"
     schema_include_list: Annotated[str | None, names("The schemas to read")] = None
     schema_exclude_list: Annotated[str | None, names("The schemas to exclude")] = None
+    publish_via_partition_root: Annotated[
+        bool, Setting("Create the publication so that changes of partitions carry the name of their root table.")
+    ] = False
+    interval_handling_mode: Annotated[
+        str, Setting("Intervals as microseconds or in ISO 8601.", choices=("numeric", "string"))
+    ] = "numeric"
+    hstore_handling_mode: Annotated[str, Setting("How hstore is written.", choices=("json", "map"))] = "json"
+    money_fraction_digits: Annotated[int, Setting("The scale of the type money.", minimum=0)] = 2
+    include_unknown_datatypes: Annotated[
+        bool, Setting("Write types that Debezium does not know as the bytes of their text, instead of as strings.")
+    ] = False
+    message_prefix_include_list: Annotated[str | None, names("The prefixes of logical messages to write")] = None
+    message_prefix_exclude_list: Annotated[str | None, names("The prefixes of logical messages to exclude")] = None
 
-    def wants(self, table: TableId) -> bool:
-        return is_listed(table.database, self.schema_include_list, self.schema_exclude_list) and super().wants(table)
+    @property
+    def modes(self) -> Modes:
+        return replace(
+            super().modes,
+            interval=self.interval_handling_mode,
+            hstore=self.hstore_handling_mode,
+            money_scale=self.money_fraction_digits,
+            is_unknown_binary=self.include_unknown_datatypes,
+        )

@@ -2,36 +2,47 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import closing, contextmanager
 from typing import Any, Final
 
 import psycopg
-from psycopg.sql import SQL, Identifier, Literal
+from psycopg.sql import SQL, Composable, Identifier, Literal
 
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.envelope import PlainColumn, Row, Table, TableId
-from ottla.connect.connectors.postgresql.columns import SOURCE, column
+from ottla.connect.connectors.postgresql.columns import SOURCE, SqlType, column
 from ottla.connect.connectors.postgresql.config import PostgresConfig
 from ottla.connect.connectors.postgresql.pgoutput import Attribute, Relation
-
-log = logging.getLogger("ottla.connect.postgresql")
+from ottla.connect.connectors.postgresql.publication import Publication
 
 _SESSION: Final = (
     "--DateStyle=ISO --TimeZone=UTC --IntervalStyle=postgres --bytea_output=hex --extra_float_digits=3 "
-    "--row_security=off --statement_timeout=0 --idle_in_transaction_session_timeout=0"
+    "--lc_monetary=C --row_security=off --statement_timeout=0 --idle_in_transaction_session_timeout=0"
 )
-_TABLES: Final = """
-    SELECT nspname, relname, c.oid, relreplident = 'f' OR pg_get_replica_identity_index(c.oid) IS NOT NULL
-    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-    WHERE relkind = 'r' AND relpersistence = 'p' AND nspname NOT IN ('pg_catalog', 'information_schema')"""
 _KEY: Final = """
     SELECT attname FROM (
-        SELECT * FROM pg_index WHERE indrelid = %s AND (indisprimary OR indisreplident)
-        ORDER BY indisreplident DESC LIMIT 1
+        SELECT i.* FROM pg_index i JOIN pg_class c ON c.oid = indexrelid
+        WHERE indrelid = %s AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL
+        ORDER BY indisreplident DESC, indisprimary DESC, relname LIMIT 1
     ) i, unnest(indkey) WITH ORDINALITY k(number, place), pg_attribute
     WHERE attrelid = indrelid AND attnum = number AND place <= indnkeyatts ORDER BY place"""
+_COLUMNS: Final = """
+    SELECT attname, atttypid, atttypmod, attnotnull, CASE attgenerated WHEN '' THEN pg_get_expr(adbin, adrelid) END
+    FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+    WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped ORDER BY attnum"""
+_TYPES: Final = """
+    SELECT t.oid, typname, typbasetype, typtypmod,
+        CASE WHEN typinput = 'array_in'::regproc AND typdelim = ',' THEN typelem END,
+        CASE typtype WHEN 'e' THEN
+            ARRAY(SELECT enumlabel::text FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder) END
+    FROM pg_type t WHERE """
+_NAME: Final = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = %s"
+_IS_REWRITTEN: Final = """
+    SELECT FROM pg_class WHERE (oid = %s OR oid IN (SELECT relid FROM pg_partition_tree(%s::oid::regclass)))
+    AND relfilenode <> pg_relation_filenode(oid)"""
+"""In a transaction, the table shows the file of the snapshot's time, and the function the current one."""
+_FIRST_USER_OID: Final = 16384
 
 
 @contextmanager
@@ -76,112 +87,126 @@ def open_connection(config: PostgresConfig, **more: Any) -> psycopg.Connection[A
 
 
 class Database:
+    """Queries over one connection in autocommit mode. They raise psycopg's errors, unless they say otherwise."""
+
     def __init__(self, config: PostgresConfig, connection: psycopg.Connection[Any]) -> None:
         self._config, self._connection = config, connection
+        self.publication = Publication(config, self.query)
+        self._types: dict[int, Any] = {}
+        self.type_names: dict[int, str] = {}
+        """The names that the slot sent for types, in case they have been dropped since."""
 
     def query(self, sql: Any, *parameters: Any) -> list[Any]:
         cursor = self._connection.execute(sql, parameters or None)
-        return cursor.fetchall() if cursor.description else []
+        return cursor.fetchall() if cursor.description is not None else []
 
-    def _is_published(self) -> bool:
-        return bool(self.query("SELECT 1 FROM pg_publication WHERE pubname = %s", self._config.publication_name))
+    def load_types(self) -> None:
+        """Cache the types, so that a change can be read after its type has been dropped."""
+        self._types = {oid: rest for oid, *rest in self.query(_TYPES + "typrelid = 0")}
 
-    def check(self) -> None:
-        """Raise ConfigError if the server cannot replicate, or if publishing would break the application's writes."""
-        if (level := self.query("SHOW wal_level")[0][0]) != "logical":
-            remedy = "ALTER SYSTEM SET wal_level = logical, and restart the server"
-            raise ConfigError("database.hostname", f"The server's wal_level is {level}: {remedy}.")
-        mode = self._config.publication_autocreate_mode
-        if mode != "filtered" and self._is_published():
-            return
-        if mode == "disabled":
-            remedy = f"CREATE PUBLICATION {self._config.publication_name} FOR TABLE ..."
-            raise ConfigError("publication.name", f"The publication in publication.name does not exist: {remedy}")
-        if mode == "filtered" and not self.tables():
-            raise ConfigError("table.include.list", "No table matches table.include.list, which takes SCHEMA.TABLE.")
-        for schema, name, _, has_identity in self.query(_TABLES):
-            if not has_identity and (mode == "all_tables" or self._config.wants(TableId(schema, name))):
-                raise ConfigError(
-                    "publication.autocreate.mode",
-                    f"{schema}.{name} has no primary key, so PostgreSQL would reject every UPDATE and DELETE once it "
-                    f"is published. ALTER TABLE {schema}.{name} REPLICA IDENTITY FULL, or exclude it with "
-                    "table.exclude.list and publication.autocreate.mode=filtered.",
-                )
+    def tables(self) -> list[TableId]:
+        return list(self.publication.tables())
 
-    def tables(self) -> dict[TableId, int]:
-        """Return the captured tables with their OIDs."""
-        return {TableId(*row[:2]): row[2] for row in self.query(_TABLES) if self._config.wants(TableId(*row[:2]))}
+    def log_end(self) -> int:
+        end = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END"
+        return int(self.query(f"SELECT {end} - '0/0'")[0][0])
 
-    def publish(self) -> dict[TableId, int]:
-        """Create or update the publication. Return the captured tables that it contains."""
-        name, wanted = self._config.publication_name, self.tables()
-        if self._config.publication_autocreate_mode == "filtered":
-            sql = "ALTER PUBLICATION {} SET TABLE {}" if self._is_published() else "CREATE PUBLICATION {} FOR TABLE {}"
-            only = SQL(", ").join(SQL("ONLY ") + Identifier(*table) for table in wanted)
-            self.query(SQL(sql).format(Identifier(name), only))
-        elif not self._is_published():
-            self.query(SQL("CREATE PUBLICATION {} FOR ALL TABLES").format(Identifier(name)))
-        rows = self.query(
-            "SELECT schemaname, tablename, format('%%I.%%I', schemaname, tablename)::regclass::oid "
-            "FROM pg_publication_tables WHERE pubname = %s",
-            name,
-        )
-        published = {TableId(*row[:2]): row[2] for row in rows if self._config.wants(TableId(*row[:2]))}
-        for table in wanted.keys() - published.keys():
-            log.warning("%s is not read: ALTER PUBLICATION %s ADD TABLE %s", table, name, table)
-        return published
+    def _oid(self, table: TableId) -> int | None:
+        oid: int | None = self.query("SELECT to_regclass(format('%%I.%%I', %s::text, %s::text))::oid", *table)[0][0]
+        return oid
 
-    def relation(self, table: TableId, oid: int) -> Relation:
-        """Return the table's current definition. Generated columns are omitted, as in pgoutput."""
-        rows = self.query(
-            "SELECT true, attname, atttypid, atttypmod FROM pg_attribute "
-            "WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum",
-            oid,
-        )
-        return Relation(oid, table, True, [Attribute(*row) for row in rows])
+    def describe(self, table: TableId) -> Table[PlainColumn] | None:
+        """Return a table's current definition, or None if it does not exist."""
+        if (oid := self._oid(table)) is None:
+            return None
+        return self.logged(Relation(oid, table, True, [Attribute(True, *row[:3]) for row in self.query(_COLUMNS, oid)]))
 
-    def describe(self, relation: Relation) -> Table[PlainColumn]:
+    def logged(self, relation: Relation, with_nulls: Collection[str] = ()) -> Table[PlainColumn]:
+        """Return a table as the slot describes it. Keys, NOT NULL and defaults come from the current catalog.
+
+        Args:
+            relation: The slot's description.
+            with_nulls: Columns in which a logged row had a null, since their NOT NULL was added later.
+        """
         config, key = self._config, tuple(name for (name,) in self.query(_KEY, relation.oid))
-        logged = tuple(found.name for found in relation.attributes if found.is_identity)
-        if not relation.has_full_identity and set(key) != set(logged):  # the table has changed since
-            key = logged
-        elif not set(key) <= set(logged):
+        identity = tuple(found.name for found in relation.attributes if found.is_identity)
+        if identity and not relation.has_full_identity and set(key) != set(identity):  # the table has changed since
+            key = identity
+        elif not set(key) <= {found.name for found in relation.attributes}:
             key = ()
-        layout = tuple(self._column(found, is_key=found.name in key) for found in relation.attributes)
-        wanted = tuple(c for c in layout if c.name in key or config.wants_column(relation.table, c.name))
-        return Table(relation.table, wanted, key, config.topic_prefix, SOURCE, layout)
+        present, layout = {row[0]: row[3:] for row in self.query(_COLUMNS, relation.oid)}, []
+        for found in relation.attributes:
+            is_required, default = present.get(found.name, (found.name in key, None))
+            kind = self._type(found.type_oid, found.modifier)
+            nulls = found.name in with_nulls
+            layout.append(column(found.name, kind, config, is_required=is_required, default=default, has_nulls=nulls))
+        return config.table(relation.table, layout, key, SOURCE)
 
-    def _column(self, attribute: Attribute, *, is_key: bool) -> PlainColumn:
-        oid, modifier, is_array, name = attribute.type_oid, attribute.modifier, False, ""
-        sql = "SELECT typname, typbasetype, typtypmod, typelem, typinput = 'array_in'::regproc AND typdelim = ',' "
-        while rows := self.query(sql + "FROM pg_type WHERE oid = %s", oid):
-            name, base, base_modifier, element, has_elements = rows[0]
-            if base:  # a domain
-                oid, modifier = base, base_modifier
-            elif has_elements and not is_array:
-                oid, is_array = element, True
-            else:
-                break
-        return column(attribute.name, name, modifier, is_array=is_array, is_key=is_key, modes=self._config.modes)
+    def _type(self, oid: int, modifier: int, *, is_array: bool = False) -> SqlType:
+        if oid >= _FIRST_USER_OID or oid not in self._types:
+            self._types |= {oid: rest for oid, *rest in self.query(_TYPES + "t.oid = %s", oid)}
+        name, base, base_modifier, element, labels = self._types.get(oid, (self.type_names.get(oid, ""), 0, 0, 0, None))
+        if base:  # a domain
+            return self._type(base, base_modifier, is_array=is_array)
+        if element and not is_array:
+            return self._type(element, modifier, is_array=True)
+        return SqlType(name, modifier, is_array, labels)
 
-    def read(self, table: Table[PlainColumn], oid: int, after: Sequence[str] | None) -> Iterator[list[Row]]:
-        """Yield the rows after a key, as text and in key order. Requires an open transaction."""
-        names, key = list(table.by_name), SQL(", ").join(map(Identifier, table.key))
-        only = "" if self.query("SELECT 1 FROM pg_partitioned_table WHERE partrelid = %s", oid) else "ONLY"
-        sql = SQL("DECLARE found CURSOR FOR SELECT {} FROM {} {}").format(
-            SQL(", ").join(map(Identifier, names)), SQL(only), Identifier(*table.id)
+    def can_chunk(self, table: Table[PlainColumn]) -> bool:
+        return bool(table.identity) and not any(table.by_name[name].schema.optional for name in table.identity)
+
+    def resume_key(self, table: Table[PlainColumn], row: Row) -> list[Any]:
+        return list(table.identity_of(row))
+
+    def _select(self, table: Table[PlainColumn], after: Sequence[str] | None, condition: str | None) -> Composable:
+        is_partitioned = self.query("SELECT FROM pg_partitioned_table WHERE partrelid = %s", self._oid(table.id))
+        names, key = (SQL(", ").join(map(Identifier, each)) for each in (table.by_name, table.identity))
+        sql = SQL("SELECT {} FROM {} {} WHERE ({})").format(
+            names, SQL("" if is_partitioned else "ONLY"), Identifier(*table.id), SQL(condition or "true")
         )
-        if after:
-            sql += SQL(" WHERE ({}) > ({})").format(key, SQL(", ").join(map(Literal, after)))
-        self.query(sql + SQL(" ORDER BY ") + key if table.key else sql)
-        while (
-            found := self._connection.execute(f"FETCH {self._config.max_batch_size} found").pgresult
-        ) and found.ntuples:
-            yield [
-                {
-                    name: None if (data := found.get_value(row, at)) is None else data.decode()
-                    for at, name in enumerate(names)
-                }
-                for row in range(found.ntuples)
-            ]
+        if not self.can_chunk(table):
+            return sql
+        if after and len(after) == len(table.identity):
+            sql += SQL(" AND ({}) > ({})").format(key, SQL(", ").join(map(Literal, after)))
+        return sql + SQL(" ORDER BY ") + key
+
+    def _texts(self, table: Table[PlainColumn], sql: Any) -> list[Row]:
+        found, names = self._connection.execute(sql).pgresult, list(enumerate(table.by_name))
+        assert found is not None
+        return [
+            {name: None if (data := found.get_value(row, at)) is None else data.decode() for at, name in names}
+            for row in range(found.ntuples)
+        ]
+
+    def read(self, table: Table[PlainColumn], after: list[Any] | None, condition: str | None, limit: int) -> list[Row]:
+        """Return the rows after a key, as text and in key order. A failure raises ConnectError."""
+        with explained():
+            return self._texts(table, self._select(table, after, condition) + SQL(" LIMIT {}").format(limit))
+
+    def read_all(
+        self, table: Table[PlainColumn], condition: str | None, after: Sequence[str] | None = None
+    ) -> Iterator[list[Row]]:
+        """Yield the current rows over a separate connection. A failure raises ConnectError."""
+        with explained(), closing(open_connection(self._config)) as connection:
+            connection.execute("BEGIN READ ONLY")
+            yield from Database(self._config, connection).fetch(table, after, condition)
+
+    def fetch(
+        self, table: Table[PlainColumn], after: Sequence[str] | None, condition: str | None = None
+    ) -> Iterator[list[Row]]:
+        """Yield the rows after a key, as text and in key order. Requires an open transaction."""
+        self.query(SQL("DECLARE found CURSOR FOR ") + self._select(table, after, condition))
+        while rows := self._texts(table, f"FETCH {self._config.max_batch_size} found"):
+            yield rows
         self.query("CLOSE found")
+
+    def current_name(self, oid: int) -> TableId | None:
+        return next((TableId(*row) for row in self.query(_NAME, oid)), None)
+
+    def is_unchanged(self, table: TableId, oid: int) -> bool:
+        """Lock a table, and return whether the open transaction still sees its rows.
+
+        After ALTER TABLE has rewritten a table, an older snapshot sees it empty.
+        """
+        self.query(SQL("SELECT FROM {} LIMIT 0").format(Identifier(*table)))
+        return self.current_name(oid) == table and not self.query(_IS_REWRITTEN, oid, oid)

@@ -2,19 +2,32 @@
 
 from __future__ import annotations
 
+import struct
 from typing import Final, NamedTuple
 
 from ottla.connect.api import ConnectError
-from ottla.connect.connectors.changes.envelope import UNAVAILABLE, Operation, TableId
+from ottla.connect.connectors.changes.envelope import Operation, TableId
 from ottla.connect.connectors.changes.reader import Reader
 
-_EPOCH_MS: Final = 946_684_800_000
-_OPERATIONS: Final[dict[bytes, Operation]] = {b"I": "c", b"U": "u", b"D": "d"}
+START: Final = 25
+"""The index of a message in the replication protocol's XLogData."""
+OPERATIONS: Final[dict[int, Operation]] = {ord("I"): "c", ord("U"): "u", ord("D"): "d"}
+_EPOCH_US: Final = 946_684_800_000_000
+_NEW, _FULL, _TEXT, _NULL = b"NOtn"
+_INT32: Final = struct.Struct(">I").unpack_from
+Values = list[str | None]
+"""The text of each of a relation's attributes."""
+
+
+class Unavailable(str):
+    """The placeholder for a large value that an update did not change, and which the slot therefore omits."""
+
+    __slots__ = ()
 
 
 class Begin(NamedTuple):
     final_lsn: int
-    time_ms: int
+    time_us: int
     xid: int
 
 
@@ -38,28 +51,42 @@ class Relation(NamedTuple):
     attributes: list[Attribute]
 
 
-class RowChanged(NamedTuple):
-    """A row change. Values are text, in the order of the relation's attributes."""
-
+class Truncate(NamedTuple):
     oid: int
-    operation: Operation
-    before: list[str | None] | None = None
-    after: list[str | None] | None = None
 
 
-def decode(data: bytes) -> list[Begin | Commit | Relation | RowChanged]:
-    """Decode a message. A truncation gives one change per table.
+class TypeName(NamedTuple):
+    oid: int
+    name: str
+
+
+class Origin(NamedTuple):
+    lsn: int
+    name: str
+
+
+class Message(NamedTuple):
+    """The arguments of `pg_logical_emit_message`."""
+
+    is_transactional: bool
+    lsn: int
+    prefix: str
+    content: bytes
+
+
+def decode(data: bytes) -> list[Begin | Commit | Relation | Truncate | TypeName | Origin | Message]:
+    """Decode a message that is no row change. A truncation gives one item per table.
 
     Raises:
         ConnectError: The message type is unknown.
     """
-    reader = Reader(data)
-    match kind := reader.take(1):
-        case b"B":
-            return [Begin(reader.big(8), reader.big(8, signed=True) // 1000 + _EPOCH_MS, reader.big(4))]
-        case b"C":
-            reader.take(9)
-            return [Commit(reader.big(8))]
+    if (kind := data[:1]) == b"B":
+        final_lsn, time_us, xid = struct.unpack_from(">QqI", data, 1)
+        return [Begin(final_lsn, time_us + _EPOCH_US, xid)]
+    if kind == b"C":
+        return [Commit(int.from_bytes(data[10:18]))]
+    reader = Reader(data[1:])
+    match kind:
         case b"R":
             oid, table, is_full = reader.big(4), TableId(reader.c_string(), reader.c_string()), reader.take(1) == b"f"
             attributes = [
@@ -67,25 +94,36 @@ def decode(data: bytes) -> list[Begin | Commit | Relation | RowChanged]:
                 for _ in range(reader.big(2))
             ]
             return [Relation(oid, table, is_full, attributes)]
-        case b"I" | b"U" | b"D":
-            oid, tuples = reader.big(4), {}
-            while reader.left:
-                which = reader.take(1)
-                tuples[which] = [_value(reader) for _ in range(reader.big(2))]
-            before, after = tuples.get(b"O") or tuples.get(b"K"), tuples.get(b"N")
-            if before and after:
-                after = [old or new if new is UNAVAILABLE else new for old, new in zip(before, after, strict=True)]
-            return [RowChanged(oid, _OPERATIONS[kind], before, after)]
         case b"T":
             count, _options = reader.big(4), reader.take(1)
-            return [RowChanged(reader.big(4), "t") for _ in range(count)]
-        case b"O" | b"Y":  # origins and names of types
-            return []
+            return [Truncate(reader.big(4)) for _ in range(count)]
+        case b"Y":
+            oid, _schema = reader.big(4), reader.c_string()
+            return [TypeName(oid, reader.c_string())]
+        case b"O":
+            return [Origin(reader.big(8), reader.c_string())]
+        case b"M":
+            return [Message(bool(reader.big(1)), reader.big(8), reader.c_string(), reader.take(reader.big(4)))]
     raise ConnectError(f"pgoutput sent a message of the unknown type {kind!r}")
 
 
-def _value(reader: Reader) -> str | None:
-    kind = reader.take(1)
-    if kind == b"t":
-        return reader.take(reader.big(4)).decode()
-    return UNAVAILABLE if kind == b"u" else None
+def rows(data: bytes, unavailable: Unavailable) -> tuple[Values | None, Values | None, bool]:
+    """Decode the XLogData of a row change. Return the old and new row, and whether the old one is only a key."""
+    at, end, before, is_key = START + 5, len(data), None, False
+    while at < end:
+        which, values = data[at], Values()
+        count, at = data[at + 1] << 8 | data[at + 2], at + 3
+        for _ in range(count):
+            if data[at] == _TEXT:
+                start = at + 5
+                at = start + _INT32(data, at + 1)[0]
+                values.append(data[start:at].decode())
+            else:
+                values.append(None if data[at] == _NULL else unavailable)
+                at += 1
+        if which == _NEW:
+            if before is not None:
+                values = [old or new if new is unavailable else new for old, new in zip(before, values, strict=True)]
+            return before, values, is_key
+        before, is_key = values, which != _FULL
+    return before, None, is_key

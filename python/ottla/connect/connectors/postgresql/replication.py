@@ -5,6 +5,7 @@ from __future__ import annotations
 import select
 import struct
 import time
+from collections.abc import Sequence
 from typing import Any, Final
 
 import psycopg
@@ -29,34 +30,41 @@ class Replication:
         high, low = row[1].split("/")
         return int(high, 16) << 32 | int(low, 16), row[2]
 
-    def start(self, lsn: int, publication: str) -> None:
+    def start(self, lsn: int, publications: Sequence[str]) -> None:
         command = f'START_REPLICATION SLOT "{self._slot}" LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} '
-        result = self._libpq.exec_(f"{command}(proto_version '1', publication_names '{publication}')".encode())
+        options = f"proto_version '1', publication_names '{','.join(publications)}'"
+        options += ", messages 'true'" * (self._libpq.server_version >= 140_000)
+        result = self._libpq.exec_(f"{command}({options})".encode())
         if result.status != pq.ExecStatus.COPY_BOTH:
             raise errors.error_from_result(result)
         self.is_streaming = True
 
-    def read(self, wait_s: float) -> tuple[int, bytes] | None:
-        """Return the next position and message, or None on timeout. An empty message is a keepalive with progress."""
-        if time.monotonic() >= self._status_at_s:
-            self.confirm(0)
-        while (found := self._libpq.get_copy_data(1))[0] == 0:
+    def read(self, wait_s: float) -> bytes | None:
+        """Return the next message, or None on timeout. It starts with `w` or `k` (keepalive), and a position."""
+        size, found = self._libpq.get_copy_data(1)
+        while size == 0:
             if not select.select([self._libpq.socket], [], [], wait_s)[0]:
                 return None
             self._libpq.consume_input()
-        if found[0] < 0:
+            size, found = self._libpq.get_copy_data(1)
+        if size < 0:
             if (result := self._libpq.get_result()) and result.status == pq.ExecStatus.FATAL_ERROR:
                 raise errors.error_from_result(result)
             raise ConnectError("PostgreSQL has ended the replication: it is shutting down")
-        data = bytes(found[1])
-        lsn = int.from_bytes(data[1:9])
-        self._received = max(self._received, lsn)
-        if data[:1] == b"k" and data[17]:
-            self.confirm(0)
-        return lsn, data[25:]
+        return bytes(found)
 
-    def confirm(self, lsn: int) -> None:
+    def on_keepalive(self, lsn: int, *, wants_response: bool) -> None:
+        self._received = max(self._received, lsn)
+        if wants_response:
+            self.confirm(0)
+
+    def keep_alive(self, *, wants_position: bool = False) -> None:
+        """Send a status if one is due. With `wants_position`, the server responds with a keepalive."""
+        if self.is_streaming and (wants_position or time.monotonic() >= self._status_at_s):
+            self.confirm(0, wants_position=wants_position)
+
+    def confirm(self, lsn: int, *, wants_position: bool = False) -> None:
         """Let the server remove its WAL up to `lsn`. 0 is a keepalive, which does not delay a server shutdown."""
-        self._libpq.put_copy_data(struct.pack(">cQQQq?", b"r", self._received, lsn, lsn, 0, False))
+        self._libpq.put_copy_data(struct.pack(">cQQQq?", b"r", max(self._received, lsn), lsn, lsn, 0, wants_position))
         self._libpq.flush()
         self._status_at_s = time.monotonic() + _STATUS_INTERVAL_S

@@ -4,42 +4,108 @@ from __future__ import annotations
 
 import json
 import logging
+import struct
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing
+from itertools import chain, pairwise
+from typing import Any, Final
 
-from ottla.connect.api import ConfigError, ConnectError, Json, SourceRecord
-from ottla.connect.connectors.changes.envelope import Change, PlainColumn, Table, TableId, source_of
-from ottla.connect.connectors.changes.task import LOST, WAIT_S, Batches, TablesTask, now_ms
+from ottla.connect import api
+from ottla.connect.api import INT64, STRING, ConfigError, ConnectError, Json, SourceRecord, optional
+from ottla.connect.connectors.changes.config import is_listed
+from ottla.connect.connectors.changes.envelope import (
+    TRANSACTION,
+    PlainColumn,
+    Row,
+    Table,
+    TableId,
+    named,
+    source_of,
+    times,
+)
+from ottla.connect.connectors.changes.log_task import LogTask, mark_table
+from ottla.connect.connectors.changes.task import ADVANCE_INTERVAL_S, LOST, WAIT_S, Batches, now_ms
+from ottla.connect.connectors.changes.types import unavailable
+from ottla.connect.connectors.postgresql import pgoutput
+from ottla.connect.connectors.postgresql.columns import SOURCE
 from ottla.connect.connectors.postgresql.config import PostgresConfig
 from ottla.connect.connectors.postgresql.database import Database, explained, open_connection
-from ottla.connect.connectors.postgresql.pgoutput import Begin, Commit, Relation, RowChanged, decode
+from ottla.connect.connectors.postgresql.pgoutput import OPERATIONS, START, Relation, Unavailable, Values
 from ottla.connect.connectors.postgresql.replication import Replication
 
 log = logging.getLogger("ottla.connect.postgresql")
 
+_HEADER: Final = struct.Struct(">cQ").unpack_from
+_IMPORTED: Final = ("lsn", "lsn_proc", "lsn_events_processed", "txId")
+_MESSAGE_KEY: Final = named(api.struct({"prefix": optional(STRING)}), "connector.postgresql.MessageKey")
 
-class PostgresTask(TablesTask[PostgresConfig]):
+
+class _Logged:
+    """A captured table as the slot last described it."""
+
+    def __init__(self, relation: Relation, database: Database) -> None:
+        self._relation, self._database, self._with_nulls = relation, database, set[str]()
+        self._names = [attribute.name for attribute in relation.attributes]
+        self._describe()
+
+    def _describe(self) -> None:
+        self.table = table = self._database.logged(self._relation, self._with_nulls)
+        self._excluded = [name for name in self._names if name not in table.by_name]
+        self._required = [column.name for column in table.columns if not column.schema.optional]
+        self._lists = [c.name for c in table.columns if c.schema.element and not c.schema.element.optional]
+
+    def row(self, values: Values, *, is_key: bool = False) -> dict[str, Any]:
+        """Name the values. A null where the schema allows none changes `table`, so that the null is kept."""
+        row = dict(zip(self._names, values))  # noqa: B905  the keyword would slow down every row
+        for name in self._excluded:
+            del row[name]
+        if not is_key and (self._lists or None in values):
+            nulls = [name for name in self._required if row[name] is None]
+            if nulls := nulls + [name for name in self._lists if "NULL" in (row[name] or "")]:
+                self._with_nulls.update(nulls)
+                self._describe()
+        return row
+
+
+class PostgresTask(LogTask[PostgresConfig]):
     """The task of the PostgreSQL source.
 
     In the offset, `lsn_commit` points after the last complete transaction. `transaction` is the commit position of the
-    next one, and `changes` is the number of its changes that were read.
+    next one, and `changes` is the number of its changes that were read. Debezium names that transaction by `txId`, and
+    its last change by `lsn_proc`.
     """
 
     explained = staticmethod(explained)
+    database: Database
 
     def connect(self, offset: Json) -> Json:
         config, enter = self.config, self.resources.enter_context
-        self._database = database = Database(config, enter(closing(open_connection(config))))
+        self.database = database = Database(config, enter(closing(open_connection(config))))
         self._replication = Replication(
             enter(closing(open_connection(config, replication="database"))), config.slot_name
         )
         self._exported: str | None = None
-        database.check()
+        own = dict.fromkeys(("schema", "table", "txId", "lsn", "xmin", "origin", "origin_lsn"))
+        self._source = dict(source_of("postgresql", config.topic_prefix, config.database_dbname, 0, **own))
+        database.publication.check()
+        database.load_types()
+        added: list[TableId] = []
         if self.context.is_preview or config.snapshot_mode == "initial_only":  # an unread slot fills the server's disk
-            self._wanted, self.follows = database.tables(), False
-            return offset or {"lsn_commit": 0, "snapshot": True}
-        self._wanted = database.publish()
+            self.follows, start = False, {"lsn_commit": 0, **(offset or {"snapshot": True})}
+        else:
+            database.publication.create()
+            added = database.publication.update()
+            start, offset = self._start(offset)
+        self._wanted = database.publication.tables(warns=self.follows)
+        self._lsn = start["lsn_commit"]
+        if start.get("snapshot"):  # these entries are not those of a chunked snapshot
+            offset = {name: value for name, value in offset.items() if name not in ("snapshot", "snapshot_key")}
+        return {name: value for name, value in start.items() if name != "lists"} | dict(self.plan(offset, (), added))
+
+    def _start(self, offset: Json) -> tuple[dict[str, Any], Json]:
+        """Find or create the slot. Return the offset to start at, and the committed one if it is usable."""
+        config, database = self.config, self.database
         slots = database.query(
             "SELECT (confirmed_flush_lsn - '0/0')::bigint, wal_status = 'lost', database, plugin "
             "FROM pg_replication_slots WHERE slot_name = %s",
@@ -48,8 +114,12 @@ class PostgresTask(TablesTask[PostgresConfig]):
         if slots and slots[0][2:] != (config.database_dbname, "pgoutput"):
             raise ConfigError("slot.name", "The slot belongs to another database or plugin: set another slot.name.")
         lsn = slots[0][0] if slots and not slots[0][1] else None
+        if "lsn" in offset and offset.get("snapshot"):  # Debezium did not finish its snapshot
+            offset = {}
+        if "lsn" in offset and lsn is not None:  # Debezium moves an idle slot past its offset
+            return {**offset, "lsn_commit": max(lsn, offset.get("lsn_commit", 0))}, offset
         if offset and lsn is not None and lsn <= offset.get("lsn_commit", lsn):
-            return {"lsn_commit": lsn, **offset}
+            return {"lsn_commit": lsn, **offset}, offset
         if offset:
             problem = f"The slot {config.slot_name} (slot.name) was dropped, invalidated, or moved by another reader"
             if config.snapshot_mode != "when_needed":
@@ -59,75 +129,187 @@ class PostgresTask(TablesTask[PostgresConfig]):
             if slots:
                 database.query("SELECT pg_drop_replication_slot(%s)", config.slot_name)
             lsn, self._exported = self._replication.create_slot()
-        return {"lsn_commit": lsn, "snapshot": config.takes_snapshot}
+        return {"lsn_commit": lsn, "snapshot": config.takes_snapshot}, {}
 
-    def _source(self, table: TableId, lsn: int, begin: Begin | None = None) -> Json:
-        own = {"schema": table.database, "table": table.table, "txId": begin and begin.xid, "lsn": lsn, "xmin": None}
-        config, ts_ms = self.config, begin.time_ms if begin else now_ms()
-        return source_of("postgresql", config.topic_prefix, config.database_dbname, ts_ms, snapshot=not begin, **own)
+    def source(self, table: TableId, ts_ms: int) -> dict[str, Any]:
+        own = {"schema": table.database, "table": table.table, "lsn": self._lsn, "txId": None}
+        return self._source | times(ts_ms) | own
+
+    # The initial snapshot
 
     def snapshot(self) -> Batches:
-        database = self._database
-        database.query("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
-        if self._exported:
-            database.query(f"SET TRANSACTION SNAPSHOT '{self._exported}'")
-        left = self.tables_left(self._wanted)
-        sizes = dict(database.query("SELECT oid, greatest(reltuples, 0)::bigint FROM pg_class"))
-        self.rows_expected = sum(sizes[self._wanted[table_id]] for table_id in left)
-        for table_id, after in left.items():
-            oid = self._wanted[table_id]
-            table = database.describe(database.relation(table_id, oid))
-            for rows in database.read(table, oid, json.loads(after) if after else None):
-                source = self._source(table_id, self.offset["lsn_commit"])
-                yield self.on_rows(table, rows, source, json.dumps(table.key_of(rows[-1])))
-        database.query("COMMIT")
+        with closing(open_connection(self.config)) as connection:
+            past = Database(self.config, connection)
+            past.query("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+            if self._exported:
+                past.query(f"SET TRANSACTION SNAPSHOT '{self._exported}'")
+            first = min(self._wanted, key=str, default=None)
+            left = self.tables_left(self._wanted)
+            sizes = dict(past.query("SELECT oid, greatest(reltuples, 0)::bigint FROM pg_class"))
+            self.rows_expected = sum(sizes.get(self._wanted[table_id], 0) for table_id in left)
+            for table_id, after in left.items():
+                yield from self._read_table(past, table_id, json.loads(after or "null"), table_id == first)
 
-    def changes(self) -> Batches:
-        self._replication.start(self.offset["lsn_commit"], self.config.publication_name)
-        self._tables: dict[int, Table[PlainColumn] | None] = {}
-        self._begin: Begin | None = None
-        self._count = 0
-        while True:
-            records: list[SourceRecord] = []
-            until = time.monotonic() + WAIT_S
-            while len(records) < self.config.max_batch_size and time.monotonic() < until:
-                if (found := self._replication.read(0 if records else WAIT_S)) is None:
-                    break
-                records += self._on_message(*found)
-            if records:
-                records[-1].source_offset = self.offset
+    def _read_table(self, past: Database, listed: TableId, after: list[str] | None, is_first_table: bool) -> Batches:
+        oid, database = self._wanted[listed], self.database
+        if (name := database.current_name(oid)) is None:
+            log.warning("%s was dropped before the snapshot read it", listed)
+            return
+        is_unchanged = past.is_unchanged(name, oid)
+        if (table := database.describe(name)) is None:
+            raise ConnectError(f"{name} was renamed while the snapshot locked it. The task resumes after a restart.")
+        # Newer rows are safe: the slot replays every change since the snapshot's time.
+        batches: Iterator[Sequence[Row]] = (
+            past.fetch(table, after) if is_unchanged else database.read_all(table, None, after)
+        )
+        if not self.config.wants(name):
+            table = self.config.table(listed, table.layout, table.identity, SOURCE)
+        for index, (rows, following) in enumerate(pairwise(chain(batches, [()]))):
+            source = self.source(table.id, now_ms()) | {"snapshot": "true"}
+            records = self.on_rows(table, rows, source, json.dumps(table.identity_of(rows[-1])), place=listed)
+            mark_table(records, is_first=not (index or after), is_last=not following, is_first_table=is_first_table)
             yield records
 
-    def _on_message(self, lsn: int, data: bytes) -> list[SourceRecord]:
-        records: list[SourceRecord] = []
-        if not data and self._begin is None and "transaction" not in self.offset:
-            self.offset = {"lsn_commit": max(lsn, self.offset["lsn_commit"])}
-        for message in decode(data) if data else ():
-            match message:
-                case Begin():
-                    self._begin, self._count = message, 0
-                case Commit():
-                    self._begin, self.offset = None, {"lsn_commit": message.end_lsn}
-                case Relation():
-                    is_wanted = self.config.wants(message.table)
-                    self._tables[message.oid] = self._database.describe(message) if is_wanted else None
-                case RowChanged():
-                    records += self._on_row(lsn, message)
-        return records
+    # The slot
 
-    def _on_row(self, lsn: int, change: RowChanged) -> Sequence[SourceRecord]:
-        assert self._begin is not None
+    def changes(self) -> Batches:
+        publication, offset = self.database.publication, self.offset
+        self._replication.start(self._lsn, publication.names())
+        self._tables: dict[int, _Logged | None] = {}
+        self._unavailable = Unavailable(unavailable(STRING, self.config.unavailable_value_placeholder))
+        self._transaction, self._count = 0, 0
+        """The commit position of the current transaction, or 0, and the number of its changes so far."""
+        self._delivered = offset.get("transaction", 0), offset.get("changes", 0)
+        self._imported = {name: offset[name] for name in _IMPORTED if "lsn_proc" in offset and name in offset}
+        self._imported_count = 0
+        update_at_s = time.monotonic() if publication.is_listed_instead_of_all else float("inf")
+        for records in self.follow():
+            yield records
+            self._replication.keep_alive(wants_position=self.chunks.pending is not None)
+            if time.monotonic() >= update_at_s:
+                update_at_s = time.monotonic() + ADVANCE_INTERVAL_S
+                for table in publication.update():
+                    self.chunks.add(table)
+
+    def log_position(self) -> int:
+        return int(self._lsn)
+
+    def log_offset(self) -> Json:
+        transaction, count = max(self._delivered, (self._transaction, self._count))
+        partial = {"transaction": transaction, "changes": count} if transaction else {}
+        return {"lsn_commit": self._lsn, **partial, **self._imported}
+
+    def transaction_id(self) -> str:
+        return f"{self._source['txId']}:{self._transaction}"
+
+    def read_log(self, records: list[SourceRecord]) -> bool:
+        read, limit = self._replication.read, self.config.max_batch_size
+        for count in range(limit):
+            if (data := read(0 if records or count else WAIT_S)) is None:
+                return bool(count and not records)
+            kind, lsn = _HEADER(data)
+            if kind == b"k":
+                self._replication.on_keepalive(lsn, wants_response=bool(data[17]))
+                if not (self._transaction or self._delivered[0]):
+                    self._lsn = max(lsn, self._lsn)
+            elif data[START] in OPERATIONS:
+                self._on_row(records, lsn, data)
+            else:
+                for message in pgoutput.decode(data[START:]):
+                    self._on_message(records, lsn, message)
+            if len(records) >= limit:
+                break
+        return True
+
+    def _next_change(self, records: list[SourceRecord], lsn: int) -> list[SourceRecord]:
+        """Count a change, and return the list for its records. That is a temporary one if they were delivered."""
         self._count += 1
-        if self.offset.get("transaction") == self._begin.final_lsn and self._count <= self.offset["changes"]:
-            return ()
-        self.offset = {**self.offset, "transaction": self._begin.final_lsn, "changes": self._count}
-        if (table := self._tables[change.oid]) is None:
-            return ()
-        before, after = (
-            None if values is None else {column.name: value for column, value in zip(table.layout, values, strict=True)}
-            for values in (change.before, change.after)
+        self.is_replaying = (self._transaction, self._count) <= self._delivered
+        if self._imported and self._imported.get("txId", 0) % 2**32 == self._source["txId"]:
+            self._imported_count += lsn == self._imported["lsn_proc"]  # the rows of a COPY share a position
+            last = self._imported["lsn_proc"], self._imported.get("lsn_events_processed", 1)
+            self.is_replaying |= (lsn, self._imported_count) <= last
+        return [] if self.is_replaying else records
+
+    def _source_at(self, table: TableId, lsn: int) -> dict[str, Any]:
+        source = self._source.copy()
+        source["schema"], source["table"] = table
+        source["lsn"], source["sequence"] = lsn, f'["{self._lsn}","{lsn}"]'
+        return source
+
+    def _on_row(self, records: list[SourceRecord], lsn: int, data: bytes) -> None:
+        if (logged := self._tables[int.from_bytes(data[START + 1 : START + 5])]) is None:
+            self._next_change(records, lsn)
+            return
+        old, new, is_key = pgoutput.rows(data, self._unavailable)
+        before = None if old is None else logged.row(old, is_key=is_key)
+        after = None if new is None else logged.row(new)
+        table, operation = logged.table, OPERATIONS[data[START]]
+        if self.chunks.scans:
+            self._note(table, operation, before, after)
+        self.emit(self._next_change(records, lsn), table, operation, before, after, self._source_at(table.id, lsn))
+
+    def _note(self, table: Table[PlainColumn], operation: Any, before: Row | None, after: Row | None) -> None:
+        known = {name: value for name, value in (after or {}).items() if value is not self._unavailable}
+        if after is None or len(known) == len(after):
+            self.note_change(table, operation, before, after)
+        elif set(table.identity) <= known.keys():
+            if before is not None and table.identity_of(before) != table.identity_of(after):
+                self.note_change(table, operation, before)
+            self.chunks.on_partial_change(table, known)
+
+    def _on_message(self, records: list[SourceRecord], lsn: int, message: Any) -> None:
+        source = self._source
+        match message:
+            case pgoutput.Begin(final_lsn, time_us, xid):
+                self._transaction, self._count = final_lsn, 0
+                source["ts_ms"], source["ts_us"], source["ts_ns"] = time_us // 1000, time_us, time_us * 1000
+                source["txId"], source["origin"], source["origin_lsn"] = xid, None, None
+            case pgoutput.Commit(end_lsn):
+                self._lsn, self._transaction, self._count = end_lsn, 0, 0
+                if end_lsn > self._delivered[0]:
+                    self._delivered = 0, 0
+                if self._imported and end_lsn > self._imported["lsn_proc"]:
+                    self._imported = {}
+                if self.transactions:
+                    records += self.transactions.end(source["ts_ms"])
+            case Relation(oid, table):
+                self._tables[oid] = _Logged(message, self.database) if self.config.wants(table) else None
+                self.on_altered(table)
+            case pgoutput.Truncate(oid):
+                kept = self._next_change(records, lsn)
+                if logged := self._tables[oid]:
+                    self.on_altered(logged.table.id)
+                    self.emit(kept, logged.table, "t", None, None, self._source_at(logged.table.id, lsn))
+            case pgoutput.TypeName(oid, name):
+                self.database.type_names[oid] = name
+            case pgoutput.Origin():
+                source["origin_lsn"], source["origin"] = message
+            case pgoutput.Message(is_transactional=True):
+                self._next_change(records, lsn).extend(self._message_records(message))
+            case pgoutput.Message():
+                source |= {"txId": None, **times(now_ms())}
+                records += self._message_records(message)
+                self._lsn = max(self._lsn, message.lsn)
+
+    def _message_records(self, message: pgoutput.Message) -> list[SourceRecord]:
+        config, (binary, encode) = self.config, self.config.modes.binary_type()
+        if not is_listed(message.prefix, config.message_prefix_include_list, config.message_prefix_exclude_list):
+            return []
+        block = api.struct({"prefix": optional(STRING), "content": optional(binary)})
+        fields = {"op": STRING, "ts_ms": optional(INT64), "source": SOURCE, "transaction": TRANSACTION}
+        fields["message"] = named(block, "connector.postgresql.Message")
+        value = {"op": "m", "ts_ms": now_ms(), "source": self._source_at(TableId("", ""), message.lsn)}
+        record = SourceRecord(
+            topic=config.topic("message"),
+            key={"prefix": message.prefix},
+            key_schema=_MESSAGE_KEY,
+            value=value
+            | {"transaction": None, "message": {"prefix": message.prefix, "content": encode(message.content)}},
+            value_schema=named(api.struct(fields), "connector.postgresql.MessageValue"),
+            source_partition=config.partition,
         )
-        return self.on_change(Change(table, change.operation, before, after, self._source(table.id, lsn, self._begin)))
+        return [record]
 
     def on_committed(self, offsets: Sequence[tuple[Json, Json]]) -> None:
         if offsets and self._replication.is_streaming:

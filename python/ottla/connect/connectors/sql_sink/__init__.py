@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from decimal import Decimal
 from itertools import groupby
 
 from ottla.connect.api import (
@@ -16,9 +15,11 @@ from ottla.connect.api import (
     SinkTask,
     TopicPartition,
 )
-from ottla.connect.connectors.sql_sink.config import JdbcConfig, UpsertConfig
+from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcConfig, UpsertConfig
+from ottla.connect.connectors.sql_sink.moves import Moves
 from ottla.connect.connectors.sql_sink.rows import Cell, Write, write_of
 from ottla.connect.connectors.sql_sink.target import Target
+from ottla.connect.connectors.sql_sink.widening import ColumnType, bit_text, is_outdated, would_change
 
 
 class SqlSinkTask(SinkTask[JdbcConfig]):
@@ -26,7 +27,8 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
 
     def start(self) -> None:
         self._target = Target(self.config)
-        self._columns: dict[str, dict[str, bool]] = {}
+        self._columns: dict[str, dict[str, ColumnType]] = {}
+        self._moves = Moves()
         self._keys: set[tuple[str, ...]] = set()
         self._guarded: set[TopicPartition] = set()
         """The partitions that have a row in `offsets.table`."""
@@ -69,18 +71,20 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         writes, rejected = [], []
         for record in records:  # before BEGIN, since MySQL commits at each CREATE and ALTER
             try:
-                if self._prepare(write := write_of(self.config, record)):
+                if (write := write_of(self.config, record)) and self._prepare(write):
                     writes.append((record, write))
             except DataError as error:
                 rejected.append((record, error))
         ends = {at: record.offset + 1 for record in records if (at := record.origin) in self._guarded}
         self._target.execute("BEGIN")
+        moves = self._moves.copy()
         try:
             stored = {partition: self._lock_offset(partition) for partition in sorted(ends)}
             rejected += self._attempt([(r, write) for r, write in writes if r.offset >= stored.get(r.origin, 0)])
             self._write([self._offset_row(at, end) for at, end in ends.items() if end > stored[at]])
         except RetriableError:
             self._target.execute("ROLLBACK")
+            self._moves = moves
             raise
         self._is_pending = True
         for record, cause in rejected:
@@ -100,20 +104,25 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
     def _attempt(self, writes: Sequence[tuple[SinkRecord, Write]]) -> list[tuple[SinkRecord, DataError]]:
         """Write in order, and return the records that the database rejects, found by bisecting the batch."""
         self._target.execute("SAVEPOINT batch")
+        moves = self._moves.copy()
         try:
             self._write([write for _, write in writes])
         except DataError as error:
             self._target.execute("ROLLBACK TO SAVEPOINT batch")
             self._target.execute("RELEASE SAVEPOINT batch")
-            half = len(writes) // 2
+            self._moves, half = moves, len(writes) // 2
             return self._attempt(writes[:half]) + self._attempt(writes[half:]) if half else [(writes[0][0], error)]
         self._target.execute("RELEASE SAVEPOINT batch")
         return []
 
     def _write(self, writes: Sequence[Write]) -> None:
-        for _, group in groupby(writes, key=lambda write: write.shape):
+        target = self._target
+        for _, group in groupby(writes, key=lambda write: id(write) if write.move else write.shape):
             alike = list(group)
-            self._target.execute_many(self._target.dialect.statement(alike[0]), [write.parameters for write in alike])
+            if alike[0].move:
+                alike = self._moves.resolved(target, alike[0], list(self._columns.get(alike[0].table, ())))
+            if alike:
+                target.execute_many(target.dialect.statement(alike[0]), [write.parameters for write in alike])
 
     def _prepare(self, write: Write) -> bool:
         """Create or alter the table for the write. Return False for a deletion from a table that does not exist yet."""
@@ -135,13 +144,29 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
                 raise ConfigError("pk.fields", f"{table} needs a primary key on {', '.join(write.key)} (pk.fields)")
             self._keys.add((table, *write.key))
         for name, cell in (write.key | write.values).items():
-            holds_integers = self._columns[table].get(target.folded(name))
-            if holds_integers is None:
+            if (column := self._columns[table].get(target.folded(name))) is None:
                 self._add_column(write, name, cell)
-            elif holds_integers and isinstance(cell.value, float | Decimal) and cell.value % 1:
-                del self._columns[table]
-                raise DataError(f"{table}.{name} holds integers and would round {cell.value}: ALTER its type")
+                column = self._columns[table].get(target.folded(name), ColumnType(""))
+            elif cell.kind != column.kind or cell.kind == "decimal":
+                self._fit_column(write, name, cell, column)
+            if column.kind == "bits" and not target.dialect.is_mysql:
+                (write.key if name in write.key else write.values)[name] = bit_text(cell)
         return True
+
+    def _fit_column(self, write: Write, name: str, cell: Cell, column: ColumnType) -> None:
+        """Widen a column whose field has changed its type, or raise DataError if the database would alter the value."""
+        target, table, may_alter = self._target, write.table, self.config.auto_evolve and cell.has_schema
+        if not (would_change(column, cell) or (may_alter and is_outdated(column, cell))):
+            return
+        self._columns[table] = target.columns(table) or {}  # it may have been altered since
+        if self._columns[table].get(target.folded(name)) == column and may_alter:
+            target.execute(target.dialect.retype(table, name, cell, is_key=name in write.key))
+            self._columns[table] = target.columns(table) or {}
+        if would_change(column := self._columns[table].get(target.folded(name), column), cell):
+            raise DataError(
+                f"{table}.{name} is of the type {column.kind}, which cannot hold {cell.value}: ALTER its type, or set "
+                "auto.evolve=true and use a converter with schemas"
+            )
 
     def _add_column(self, write: Write, name: str, cell: Cell) -> None:
         target, table = self._target, write.table
@@ -169,3 +194,9 @@ class SqlSink(JdbcSink):
     """Keeps one row for each key of a topic in PostgreSQL, MySQL or MariaDB."""
 
     config_type = UpsertConfig
+
+
+class DebeziumJdbcSink(JdbcSink):
+    """Writes change events as rows of PostgreSQL, MySQL or MariaDB, with the settings of Debezium's JDBC sink."""
+
+    config_type = DebeziumJdbcConfig

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Annotated
+from dataclasses import dataclass, replace
+from typing import Annotated, ClassVar
 from urllib.parse import SplitResult, urlsplit
 
 from ottla.connect.api import ConfigError, Secret, Setting
+from ottla.connect.connectors.changes.envelope import UNAVAILABLE
 from ottla.connect.paths import url_paths
 
 _INSERT_MODE = Setting("How a row is written.", choices=("INSERT", "UPSERT", "UPDATE"), any_case=True)
@@ -16,12 +17,14 @@ _PK_MODE = Setting(
 )
 _DELETE = Setting("With pk.mode=record_key, a tombstone or a deletion in Debezium's envelope deletes the row.")
 _CREATE = Setting("Create missing tables.")
-_EVOLVE = Setting("Add missing columns.")
+_EVOLVE = Setting("Add missing columns, and widen those that would truncate a value.")
 
 
 @dataclass(frozen=True, kw_only=True)
 class JdbcConfig:
-    refused = ((r"field\.(in|ex)clude\.list$|fields\.blacklist$", "use fields.whitelist"),)
+    refused: ClassVar[tuple[tuple[str, str], ...]] = (
+        (r"field\.(in|ex)clude\.list$|fields\.blacklist$", "use fields.whitelist"),
+    )
     connection_url: Annotated[
         Secret, Setting("postgresql://HOST:PORT/DATABASE or mysql://...; a jdbc: prefix is allowed.", paths=url_paths)
     ]
@@ -38,6 +41,9 @@ class JdbcConfig:
     offsets_table: Annotated[
         str | None, Setting("A table that stores offsets in the same transaction as the rows, for exactly-once writes.")
     ] = None
+    unavailable_value_placeholder: Annotated[
+        str, Setting("The source's placeholder for an unchanged large value. Such a column keeps its value.")
+    ] = UNAVAILABLE
 
     def __post_init__(self) -> None:
         try:
@@ -50,6 +56,22 @@ class JdbcConfig:
             raise ConfigError("pk.mode", f"insert.mode={self.insert_mode} needs a key: set pk.mode")
         if self.pk_mode == "kafka" and len(self.pk_fields) not in (0, 3):
             raise ConfigError("pk.fields", "pk.mode=kafka needs three pk.fields: for topic, partition and offset")
+
+    def table_of(self, topic: str) -> str:
+        name = self.table_name_format.replace("${topic}", topic.replace(".", "_"))
+        return name.lower() if self.lowers_names else name
+
+    def is_written(self, topic: str, field: str) -> bool:
+        """Return whether a field of the value becomes a column."""
+        return not self.fields_whitelist or field in self.fields_whitelist
+
+    def is_skipped(self, *, is_truncation: bool) -> bool:
+        """Return whether a deletion or truncation is dropped, instead of being applied or rejected."""
+        return False
+
+    @property
+    def lowers_names(self) -> bool:
+        return False
 
     @property
     def url(self) -> SplitResult:
@@ -65,3 +87,46 @@ class UpsertConfig(JdbcConfig):
     delete_enabled: Annotated[bool, _DELETE] = True
     auto_create: Annotated[bool, _CREATE] = True
     auto_evolve: Annotated[bool, _EVOLVE] = True
+
+
+@dataclass(frozen=True, kw_only=True)
+class DebeziumJdbcConfig(JdbcConfig):
+    """The configuration of Debezium's JDBC sink. Its names fill the fields of `JdbcConfig`."""
+
+    refused = ((r"fields\.blacklist$", "use field.exclude.list"),)
+    unsupported: ClassVar = {
+        **dict.fromkeys(("collection.naming.strategy", "table.naming.strategy", "column.naming.strategy"), ()),
+        **dict.fromkeys(("use.time.zone", "database.time_zone"), ("UTC",)),
+    }
+    connection_user: Annotated[str | None, Setting("The user.", name="connection.username")] = None
+    pk_mode: Annotated[str, replace(_PK_MODE, name="primary.key.mode")] = "none"
+    pk_fields: Annotated[tuple[str, ...], Setting("The key's columns; all if empty.", name="primary.key.fields")] = ()
+    collection_name_format: Annotated[str | None, Setting("The newer name of table.name.format.")] = None
+    schema_evolution: Annotated[
+        str, Setting("basic: create tables, and add or widen columns.", choices=("none", "basic", "validate-only"))
+    ] = "none"
+    truncate_enabled: Annotated[bool, Setting("Apply truncations, instead of skipping them.")] = False
+    quote_identifiers: Annotated[bool, Setting("Keep the case of names in PostgreSQL, instead of lowering it.")] = False
+    field_include_list: Annotated[tuple[str, ...], Setting("The fields to write, as FIELD or TOPIC:FIELD.")] = ()
+    field_exclude_list: Annotated[tuple[str, ...], Setting("The fields to exclude, as FIELD or TOPIC:FIELD.")] = ()
+
+    def __post_init__(self) -> None:
+        if self.pk_mode == "none" and self.insert_mode.upper() != "INSERT":
+            raise ConfigError("primary.key.mode", f"insert.mode={self.insert_mode} needs a key: set primary.key.mode")
+        super().__post_init__()
+        evolves = self.schema_evolution == "basic"
+        object.__setattr__(self, "table_name_format", self.collection_name_format or self.table_name_format)
+        object.__setattr__(self, "auto_create", evolves)
+        object.__setattr__(self, "auto_evolve", evolves)
+
+    def is_written(self, topic: str, field: str) -> bool:
+        names = {field, f"{topic}:{field}"}
+        is_included = not self.field_include_list or not names.isdisjoint(self.field_include_list)
+        return is_included and names.isdisjoint(self.field_exclude_list)
+
+    def is_skipped(self, *, is_truncation: bool) -> bool:
+        return not (self.truncate_enabled if is_truncation else self.delete_enabled)
+
+    @property
+    def lowers_names(self) -> bool:
+        return not self.quote_identifiers and self.url.scheme.startswith("postgres")

@@ -18,6 +18,7 @@ _TYPES: Final = {  # PostgreSQL, MySQL
     "decimal": ("NUMERIC", "DECIMAL(65,{scale})"),
     "string": ("TEXT", "LONGTEXT CHARACTER SET utf8mb4"),
     "bytes": ("BYTEA", "LONGBLOB"),
+    "bits": ("BIT VARYING", "LONGBLOB"),
     "date": ("DATE", "DATE"),
     "time": ("TIME", "TIME(6)"),
     "timestamp": ("TIMESTAMP", "DATETIME(6)"),
@@ -42,11 +43,19 @@ class Dialect:
 
     def column(self, name: str, cell: Cell, *, is_key: bool = False) -> str:
         kind = _TYPES[cell.kind][self.is_mysql].format(scale=min(max(cell.scale, 0), 30))
+        if cell.kind == "bits" and self.is_mysql and cell.scale <= 64:
+            kind = f"BIT({cell.scale})"
         if is_key and self.is_mysql:
             kind = {"string": f"VARCHAR(255) COLLATE {self.key_collation}", "bytes": "VARBINARY(1024)"}.get(
                 cell.kind, kind
             )
         return f"{self.quote(name)} {kind}"
+
+    def retype(self, table: str, name: str, cell: Cell, *, is_key: bool) -> str:
+        """Return the statement that gives a column the type of a cell."""
+        if self.is_mysql:
+            return f"ALTER TABLE {self.table(table)} MODIFY {self.column(name, cell, is_key=is_key)}"
+        return f"ALTER TABLE {self.table(table)} ALTER {self.quote(name)} TYPE {_TYPES[cell.kind][0]}"
 
     def create(self, write: Write) -> str:
         parts = [self.column(name, cell, is_key=True) for name, cell in write.key.items()]

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import json
+import re
+import struct
+from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
+from functools import cache
 from typing import Any, Final, NamedTuple
 
-from ottla.connect.api import DataError, Schema, SinkRecord
-from ottla.connect.connectors.changes.envelope import UNAVAILABLE, Converter
-from ottla.connect.connectors.changes.types import EPOCH, MICROSECOND, clock_text
-from ottla.connect.connectors.sql_sink.config import JdbcConfig
+from ottla.connect.api import BYTES, STRING, DataError, Schema, SinkRecord
+from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY, Converter
+from ottla.connect.connectors.changes.types import EPOCH, MICROSECOND, clock_text, unavailable
+from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcConfig
 from ottla.connect.convert.logical import date_of, decimal_of
-from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, TIME_NAME, TIMESTAMP_NAME
+from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, TIME_NAME, TIMESTAMP_NAME, PerSchema
 
-_UNAVAILABLE: Final = (UNAVAILABLE, UNAVAILABLE.encode(), [UNAVAILABLE], list(UNAVAILABLE.encode()))
+_BITS: Final = "io.debezium.data.Bits"
 _COORDINATES: Final = ("__connect_topic", "__connect_partition", "__connect_offset")
 _INFERRED: Final = {bool: "boolean", int: "int64", float: "double", str: "string", bytes: "bytes", type(None): ""}
 
@@ -33,6 +37,7 @@ _LOGICAL: Final[Mapping[str | None, tuple[str, Converter]]] = {
     _TIME + "IsoDate": ("date", lambda text: date.fromisoformat(text[:10])),
     _TIME + "Time": ("time", lambda ms: clock_text(ms * 1000)),
     _TIME + "MicroTime": ("time", clock_text),
+    _TIME + "NanoTime": ("time", lambda ns: clock_text(ns // 1000)),
     _TIME + "IsoTime": ("time", lambda text: text.rstrip("Z")),
     _TIME + "Timestamp": ("timestamp", lambda ms: EPOCH + ms * 1000 * MICROSECOND),
     _TIME + "MicroTimestamp": ("timestamp", lambda us: EPOCH + us * MICROSECOND),
@@ -51,6 +56,17 @@ class Cell(NamedTuple):
     kind: str
     value: Any
     scale: int = 30
+    """The scale of a decimal, or the length of a bit string."""
+    has_schema: bool = True
+
+
+class Move(NamedTuple):
+    """One half of a change to a row's key, which PostgreSQL's source sends as a deletion and a creation."""
+
+    transaction: Any
+    old_key: dict[str, Cell] | None
+    """None if the header does not give it in a usable form."""
+    is_tombstone: bool
 
 
 @dataclass(slots=True)
@@ -61,6 +77,9 @@ class Write:
     action: str
     key: dict[str, Cell]
     values: dict[str, Cell]
+    omitted: tuple[str, ...] = ()
+    """The columns whose large values the source did not send, since they are unchanged."""
+    move: Move | None = None
 
     @property
     def shape(self) -> tuple[Any, ...]:
@@ -75,6 +94,9 @@ class Write:
 def _cell(name: str, value: Any, schema: Schema | None) -> Cell:
     if schema is not None and schema.name == DECIMAL_NAME:
         return Cell("decimal", value, int(schema.parameters["scale"]))
+    if schema is not None and schema.name == _BITS:  # little-endian, and maybe without its leading zeros
+        length = int(schema.parameters.get("length", 2**31 - 1))
+        return Cell("bits", value and value[::-1].rjust((length + 7) // 8 * (length <= 4096), b"\0"), length)
     if schema is not None and schema.name in _LOGICAL:
         kind, convert = _LOGICAL[schema.name]
         try:
@@ -84,7 +106,9 @@ def _cell(name: str, value: Any, schema: Schema | None) -> Cell:
     kind = _INFERRED.get(type(value), "map") if schema is None else schema.type.value
     if kind in ("array", "map", "struct"):
         return Cell("json", None if value is None else json.dumps(value, default=_json_text))
-    return Cell(kind, value)
+    if kind == "float" and value is not None and abs(value) < 3.5e38:  # exact, in case the column becomes a double
+        value = struct.unpack("f", struct.pack("f", value))[0]
+    return Cell(kind, value, has_schema=schema is not None)
 
 
 def _json_text(value: Any) -> str:
@@ -93,7 +117,37 @@ def _json_text(value: Any) -> str:
 
 def _cells(row: Mapping[str, Any], schema: Schema | None) -> dict[str, Cell]:
     schemas = schema.field_schemas if schema else {}
-    return {name: _cell(name, value, schemas.get(name)) for name, value in row.items() if value not in _UNAVAILABLE}
+    return {name: _cell(name, value, schemas.get(name)) for name, value in row.items()}
+
+
+@cache
+def _placeholders(placeholder: str) -> tuple[list[Any], PerSchema[dict[str, Any]]]:
+    """Return the forms of the placeholder without a schema, and a function that gives its form for each field."""
+    text, data = unavailable(STRING, placeholder), unavailable(BYTES, placeholder)
+    by_field = PerSchema(lambda row: {field.name: unavailable(field.schema, placeholder) for field in row.fields})
+    return [text, data, [text], list(data), b64encode(data).decode()], by_field
+
+
+def omitted_columns(row: Mapping[str, Any], schema: Schema | None, placeholder: str) -> tuple[str, ...]:
+    """Return the columns that hold the placeholder for an unchanged large value."""
+    plain, by_field = _placeholders(placeholder)
+    if schema is None:
+        return tuple(name for name, value in row.items() if value in plain)
+    forms = by_field(schema)
+    return tuple(name for name, value in row.items() if value is not None and value == forms.get(name))
+
+
+def _move(record: SinkRecord, key: dict[str, Cell], source: Mapping[str, Any]) -> Move | None:
+    headers = {header.key: header.value for header in record.headers}
+    if not headers.keys() & {OLD_KEY, NEW_KEY} or source.get("connector", "postgresql") != "postgresql":
+        return None
+    old_key: dict[str, Cell] | None = key
+    if OLD_KEY in headers:
+        try:
+            old_key = dict(zip(key, _cells(headers[OLD_KEY], record.key_schema).values(), strict=True))
+        except (AttributeError, TypeError, ValueError, DataError):
+            old_key = None
+    return Move(source.get("txId"), old_key, record.value is None)
 
 
 def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dict[str, Cell]:
@@ -107,7 +161,10 @@ def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dic
     elif config.pk_mode == "record_key":
         name = config.pk_fields[0] if config.pk_fields else "id"
         if record.key is not None and name in values and str(values[name].value) != str(record.key):
-            raise DataError(f"the key would overwrite the field {name!r}: check key.converter, or set pk.fields")
+            raise DataError(
+                f"the record's key would overwrite its field {name!r}. Set pk.mode=record_value and pk.fields={name} "
+                "to use that field as the primary key, or name another column for the record's key in pk.fields"
+            )
         values = {name: _cell(name, record.key, record.key_schema)}
     key = {name: values.get(name, Cell("", None)) for name in config.pk_fields or values or ("id",)}
     if missing := [name for name, cell in key.items() if cell.value is None]:
@@ -115,30 +172,60 @@ def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dic
     return key
 
 
-def write_of(config: JdbcConfig, record: SinkRecord) -> Write:
-    """Convert a record to a write, unwrapping Debezium's envelope.
+def write_of(config: JdbcConfig, record: SinkRecord) -> Write | None:
+    """Convert a record to a write, unwrapping Debezium's envelope. Return None if the configuration skips it.
 
     Raises:
         DataError: The record cannot be written with this configuration.
     """
-    table = config.table_name_format.replace("${topic}", record.topic.replace(".", "_"))
-    row, schema, is_truncation = record.value, record.value_schema, False
+    row, schema, is_truncation, source = record.value, record.value_schema, False, {}
     if isinstance(row, dict) and {"op", "after", "source"} <= row.keys():
         if row["op"] not in ("r", "c", "u", "d", "t") or row.get("elements"):
             raise DataError("the change is to a range of rows or to part of a value, which this sink cannot apply")
+        source = row["source"] if isinstance(row["source"], dict) else {}
         row, schema, is_truncation = row["after"], schema and schema.field_schemas["after"], row["op"] == "t"
+    table = config.table_of(record.topic)
+    if "${source." in table:
+        if record.value is None:  # a tombstone has no source, and follows a deletion that has one
+            return None
+        table = re.sub(r"\$\{source\.(\w+)\}", lambda found: str(source.get(found[1])), table)
     if row is None:
+        if config.is_skipped(is_truncation=is_truncation):
+            return None
+        if is_truncation and isinstance(config, DebeziumJdbcConfig):
+            return _lowered(config, Write(table, "DELETE", {}, {}))
         if not config.delete_enabled or config.pk_mode != "record_key":
             raise DataError("the record is a deletion, which needs delete.enabled=true and pk.mode=record_key")
-        return Write(table, "DELETE", {} if is_truncation else _key(config, record, {}), {})
+        key = {} if is_truncation else _key(config, record, {})
+        return _with_move(config, record, source, Write(table, "DELETE", key, {}))
     if not isinstance(row, dict):
         raise DataError(f"the value is {type(row).__name__} and has no fields: check value.converter and transforms")
-    cells = _cells(row, schema)
-    key, wanted = _key(config, record, cells), config.fields_whitelist or cells
-    values = {name: cell for name, cell in cells.items() if name in wanted and name not in key}
+    omitted = omitted_columns(row, schema, config.unavailable_value_placeholder)
+    cells = _cells(row | dict.fromkeys(omitted) if omitted else row, schema)
+    key = _key(config, record, cells)
+    omitted = tuple(name for name in omitted if config.is_written(record.topic, name))
+    values = {
+        name: cell
+        for name, cell in cells.items()
+        if name not in key and name not in omitted and config.is_written(record.topic, name)
+    }
     if not values and (not key or config.insert_mode.upper() == "UPDATE"):
         raise DataError("the value has no fields to write: check fields.whitelist")
     for name in (*key, *values):
         if not (isinstance(name, str) and name.isprintable() and name == name.strip() and 0 < len(name.encode()) < 64):
             raise DataError(f"{name!r} cannot be a column's name: rename it with the transform ReplaceField")
-    return Write(table, config.insert_mode.upper(), key, values)
+    return _with_move(config, record, source, Write(table, config.insert_mode.upper(), key, values, omitted))
+
+
+def _with_move(config: JdbcConfig, record: SinkRecord, source: Mapping[str, Any], write: Write) -> Write:
+    write = _lowered(config, write)
+    if record.headers and config.pk_mode == "record_key" and write.action in ("DELETE", "UPSERT"):
+        write.move = _move(record, write.key, source)
+    return write
+
+
+def _lowered(config: JdbcConfig, write: Write) -> Write:
+    if not config.lowers_names:
+        return write
+    key, values = ({name.lower(): cell for name, cell in cells.items()} for cells in (write.key, write.values))
+    return Write(write.table.lower(), write.action, key, values, tuple(map(str.lower, write.omitted)))

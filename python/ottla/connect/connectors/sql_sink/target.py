@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from importlib import import_module
 from typing import Any, Final
@@ -11,6 +11,7 @@ from urllib.parse import parse_qsl, unquote
 from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError
 from ottla.connect.connectors.sql_sink.config import JdbcConfig
 from ottla.connect.connectors.sql_sink.dialect import Dialect
+from ottla.connect.connectors.sql_sink.widening import ColumnType, column_type
 
 _BAD_ROW: Final = ("42804", "42883", "54000", "P0001", 1292, 1364, 1644, 3140, 3819, 4025)
 """SQLSTATEs and MySQL codes caused by the row that the drivers do not map to DataError or IntegrityError."""
@@ -80,14 +81,22 @@ class Target:
         with self._explained():
             self._cursor.executemany(sql, rows)
 
-    def columns(self, table: str) -> dict[str, bool] | None:
-        """Return whether each column holds integers, by `folded` name, or None if the table does not exist."""
+    def columns(self, table: str) -> dict[str, ColumnType] | None:
+        """Return the type of each column by `folded` name, or None if the table does not exist."""
         try:
             self.execute(f"SELECT * FROM {self.dialect.table(table)} LIMIT 0")
         except MissingTable:
             return None
-        integers = (1, 2, 3, 8, 9) if self.dialect.is_mysql else (20, 21, 23)
-        return {self.folded(column[0]): column[1] in integers for column in self._cursor.description or ()}
+        description, is_mysql = self._cursor.description or (), self.dialect.is_mysql
+        return {self.folded(found[0]): column_type(found[1], found[5], is_mysql=is_mysql) for found in description}
+
+    def row(self, table: str, key: Mapping[str, Any], columns: Sequence[str]) -> dict[str, Any] | None:
+        """Return columns of the row with this key, in a form that can be written back, or None if there is none."""
+        quote, cast = self.dialect.quote, "" if self.dialect.is_mysql else "::text"
+        selected = ", ".join(["1", *(quote(name) + cast for name in columns)])
+        where = " AND ".join(f"{quote(name)} = %s" for name in key)
+        found = self.execute(f"SELECT {selected} FROM {self.dialect.table(table)} WHERE {where}", *key.values())
+        return dict(zip(columns, found[0][1:], strict=True)) if found else None
 
     def has_unique_key(self, table: str, key: Sequence[str]) -> bool:
         """Return whether these columns have a unique index. Without one, MySQL's upsert silently adds a second row."""

@@ -1,0 +1,78 @@
+"""MySQL's binary DECIMAL, dates and times. Source: the comments of MySQL's decimal.cc and my_time.cc."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import date, datetime, timedelta
+from decimal import Context, Decimal
+from functools import cache
+from typing import Any, Final
+
+from ottla.connect.connectors.changes.types import EPOCH
+
+Fixed = tuple[int, Callable[[bytes], Any]]
+"""The size of a value in bytes, and its decoder."""
+_EXACT: Final = Context(prec=100)
+
+
+@cache
+def decimal_decoder(precision: int, scale: int) -> Fixed:
+    """Digits are stored in big-endian groups of up to nine. A negative number has all its bits inverted."""
+    whole, groups, bits, digits = precision - scale, [], 0, 0
+    for count in filter(None, (scale % 9, *[9] * (scale // 9 + whole // 9), whole % 9)):
+        width = (count + 1) // 2 * 8 if count < 9 else 32
+        groups.append((bits, (1 << width) - 1, 10**digits))
+        bits, digits = bits + width, digits + count
+    sign, scaled, exponent = 1 << bits - 1, _EXACT.scaleb, Decimal(-scale)
+
+    def decode(data: bytes) -> Decimal:
+        stored, number = int.from_bytes(data), 0
+        magnitude = stored - sign if stored >= sign else sign - 1 - stored
+        for shift, mask, unit in groups:
+            number += (magnitude >> shift & mask) * unit
+        return scaled(number if stored >= sign else -number, exponent)
+
+    return bits // 8, decode
+
+
+def time_decoder(kind: str, digits: int) -> Fixed:
+    """Invalid dates are strings as in a query, since a snapshot compares keys from both."""
+    size = (digits + 1) // 2
+    bits, mask, unit = 8 * size, (1 << 8 * size) - 1, 100 ** (3 - size)
+
+    def read_datetime(data: bytes) -> Any:
+        stored = int.from_bytes(data)
+        packed = (stored >> bits) - (1 << 39)
+        months = packed >> 22
+        parts = (months // 13, months % 13, packed >> 17 & 31,
+                 packed >> 12 & 31, packed >> 6 & 63, packed & 63, (stored & mask) * unit)  # fmt: skip
+        try:
+            return datetime(*parts)
+        except ValueError:
+            return "{:04}-{:02}-{:02} {:02}:{:02}:{:02}.{:06}".format(*parts)
+
+    def read_timestamp(data: bytes) -> Any:
+        stored = int.from_bytes(data)
+        return EPOCH + timedelta(0, stored >> bits, (stored & mask) * unit) if stored else "0000-00-00 00:00:00.000000"
+
+    def read_time(data: bytes) -> timedelta:
+        signed = int.from_bytes(data) - (1 << 23 + bits)
+        packed, fraction = divmod(abs(signed), 1 << bits)
+        found = timedelta(0, (packed >> 12) * 3600 + (packed >> 6 & 63) * 60 + (packed & 63), fraction * unit)
+        return -found if signed < 0 else found
+
+    decoders: dict[str, Fixed] = {
+        "date": (3, _date),
+        "datetime": (5 + size, read_datetime),
+        "timestamp": (4 + size, read_timestamp),
+        "time": (3 + size, read_time),
+    }
+    return decoders[kind]
+
+
+def _date(data: bytes) -> Any:
+    packed = int.from_bytes(data, "little")
+    try:
+        return date(packed >> 9, packed >> 5 & 15, packed & 31)
+    except ValueError:
+        return f"{packed >> 9:04}-{packed >> 5 & 15:02}-{packed & 31:02}"
