@@ -165,6 +165,9 @@ class LogConfig(TablesConfig):
     unavailable_value_placeholder: Annotated[
         str, Setting("The value of a large column that an update did not change and the log omits.")
     ] = UNAVAILABLE
+    schema_name_adjustment_mode: Annotated[
+        str, Setting("avro: replace characters that Avro does not allow in schema names.", choices=("none", "avro"))
+    ] = "none"
     skip_messages_without_change: Annotated[bool, Setting("Skip updates that change no captured column.")] = False
     provide_transaction_metadata: Annotated[
         bool, Setting("Number the changes of each transaction, and write its BEGIN and END to a topic.")
@@ -217,4 +220,5 @@ class LogConfig(TablesConfig):
             identity=identity,
             hidden=hidden,
             name=self.topic(*table),
+            has_avro_names=self.schema_name_adjustment_mode == "avro",
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -114,10 +115,16 @@ class Table(Generic[C]):
     """Excluded columns that are read because a key needs them."""
     name: str = ""
     """The topic's name, if it is not PREFIX.DATABASE.TABLE."""
+    has_avro_names: bool = False
 
     @cached_property
     def topic(self) -> str:
         return self.name or topic_name(f"{self.prefix}.{self.id}")
+
+    @cached_property
+    def namespace(self) -> str:
+        """The prefix of the schemas' names."""
+        return re.sub(r"-|(?:^|(?<=\.))(?=\d)", "_", self.topic) if self.has_avro_names else self.topic
 
     @cached_property
     def partition(self) -> Json:
@@ -131,13 +138,13 @@ class Table(Generic[C]):
     def key_schema(self) -> Schema | None:
         if not self.key:
             return None
-        return struct({name: self.by_name[name].schema for name in self.key}, name=self.topic + ".Key")
+        return struct({name: self.by_name[name].schema for name in self.key}, name=self.namespace + ".Key")
 
     @cached_property
     def value_schema(self) -> Schema:
         fields = {column.name: column.schema for column in self.columns if column.name not in self.hidden}
-        row = struct(fields, name=self.topic + ".Value")
-        return envelope_schema(self.topic, optional(row), self.source)
+        row = struct(fields, name=self.namespace + ".Value")
+        return envelope_schema(self.namespace, optional(row), self.source)
 
     @cached_property
     def converters(self) -> list[tuple[str, Converter]]:

@@ -19,7 +19,6 @@ _FALSE: Final = """
     provide.transaction.metadata skip.messages.without.change include.schema.comments include.query slot.drop.on.stop
     slot.failover gtid.ignore.on.recovery openlineage.integration.enabled lob.enabled
     mongodb.ssl.invalid.hostname.allowed"""
-_UTC: Final = ("UTC", "Etc/UTC", "GMT", "+00:00")
 
 UNSUPPORTED: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(_WITHOUT_DEFAULT.split(), ()),
@@ -28,8 +27,6 @@ UNSUPPORTED: Final[Mapping[str, tuple[str, ...]]] = {
     "binlog.buffer.size": ("0",),
     "capture.scope": ("deployment", "database"),
     "cursor.oversize.handling.mode": ("fail", "split"),
-    "database.connectionTimeZone": _UTC,
-    "database.serverTimezone": _UTC,
     "event.converting.failure.handling.mode": ("fail", "warn"),
     "event.deserialization.failure.handling.mode": ("fail",),
     "event.processing.failure.handling.mode": ("fail",),

@@ -32,7 +32,7 @@ def decoder(charset: str, query: Callable[[str, Sequence[bytes]], Sequence[str]]
         return lambda data: data.decode(codec)
     if charset not in _MULTIBYTE:
         table = "".join(query(charset, [bytes([byte]) for byte in range(256)]))
-        return lambda data: codecs.charmap_decode(data, "strict", table)[0]  # type: ignore[arg-type]
+        return lambda data: codecs.charmap_decode(data, "strict", table)[0]
     split, known = re.compile(_MULTIBYTE[charset] + b"|.", re.DOTALL).findall, dict[bytes, str]()
 
     def decode(data: bytes) -> str:

@@ -148,7 +148,7 @@ class Column:
     def _described(self) -> tuple[Schema, Converter | None]:
         kind = self.data_type
         if kind == "bigint" and self.unsigned and self.modes.is_unsigned_precise:
-            return Modes().decimal_type(20, 0)
+            return self.modes.decimal_type(20, 0)
         if kind in _INTEGERS:
             return _INTEGERS[kind][self.unsigned], None
         if kind in _TEXTS:

@@ -177,7 +177,7 @@ class Database:
         return rows[0]
 
     def committed(self) -> tuple[str, int, str | None]:
-        """Return the file and offset after the transactions now visible to queries, and their GTIDs if there are any."""
+        """Return the file and offset after the transactions now visible to queries, and their GTIDs, if any."""
         if self.is_mariadb:
             status = dict(self.query("SHOW STATUS LIKE 'binlog_snapshot_%'"))
             at = status["Binlog_snapshot_file"], int(status["Binlog_snapshot_position"])

@@ -102,7 +102,8 @@ def _numeric(modifier: int, modes: Modes) -> Type:
         return schema, lambda text: _NOT_FINITE.get(text, text)
     if modes.decimal == "double":
         return schema, convert
-    return schema, lambda text: text if text in _NOT_FINITE else convert(text)
+    exact = convert if modifier < 0 else Decimal  # the text has the column's scale
+    return schema, lambda text: text if text in _NOT_FINITE else exact(text)
 
 
 def _type(kind: SqlType, modes: Modes) -> Type:

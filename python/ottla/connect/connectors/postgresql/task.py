@@ -37,6 +37,7 @@ from ottla.connect.connectors.postgresql.replication import Replication
 log = logging.getLogger("ottla.connect.postgresql")
 
 _HEADER: Final = struct.Struct(">cQ").unpack_from
+_OID: Final = struct.Struct(">I").unpack_from
 _IMPORTED: Final = ("lsn", "lsn_proc", "lsn_events_processed", "txId")
 _MESSAGE_KEY: Final = named(api.struct({"prefix": optional(STRING)}), "connector.postgresql.MessageKey")
 
@@ -238,7 +239,7 @@ class PostgresTask(LogTask[PostgresConfig]):
         return source
 
     def _on_row(self, records: list[SourceRecord], lsn: int, data: bytes) -> None:
-        if (logged := self._tables[int.from_bytes(data[START + 1 : START + 5])]) is None:
+        if (logged := self._tables[_OID(data, START + 1)[0]]) is None:
             self._next_change(records, lsn)
             return
         old, new, is_key = pgoutput.rows(data, self._unavailable)
