@@ -25,7 +25,7 @@ from ottla.testing.broker import BrokerProcess
 from tests.kit.connect_worker import alone
 from tests.systems import debezium_cases
 from tests.systems.databases import PostgreSql
-from tests.systems.pipes import debezium
+from tests.systems.pipes import PATIENCE_S, debezium
 from tests.systems.servers import MySql, wait_until
 
 LATEST = -1
@@ -72,7 +72,7 @@ def run_debezium(settings: dict[str, Any], directory: Path, rows: int) -> float:
     }
     if not rows:
         with debezium_cases.debezium(settings | {"offset.flush.interval.ms": 0}, directory) as poll:
-            wait_until(lambda: bool(poll()), lambda: "Debezium has read no row")
+            wait_until(lambda: bool(poll()), lambda: "Debezium has read no row", PATIENCE_S)
             wait_until((directory / "offsets").exists, lambda: "Debezium has stored no offset")
         return 0
     _, cpu_s, count = debezium(settings | {"warm.up.records": rows // 2}, directory, rows)[-1].split()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from datetime import UTC, date, datetime
+from dataclasses import replace
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Any
 
@@ -22,6 +23,7 @@ from ottla.connect.schema import (
     INT16,
     INT64,
     STRING,
+    TIME,
     TIMESTAMP,
     array,
     map_of,
@@ -35,6 +37,7 @@ from ottla.connect.schema_converters import (
     ProtobufConverter,
     SchemaConverter,
 )
+from ottla.registry.formats.protobuf import ProtobufSchema
 
 CONFIG = JsonSchemaConfig(schema_registry_url=("http://nowhere",), object_additional_properties=False)
 ADDRESS = struct({"city": STRING, "zip": optional(STRING)}, name="shop.Address")
@@ -106,6 +109,38 @@ def test_avro_keeps_logical_types_and_names() -> None:
     assert read == value
     assert found is not None
     assert (found.name, found.field_schemas["price"].parameters) == ("shop.Order", {"scale": "2"})
+
+
+def test_avro_keeps_the_default_of_a_decimal_and_a_null_in_its_place() -> None:
+    schema, converter = struct({"price": optional(DECIMAL(2), default=Decimal("1.50"))}), AvroConverter(CONFIG)
+    found, read = converter.from_bytes("t", converter.to_bytes("t", schema, {"price": None}))
+    assert found is not None
+    assert (found.field_schemas["price"].default, read) == (Decimal("1.50"), {"price": None})
+
+
+def test_protobuf_keeps_logical_types_through_the_registry(registry: list[dict[str, Any]]) -> None:
+    kinds = {
+        "price": DECIMAL(2),
+        "day": optional(DATE),
+        "at": TIME,
+        "all": array(TIMESTAMP),
+        "by": map_of(STRING, DATE),
+    }
+    kinds["kind"] = replace(STRING, name="io.debezium.data.Enum", parameters={"allowed": "a,b,c"})
+    value = {"price": Decimal("-12.50"), "day": None, "at": time(1, 2, 3, 4000), "kind": "c"}
+    value |= {"all": [datetime(2024, 5, 1, tzinfo=UTC)], "by": {"a": date(2024, 5, 1)}}
+    data = ProtobufConverter(CONFIG).to_bytes("orders", struct(kinds, name="shop.Order"), value)
+    text = ProtobufSchema(registry[0]["schema"], {}).canonical
+    assert "confluent.type.Decimal price" in text
+    registry[0]["schema"] = ProtobufSchema(text, {}).serialized
+    found, read = ProtobufConverter(CONFIG).from_bytes("orders", data)
+    assert read == value
+    assert found is not None
+    for name in ("price", "day", "at", "kind"):
+        assert (found.field_schemas[name].name, found.field_schemas[name].parameters) == (
+            kinds[name].name,
+            kinds[name].parameters,
+        )
 
 
 def test_a_schema_mismatch_is_a_data_error() -> None:

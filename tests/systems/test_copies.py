@@ -238,7 +238,7 @@ def test_the_settings_of_debeziums_sink(servers: Any) -> None:
         assert copy.target.execute("SELECT to_jsonb(t) FROM copy.t") == [({"id": 1, "v": 1},)]
 
 
-@pytest.mark.parametrize(("source", "target"), [(PostgreSql, MySql), (MySql, PostgreSql)])
+@pytest.mark.parametrize(("source", "target"), [(PostgreSql, MariaDb), (MySql, PostgreSql)])
 def test_verify(servers: Any, tmp_path: Path, source: type, target: type) -> None:
     def verify(name: str) -> list[Any]:
         command = [sys.executable, "-m", "ottla", "connect", "verify", str(file), "-c", name, "--json"]

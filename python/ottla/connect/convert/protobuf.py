@@ -3,15 +3,32 @@
 from __future__ import annotations
 
 import base64
+import re
 from collections.abc import Callable, Mapping
+from dataclasses import replace
+from datetime import date, time
 from typing import Any, Final
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, timestamp_pb2
 from google.protobuf.message import DecodeError
 
+from ottla._schemas import protobuf_types
 from ottla.connect.api import DataError
-from ottla.connect.convert.logical import ms_of, plain_form, timestamp_of
-from ottla.connect.schema import TIMESTAMP, TIMESTAMP_NAME, Field, Schema, SchemaType, optional
+from ottla.connect.convert.logical import decimal_of, ms_of, scale_of, timestamp_of, unscaled
+from ottla.connect.schema import (
+    DATE,
+    DATE_NAME,
+    DECIMAL,
+    DECIMAL_NAME,
+    TIME,
+    TIME_NAME,
+    TIMESTAMP,
+    TIMESTAMP_NAME,
+    Field,
+    Schema,
+    SchemaType,
+    optional,
+)
 
 Convert = Callable[[Any], Any]
 _FIELD: Final = descriptor_pb2.FieldDescriptorProto
@@ -45,6 +62,22 @@ _BACK: Final = {
     _FIELD.TYPE_BYTES: SchemaType.BYTES,
 }
 TIMESTAMP_MESSAGE: Final = "google.protobuf.Timestamp"
+_MESSAGES: Final[Mapping[str | None, str]] = {
+    TIMESTAMP_NAME: TIMESTAMP_MESSAGE,
+    DECIMAL_NAME: protobuf_types.DECIMAL,
+    DATE_NAME: protobuf_types.DATE,
+    TIME_NAME: protobuf_types.TIME,
+}
+"""The messages that stand for Connect's logical types, as in Confluent's converter."""
+_READERS: Final[Mapping[str, tuple[Schema, Convert]]] = {
+    TIMESTAMP_MESSAGE: (TIMESTAMP, lambda found: timestamp_of(found.ToMilliseconds())),
+    protobuf_types.DECIMAL: (DECIMAL(0), lambda found: decimal_of(found.value, found.scale)),
+    protobuf_types.DATE: (DATE, lambda found: date(found.year, found.month, found.day)),
+    protobuf_types.TIME: (TIME, lambda found: time(found.hours, found.minutes, found.seconds, found.nanos // 1000)),
+}
+_PLAIN_TEXT: Final = re.compile(r"[\w ,.-]*")
+_NAME: Final = "connect.name"
+"""The parameter for the name of any other logical type, such as Debezium's."""
 
 
 def _describe(schema: Schema, name: str, into: Any, path: str) -> None:
@@ -68,12 +101,17 @@ def _describe_field(field: Field, number: int, into: Any, path: str) -> None:
         _describe(Schema(SchemaType.STRUCT, fields=fields), entry, inner, f"{path}.{entry}")
         inner.options.map_entry = True
         return
+    is_logical = schema.type is not SchemaType.STRUCT or (schema.name or "").startswith("io.debezium.data.")
+    named = {_NAME: schema.name} if schema.name and is_logical and schema.name not in _MESSAGES else {}
+    # A registry stores the schema as text, and may not preserve escapes.
+    if params := {name: text for name, text in schema.parameters.items() if _PLAIN_TEXT.fullmatch(text)} | named:
+        protobuf_types.set_params(made.options, params)
     if schema.type is SchemaType.STRUCT:
         name = f"{field.name}_message"
         made.type, made.type_name = _FIELD.TYPE_MESSAGE, f".{path}.{name}"
         _describe(schema, name, into.nested_type.add(), f"{path}.{name}")
-    elif schema.name == TIMESTAMP_NAME:
-        made.type, made.type_name = _FIELD.TYPE_MESSAGE, f".{TIMESTAMP_MESSAGE}"
+    elif schema.name in _MESSAGES:
+        made.type, made.type_name = _FIELD.TYPE_MESSAGE, f".{_MESSAGES[schema.name]}"
     elif schema.type in _TYPES:
         made.type = _TYPES[schema.type]
         if schema.optional and made.label != _FIELD.LABEL_REPEATED and not into.options.map_entry:
@@ -89,8 +127,10 @@ def _known(schema: Schema | None, name: str) -> Schema:
     return schema
 
 
-def _filler(schema: Schema) -> Callable[[Any, Mapping[str, Any]], None]:
-    """Return a function that fills a message from a struct."""
+def _filler(schema: Schema) -> Callable[[Any, Any], None]:
+    """Return a function that fills a message from a struct or from a value of a logical type."""
+    if schema.name in _MESSAGES:
+        return _logical_filler(schema)
     setters = [(f.name, _setter(f)) for f in schema.fields]
 
     def fill(message: Any, value: Mapping[str, Any]) -> None:
@@ -101,16 +141,37 @@ def _filler(schema: Schema) -> Callable[[Any, Mapping[str, Any]], None]:
     return fill
 
 
-def _to_plain(schema: Schema) -> Convert:
-    logical = plain_form(schema)
-    return (lambda value: value) if logical is None else logical[1]
+def _logical_filler(schema: Schema) -> Callable[[Any, Any], None]:
+    def fill(message: Any, value: Any) -> None:
+        if schema.name == TIMESTAMP_NAME:
+            message.FromMilliseconds(ms_of(value))
+        elif schema.name == DECIMAL_NAME:
+            message.value, message.scale = unscaled(value, scale_of(schema)), scale_of(schema)
+        elif schema.name == DATE_NAME:
+            message.year, message.month, message.day = value.year, value.month, value.day
+        else:
+            message.hours, message.minutes, message.seconds = value.hour, value.minute, value.second
+            message.nanos = value.microsecond * 1000
+
+    return fill
+
+
+def _is_message(schema: Schema) -> bool:
+    return schema.type is SchemaType.STRUCT or schema.name in _MESSAGES
+
+
+def _imports(message: Any) -> set[str]:
+    """Return the files that a message's descriptor needs."""
+    found = {protobuf_types.file_of(f.type_name[1:]) for f in message.field if f.type_name[1:] in _READERS}
+    found |= {protobuf_types.META_FILE for field in message.field if field.HasField("options")}
+    return found.union(*map(_imports, message.nested_type))
 
 
 def _setter(field: Field) -> Callable[[Any, Any], None]:
     name, schema = field.name, field.schema
     if schema.type is SchemaType.ARRAY:
         element = _known(schema.element, name)
-        if element.type is SchemaType.STRUCT:
+        if _is_message(element):
             fill = _filler(element)
 
             def put_list(message: Any, value: Any) -> None:
@@ -118,11 +179,10 @@ def _setter(field: Field) -> Callable[[Any, Any], None]:
                     fill(getattr(message, name).add(), part)
 
             return put_list
-        plain = _to_plain(element)
-        return lambda message, value: getattr(message, name).extend(map(plain, value))
+        return lambda message, value: getattr(message, name).extend(value)
     if schema.type is SchemaType.MAP:
         element = _known(schema.element, name)
-        if element.type is SchemaType.STRUCT:
+        if _is_message(element):
             fill = _filler(element)
 
             def put_map(message: Any, value: Any) -> None:
@@ -130,9 +190,8 @@ def _setter(field: Field) -> Callable[[Any, Any], None]:
                     fill(getattr(message, name)[key], part)
 
             return put_map
-        plain = _to_plain(element)
-        return lambda message, value: getattr(message, name).update({k: plain(v) for k, v in value.items()})
-    if schema.type is SchemaType.STRUCT:
+        return lambda message, value: getattr(message, name).update(value)
+    if _is_message(schema):
         fill = _filler(schema)
 
         def put_struct(message: Any, value: Any) -> None:
@@ -141,10 +200,7 @@ def _setter(field: Field) -> Callable[[Any, Any], None]:
             fill(part, value)
 
         return put_struct
-    if schema.name == TIMESTAMP_NAME:
-        return lambda message, value: getattr(message, name).FromMilliseconds(ms_of(value))
-    plain = _to_plain(schema)
-    return lambda message, value: setattr(message, name, plain(value))
+    return lambda message, value: setattr(message, name, value)
 
 
 def protobuf_writer(schema: Schema) -> tuple[str, Callable[[Any], bytes]]:
@@ -159,8 +215,7 @@ def protobuf_writer(schema: Schema) -> tuple[str, Callable[[Any], bytes]]:
     file = descriptor_pb2.FileDescriptorProto(name="connect.proto", package=package, syntax="proto3")
     full = f"{package}.{name}" if package else name
     _describe(schema, name, file.message_type.add(), full)
-    if TIMESTAMP_MESSAGE in str(file):
-        file.dependency.append("google/protobuf/timestamp.proto")
+    file.dependency.extend(sorted(_imports(file.message_type[0])))
     message_type = _pool([file]).FindMessageTypeByName(full)
     make, fill = message_factory.GetMessageClass(message_type), _filler(schema)
 
@@ -180,7 +235,8 @@ def protobuf_writer(schema: Schema) -> tuple[str, Callable[[Any], bytes]]:
 def _pool(files: list[Any]) -> Any:
     pool = descriptor_pool.DescriptorPool()
     pool.AddSerializedFile(timestamp_pb2.DESCRIPTOR.serialized_pb)
-    for file in files:
+    imported = {name for file in files for name in file.dependency} - {file.name for file in files}
+    for file in [known for name, known in protobuf_types.files().items() if name in imported] + files:
         pool.Add(file)
     return pool
 
@@ -221,10 +277,13 @@ def _schema_of(message_type: Any, depth: int = 0) -> Schema:
 
 def _element(field: Any, depth: int) -> Schema:
     if field.message_type is None:
-        return Schema(_BACK[field.type])
-    if field.message_type.full_name == TIMESTAMP_MESSAGE:
-        return TIMESTAMP
-    return _schema_of(field.message_type, depth + 1)
+        schema = Schema(_BACK[field.type])
+    elif field.message_type.full_name in _READERS:
+        schema = _READERS[field.message_type.full_name][0]
+    else:
+        schema = _schema_of(field.message_type, depth + 1)
+    params = protobuf_types.params_of(field.GetOptions())
+    return replace(schema, name=params.pop(_NAME, schema.name), parameters={**schema.parameters, **params})
 
 
 def _value_of(message: Any, message_type: Any) -> dict[str, Any]:
@@ -249,8 +308,11 @@ def _part(field: Any, value: Any) -> Any:
             return value
         known = field.enum_type.values_by_number.get(value)
         return known.name if known is not None else str(value)
-    if field.message_type.full_name == TIMESTAMP_MESSAGE:
-        return timestamp_of(value.ToMilliseconds())
+    if field.message_type.full_name in _READERS:
+        try:
+            return _READERS[field.message_type.full_name][1](value)
+        except ValueError as error:
+            raise DataError(f"the field {field.name!r} is not a valid date or time: {error}") from None
     return _value_of(value, field.message_type)
 
 

@@ -46,7 +46,7 @@ def _parsed(text: str | None) -> Any:
 
 
 def _flattened(document: dict[str, Any], delimiter: str) -> dict[str, Any]:
-    found = {}
+    found: dict[str, Any] = {}
     for name, value in document.items():
         inner = _flattened(value, delimiter) if isinstance(value, dict) else None
         found |= {name: value} if inner is None else {name + delimiter + key: part for key, part in inner.items()}

@@ -20,6 +20,7 @@ from proto_schema_parser import ast
 from proto_schema_parser.generator import Generator
 from proto_schema_parser.parser import Parser
 
+from ottla._schemas import protobuf_types
 from ottla.registry.formats.base import ParsedSchema, SchemaError
 from ottla.registry.formats.protobuf_comparison import differences
 from ottla.registry.formats.protobuf_text import to_descriptor, to_syntax_tree
@@ -94,10 +95,13 @@ def _add(pool: DescriptorPool, proto: FileDescriptorProto) -> FileDescriptor:
 
 
 def _add_well_known(pool: DescriptorPool, name: str) -> None:
-    """Add an imported file if it is missing and is one of the well-known google/protobuf/*.proto files."""
+    """Add an imported file if it is missing and is one of google/protobuf/*.proto, or of Confluent's logical types."""
     try:
         pool.FindFileByName(name)
     except KeyError:
+        if name in protobuf_types.files():
+            _add(pool, protobuf_types.files()[name])
+            return
         if not re.fullmatch(r"google/protobuf/(compiler/)?\w+\.proto", name):
             raise SchemaError(f'"{name}" is imported, and not among the references') from None
         try:

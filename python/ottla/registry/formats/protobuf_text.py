@@ -9,6 +9,7 @@ from google.protobuf import descriptor_pb2 as pb
 from google.protobuf.descriptor import FieldDescriptor
 from proto_schema_parser import ast
 
+from ottla._schemas.protobuf_types import params_of, set_params
 from ottla.registry.formats.base import SchemaError
 
 Proto = pb.FieldDescriptorProto
@@ -17,6 +18,7 @@ SCALARS: Final = {
     for name, number in Proto.Type.items()
     if name not in ("TYPE_MESSAGE", "TYPE_ENUM", "TYPE_GROUP")
 }
+_FIELD_META: Final = "(confluent.field_meta)"
 SCALAR_NAMES: Final = {number: name for name, number in SCALARS.items()}
 CARDINALITY: Final = {
     None: Proto.LABEL_OPTIONAL,
@@ -113,9 +115,30 @@ def _field(field: ast.Field, out: pb.FieldDescriptorProto) -> pb.FieldDescriptor
         elif option.name == "default":
             value = getattr(option.value, "name", option.value)
             out.default_value = str(value).lower() if isinstance(value, bool) else str(value)
+        elif option.name == _FIELD_META:
+            pairs = (_members(entry) for entry in _members(option.value).get("params", ()))
+            if params := {
+                str(pair["key"][0]): str(pair["value"][0]) for pair in pairs if {"key", "value"} <= pair.keys()
+            }:
+                set_params(out.options, params)
         else:
             _set_option(out.options, option)
     return out
+
+
+def _members(literal: Any) -> dict[str, list[Any]]:
+    """Return the values of each field of a message literal."""
+    found: dict[str, list[Any]] = {}
+    for element in getattr(literal, "elements", ()):
+        if isinstance(element, ast.MessageLiteralField):
+            found.setdefault(element.name, []).extend(
+                element.value if isinstance(element.value, list) else [element.value]
+            )
+    return found
+
+
+def _literal(**members: Any) -> ast.MessageLiteral:
+    return ast.MessageLiteral(elements=[ast.MessageLiteralField(name=name, value=v) for name, v in members.items()])
 
 
 def _set_type(out: pb.FieldDescriptorProto, written: str) -> None:
@@ -161,7 +184,7 @@ def _service(service: ast.Service, out: pb.ServiceDescriptorProto) -> None:
 
 
 def to_syntax_tree(file: pb.FileDescriptorProto) -> ast.File:
-    """Convert a descriptor to the syntax tree of a .proto file, without custom options."""
+    """Convert a descriptor to the syntax tree of a .proto file, with no custom option but Confluent's."""
     tree = ast.File(syntax=file.syntax or "proto2")
     if file.package:
         tree.file_elements.append(ast.Package(name=file.package))
@@ -261,6 +284,8 @@ def _field_options(field: pb.FieldDescriptorProto) -> Iterator[ast.Option]:
     if field.json_name and field.json_name != first + "".join(p[:1].upper() + p[1:] for p in rest):
         yield ast.Option(name="json_name", value=field.json_name)
     yield from _options(field.options)
+    if params := params_of(field.options):
+        yield ast.Option(name=_FIELD_META, value=_literal(params=[_literal(key=k, value=v) for k, v in params.items()]))
 
 
 def _ranges(ranges: Iterable[tuple[int, int]]) -> Iterator[str]:

@@ -146,7 +146,8 @@ class Modes:
         """Return the type for `bytes`."""
         if self.binary == "bytes":
             return BYTES, bytes
-        encode = {"base64": b64encode, "base64-url-safe": urlsafe_b64encode, "hex": hexlify}[self.binary]
+        encoders: dict[str, Converter] = {"base64": b64encode, "base64-url-safe": urlsafe_b64encode, "hex": hexlify}
+        encode = encoders[self.binary]
         return STRING, lambda value: encode(value).decode()
 
 
