@@ -241,7 +241,17 @@ def test_the_settings_of_debeziums_sink(servers: Any) -> None:
 @pytest.mark.parametrize(("source", "target"), [(PostgreSql, MariaDb), (MySql, PostgreSql)])
 def test_verify(servers: Any, tmp_path: Path, source: type, target: type) -> None:
     def verify(name: str) -> list[Any]:
-        command = [sys.executable, "-m", "ottla", "connect", "verify", str(file), "-c", name, "--json"]
+        command = [
+            sys.executable,
+            "-c",
+            "from ottla.cli.entry import main; main()",
+            "connect",
+            "verify",
+            str(file),
+            "-c",
+            name,
+            "--json",
+        ]
         done = subprocess.run(
             [*command, "--bootstrap-server", broker.bootstrap_servers], capture_output=True, check=False
         )

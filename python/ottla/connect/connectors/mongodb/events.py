@@ -57,7 +57,7 @@ def records_of(config: MongoDbConfig, event: Json, offset: Json, *, now_ms: int)
         }
     at = event.get("clusterTime")
     ts_ms, order = (at.time * 1000, at.inc) if at else (now_ms, -1)
-    own = {"collection": collection, "ord": order, "lsid": _text(event.get("lsid"))}
+    own: dict[str, Any] = {"collection": collection, "ord": order, "lsid": _text(event.get("lsid"))}
     own["txnNumber"] = int(event["txnNumber"]) if "txnNumber" in event else None
     own["wallTime"] = ms_of(event["wallTime"]) if "wallTime" in event else None
     value = {

@@ -244,7 +244,7 @@ class Layouts:
             logged.nullable,
             None if charset == "binary" else charset,
             self._config.modes,
-            default=present and present.default,
+            default=present.default if present else None,
             is_row_end=bool(present and present.is_row_end),
         )
 

@@ -38,7 +38,7 @@ def field_of(logged: Logged, column: Column | None, charset: Callable[[str], Dec
     Raises:
         ConnectError: The storage type is not supported.
     """
-    name, kind, unsigned = column and column.name, logged.kind, bool(column and column.unsigned)
+    name, kind, unsigned = column.name if column else None, logged.kind, bool(column and column.unsigned)
     members = column.members if column and kind in ("enum", "set") else ()
     if code := _INTEGERS.get(kind) or {"float": "f", "double": "d"}.get(kind):
         layout = struct.Struct("<" + (code.upper() if unsigned and kind in _INTEGERS else code))

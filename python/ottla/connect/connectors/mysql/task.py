@@ -58,7 +58,7 @@ class MySqlTask(LogTask[MySqlConfig]):
         self._log = BinaryLog(start, self._layouts, is_mariadb=database.is_mariadb)
 
         self._items: Iterator[Rows | Statement | None] = iter(())
-        own = dict.fromkeys(("table", "server_id", "gtid", "file", "pos", "thread", "query")) | {"row": 0}
+        own: dict[str, Any] = {"row": 0, **dict.fromkeys(("table", "gtid", "thread", "query"))}
         self._source = dict(source_of("mariadb" if database.is_mariadb else "mysql", config.topic_prefix, "", 0, **own))
         return {**self._log.offset, **self.plan(offset, initial)}
 
@@ -140,7 +140,7 @@ class MySqlTask(LogTask[MySqlConfig]):
                 is_dropped = change.kind == "DROP"
                 text = "DROP TABLE " + ".".join(map(quote, change.table)) if is_dropped else statement.text
                 table = None if is_dropped else self.describe(change.table)
-                described = table_change(change, table, table and self.database.default_charset(table.id))
+                described = table_change(change, table, self.database.default_charset(table.id) if table else None)
                 records.append(schema_change(config, self.source(change.table), text, [described]))
         return records
 

@@ -87,7 +87,7 @@ class PostgresTask(LogTask[PostgresConfig]):
             enter(closing(open_connection(config, replication="database"))), config.slot_name
         )
         self._exported: str | None = None
-        own = dict.fromkeys(("schema", "table", "txId", "lsn", "xmin", "origin", "origin_lsn"))
+        own: dict[str, Any] = dict.fromkeys(("schema", "table", "txId", "lsn", "xmin", "origin", "origin_lsn"))
         self._source = dict(source_of("postgresql", config.topic_prefix, config.database_dbname, 0, **own))
         database.publication.check()
         database.load_types()
