@@ -112,13 +112,14 @@ class MariaDb(Server):
         port = free_port()
         subprocess.run(
             ["mariadb-install-db", "--no-defaults", f"--datadir={directory}/data", "--skip-test-db", "--user=root",
-             "--auth-root-authentication-method=normal"],
+             "--auth-root-authentication-method=normal", f"--tmpdir={directory}"],
             check=True, capture_output=True,
         )  # fmt: skip
         options = [
             "--no-defaults", "--user=root", f"--datadir={directory}/data", "--socket=socket",
             f"--port={port}", "--bind-address=127.0.0.1", "--log-bin=bin", "--binlog-format=ROW", "--server-id=1",
             "--innodb-buffer-pool-size=32M", "--innodb-flush-log-at-trx-commit=1", "--sync-binlog=1",
+            f"--tmpdir={directory}",  # at startup, a server deletes the temporary tables of others in a shared folder
         ]  # fmt: skip
         super().__init__(directory, port, [program("mariadbd"), *options, *more])
 

@@ -302,7 +302,9 @@ class Database:
 
     def estimate(self, tables: Sequence[TableId]) -> int:
         """Estimate the total number of rows in these tables."""
-        rows = self.query("SELECT table_schema, table_name, table_rows FROM information_schema.tables")
+        sql = "SELECT table_schema, table_name, table_rows FROM information_schema.tables WHERE table_schema=%s"
+        # The server opens each table that it reports, so query only the captured databases.
+        rows = [row for database in {table.database for table in tables} for row in self.query(sql, [database])]
         wanted = set(tables)
         return sum(count or 0 for database, name, count in rows if TableId(database, name) in wanted)
 
