@@ -157,3 +157,24 @@ def test_bad_settings(server: Any) -> None:
     ):
         with pytest.raises(ConfigError, match=remedy), sink(server, **more) as task:
             task.put(records((1, {"n": 1})))
+
+
+def test_the_stored_offsets_of_a_recreated_topic_are_not_used(server: Any) -> None:
+    partition = TopicPartition("t", 0)
+    with sink(server, **APPEND) as task:
+        task.context.known_ids["t"] = "first"
+        task.put(records((None, {"n": 1}), (None, {"n": 2})))
+        assert task.open([partition]) == {partition: 2}
+        task.context.known_ids["t"] = "second"
+        assert task.open([partition]) == {}
+        task.put(records((None, {"n": 3})))
+        assert task.open([partition]) == {partition: 1}
+    assert logged(server) == [1, 2, 3]
+
+
+def test_a_replay_knows_which_records_write_the_same_row(server: Any) -> None:
+    old, deletion, other = records(({"id": 1}, {"n": 1}), ({"id": 1}, None), ({"id": 2}, {"n": 1}))
+    with sink(server) as task:
+        assert task.target_key(old) == task.target_key(deletion) != task.target_key(other)
+    with sink(server, **APPEND) as task:
+        assert task.target_key(old) is None

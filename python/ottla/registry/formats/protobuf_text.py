@@ -14,19 +14,8 @@ FIELD_NUMBER_MAX: Final = 2**29 - 1
 ENUM_NUMBER_MAX: Final = 2**31 - 1
 _KEYWORDS: Final = {
     *(name.removeprefix("TYPE_").lower() for name, _ in Field.Type.items()),
-    *(
-        "map",
-        "oneof",
-        "option",
-        "optional",
-        "repeated",
-        "required",
-        "reserved",
-        "extend",
-        "extensions",
-        "export",
-        "local",
-    ),
+    *("map", "oneof", "option", "optional", "repeated", "required"),
+    *("reserved", "extend", "extensions", "export", "local"),
 }
 """A field cannot begin with a type name that is one of these."""
 
