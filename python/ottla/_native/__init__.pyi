@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import final
 
+from ottla._native._maintenance import *
 from ottla._native._messages import *
 from ottla._native._producing import *
 from ottla._native._quorum import *
@@ -293,6 +294,12 @@ class DataPlane(ReplicatedPlane):
         Raises `IndexError` for an unknown log directory, and `OSError` if the disk fails.
         """
 
+    def check_log_dir(self, log_dir: int) -> None:
+        """Raise `OSError` if a log directory was unmounted or replaced since startup. Blocking."""
+
+    def release_reserve(self, log_dir: int) -> None:
+        """Free the space that is reserved for a startup, if the directory's disk is completely full. Non-blocking."""
+
     def log_dirs(self) -> list[LogDirInfo]:
         """Return the log directories that could be opened, in the order given to the constructor. Non-blocking."""
 
@@ -376,46 +383,6 @@ class Expressions:
 
     def matching(self, text: str) -> list[int]:
         """Return the ascending indexes of the expressions that match the whole text. Non-blocking."""
-
-@final
-class LogMaintenance:
-    """Retention and compaction of one log directory. Every call is blocking; use one worker thread at a time."""
-
-    def __new__(cls, plane: DataPlane, log_dir: int, *, dedupe_buffer_bytes: int = 134217728) -> LogMaintenance:
-        """Create the maintenance state for a log directory. Raise `IndexError` if there is no such directory.
-
-        `dedupe_buffer_bytes` is log.cleaner.dedupe.buffer.size. The memory is allocated as keys arrive.
-        """
-
-    def delete_old_segments(self, wall_ms: int) -> tuple[list[tuple[str, int, int]], list[tuple[str, int, str]]]:
-        """Delete the segments that retention.ms, retention.bytes and the log start offsets have made obsolete.
-
-        Returns (topic, partition, number of segments) for each log that was trimmed, and (topic, partition, reason) for
-        each that failed. Offline logs are skipped.
-        """
-
-    def pick(self, wall_ms: int) -> tuple[str, int] | None:
-        """Choose the log that most needs compaction, or None if none is due or a round is in progress.
-
-        Raises `OSError` if the disk fails.
-        """
-
-    def clean(self, budget_bytes: int) -> tuple[int, CleanStats | None]:
-        """Continue the current compaction round for about `budget_bytes` of I/O.
-
-        Returns:
-            The bytes read and written, for throttling, and the round's statistics, or None if it is unfinished.
-
-        Raises:
-            OSError: The round is abandoned. Call `pick` again later.
-            KafkaError: The log is corrupt (see `uncleanable`).
-        """
-
-    def abandon(self) -> None:
-        """Abandon the current round and remove its files. May raise `OSError`."""
-
-    def uncleanable(self) -> list[tuple[str, int, str]]:
-        """Return (topic, partition, reason) for corrupt logs, which are not compacted until the next startup."""
 
 @final
 class PendingAppend:

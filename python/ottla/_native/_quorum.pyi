@@ -81,6 +81,24 @@ class Quorum:
             OSError: The disk failed.
         """
 
+    @staticmethod
+    def read(
+        directory: str,
+    ) -> tuple[int, list[bytes], list[tuple[int, bytes, list[tuple[str, str, int]]]], str | None]:
+        """Read a log directory without changing it. May raise `OSError`. Blocking.
+
+        Returns:
+            The end offset; the records of the newest snapshot and of the log after it, committed or not; the recorded
+            voters, as in `voters`; and why reading stopped before the end of the files, if it did.
+        """
+
+    @staticmethod
+    def take_over(directory: str, voters: Sequence[int], records: Sequence[bytes]) -> None:
+        """Replace a log of Apache Kafka by a snapshot of `records`, the state at its end. Blocking. Raises as `open`.
+
+        The first election on such logs waits for all voters.
+        """
+
     def tick(self, wall_ms: int) -> None:
         """Advance the logical clock by one tick. Non-blocking."""
 

@@ -76,7 +76,7 @@ class ReplicatedPlane:
         """
 
     def delegate_links(self) -> int:
-        """Delegate connecting to leaders to Python, for TLS or SASL. Call this before `follow`. Non-blocking.
+        """Delegate connecting to leaders to Python, as every broker does. Call this before `follow`. Non-blocking.
 
         Returns a descriptor that is readable when `take_link_requests` has requests. May raise `OSError`.
         """

@@ -10,6 +10,9 @@ class SimulatedDisk:
     def write_file(self, path: str, content: bytes) -> None:
         """Durably write a file and its parent directories. May raise `OSError`."""
 
+    def read_file(self, path: str) -> bytes:
+        """Return a file's content. May raise `OSError`."""
+
     @property
     def is_down(self) -> bool:
         """Whether the crash scheduled by `crash_after` has happened. From then on, every call fails."""

@@ -1,7 +1,8 @@
 //! Replica fetchers: one thread and one blocking connection per leader. The threads never take the GIL.
 //!
-//! A thread opens plaintext connections itself. If brokers use TLS or SASL, the control plane connects, authenticates
-//! and passes the finished `Link` to the thread. A simulation has no threads, and steps the same code.
+//! In a broker, the control plane connects, verifies the leader's identity, authenticates, and passes the finished `Link`
+//! to the thread. Without `delegate_links`, a thread opens plaintext connections itself. A simulation has no threads, and
+//! steps the same code.
 
 use std::collections::HashMap;
 use std::io;

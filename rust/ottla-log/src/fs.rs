@@ -30,6 +30,9 @@ pub struct DirEntry {
     pub is_dir: bool,
 }
 
+/// The identity of a file or directory: its device and inode.
+pub type FileId = (u64, u64);
+
 /// An open file. All positions and lengths are in bytes.
 pub trait LogFile: Send + Sync + Debug {
     /// Returns the file's length.
@@ -87,6 +90,11 @@ pub trait LogFs: Send + Sync + Debug {
     fn modified_ms(&self, path: &Path) -> io::Result<i64> {
         let _ = path;
         Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Returns the identity of a file or directory, or `None` if this file system has no such ids.
+    fn file_id(&self, path: &Path) -> io::Result<Option<FileId>> {
+        let _ = path;
+        Ok(None)
     }
     /// Creates the file if needed and locks it exclusively until the returned guard is dropped. Fails with `WouldBlock`
     /// if another process holds the lock.

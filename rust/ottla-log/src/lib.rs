@@ -7,6 +7,7 @@
 //! implementation ([`real_fs`]) and a simulated one that injects faults ([`sim_fs`]). [`platform`] wraps the system calls
 //! that only Linux has.
 
+pub mod anchored_fs;
 pub mod cache;
 pub mod checkpoint;
 pub mod cleaner;

@@ -12,6 +12,7 @@ use std::thread::JoinHandle;
 
 use ottla_record::types::TopicPartition;
 
+use crate::anchored_fs::AnchoredFs;
 use crate::cache::{Cache, lock};
 pub use crate::completion::{Completion, Outcome, PartitionId};
 use crate::descriptor_retry::DescriptorRetryFs;
@@ -73,6 +74,8 @@ pub struct LogDir {
     meta: LogDirMeta,
     last_shutdown: LastShutdown,
     had_failed_logs: bool,
+    /// Detects that the disk was unmounted or swapped. All file access goes through it.
+    pub anchor: Arc<AnchoredFs>,
     /// The file system and the caches that all segments share.
     pub files: Arc<Files>,
     /// The writer's queue.
@@ -160,10 +163,12 @@ impl LogDir {
                 options.meta.clone()
             }
         };
+        let anchor = AnchoredFs::new(Arc::clone(fs), path.join(META_PROPERTIES))
+            .map_err(Error::storage("opening meta.properties"))?;
         let open = Arc::new(Cache::new(options.open_files_max));
         let files = Arc::new(Files {
             fs: Arc::new(DescriptorRetryFs {
-                fs: Arc::clone(fs),
+                fs: Arc::<AnchoredFs>::clone(&anchor),
                 open: Arc::clone(&open),
             }),
             open,
@@ -201,6 +206,7 @@ impl LogDir {
             meta,
             last_shutdown,
             had_failed_logs,
+            anchor,
             files,
             queue,
             readers: Readers::new(options.threads),
@@ -320,6 +326,19 @@ impl LogDir {
     /// Returns whether the directory rejects ordinary appends for lack of space. Non-blocking.
     pub fn is_full(&self) -> bool {
         self.queue.is_full()
+    }
+
+    /// Queues the release of the space that is reserved for a startup, if the disk is completely full. Non-blocking.
+    pub fn release_reserve(&self) {
+        self.queue.background_job(BackgroundJob::ReleaseReserveFile);
+    }
+
+    /// Queues a check of the `anchor`. Appends to open files would not notice that the disk is gone. Non-blocking.
+    pub fn queue_anchor_check(&self) {
+        if self.has_threads {
+            self.queue
+                .background_job(BackgroundJob::CheckAnchor(Arc::clone(&self.anchor)));
+        }
     }
 
     /// Queues a warning for `drain_warnings`. Non-blocking.

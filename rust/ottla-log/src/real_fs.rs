@@ -7,13 +7,13 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
 
-use crate::fs::{DirEntry, LogFile, LogFs, OpenMode};
+use crate::fs::{DirEntry, FileId, LogFile, LogFs, OpenMode};
 use crate::platform::{self, page_cache};
 
 /// `pwritev` takes at most this many buffers (`IOV_MAX` on Linux).
@@ -206,6 +206,11 @@ impl LogFs for RealFs {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
         Ok(since.as_millis() as i64)
+    }
+
+    fn file_id(&self, path: &Path) -> io::Result<Option<FileId>> {
+        let found = fs::metadata(path)?;
+        Ok(Some((found.dev(), found.ino())))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {

@@ -76,7 +76,7 @@ fn suffix_bit(suffix: &str) -> u8 {
 }
 
 /// `<20 digits>.<suffix>`.
-pub(crate) fn file_name(base_offset: i64, suffix: &str) -> String {
+pub fn file_name(base_offset: i64, suffix: &str) -> String {
     format!("{base_offset:020}.{suffix}")
 }
 

@@ -52,6 +52,7 @@ pub struct LogCleaner {
     /// Logs that cannot be cleaned, with the reason. They are skipped until a restart or until the topic is recreated.
     uncleanable: BTreeMap<TopicPartition, (TopicId, String)>,
     current: Option<(Arc<Partition>, CleanJob)>,
+    last_failed: Option<TopicPartition>,
 }
 
 impl LogCleaner {
@@ -62,6 +63,7 @@ impl LogCleaner {
             dedupe_buffer_bytes,
             uncleanable: BTreeMap::new(),
             current: None,
+            last_failed: None,
         }
     }
 
@@ -69,7 +71,7 @@ impl LogCleaner {
     /// due or a round is in progress. Blocking.
     ///
     /// # Errors
-    /// `Storage`. Offline and closed partitions are skipped.
+    /// `Storage`, for the partition in `last_failed`. Partitions that are offline, closed or being truncated are skipped.
     pub fn pick(&mut self, partitions: &[Arc<Partition>], wall_ms: i64) -> Result<Option<TopicPartition>> {
         if self.current.is_some() {
             return Ok(None);
@@ -83,12 +85,8 @@ impl LogCleaner {
             {
                 continue;
             }
-            let candidate = match partition.assess_cleaning(wall_ms) {
-                Ok(candidate) => candidate.filter(|candidate| candidate.is_due),
-                Err(Error::LogOffline { .. } | Error::LogClosed { .. }) => None,
-                Err(error) => return Err(error),
-            };
-            if let Some(candidate) = candidate
+            let candidate = self.unless_interrupted(partition, partition.assess_cleaning(wall_ms))?;
+            if let Some(candidate) = candidate.flatten().filter(|candidate| candidate.is_due)
                 && best
                     .as_ref()
                     .is_none_or(|(best, _)| candidate.dirty_ratio > best.dirty_ratio)
@@ -99,9 +97,28 @@ impl LogCleaner {
         let Some((candidate, partition)) = best else {
             return Ok(None);
         };
-        let plan = partition.plan_cleaning(&candidate, wall_ms)?;
+        let Some(plan) = self.unless_interrupted(partition, partition.plan_cleaning(&candidate, wall_ms))? else {
+            return Ok(None);
+        };
         self.current = Some((Arc::clone(partition), CleanJob::new(plan, self.dedupe_buffer_bytes)));
         Ok(Some(partition.topic_partition().clone()))
+    }
+
+    /// Returns `None` if the partition was interrupted, and otherwise records it as the cause of an error.
+    fn unless_interrupted<T>(&mut self, partition: &Partition, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Ok(value) => Ok(Some(value)),
+            Err(error) if partition.was_interrupted(&error) => Ok(None),
+            Err(error) => {
+                self.last_failed = Some(partition.topic_partition().clone());
+                Err(error)
+            }
+        }
+    }
+
+    /// Returns the partition that caused the last error of `pick`.
+    pub fn last_failed(&self) -> Option<&TopicPartition> {
+        self.last_failed.as_ref()
     }
 
     /// Continues the current round for about `budget_bytes` of I/O. It may exceed the budget by one batch, plus the

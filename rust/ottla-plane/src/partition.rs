@@ -87,6 +87,8 @@ struct State {
     followers: Option<Followers>,
     /// On a follower, the leader's last known high watermark.
     leader_high_watermark: i64,
+    /// On a follower, the leader's last known `compacted_by_all`.
+    leader_compacted_by_all: i64,
     high_watermark: LogPosition,
     /// The high watermark that `on_completion` last reported.
     reported_high_watermark: i64,

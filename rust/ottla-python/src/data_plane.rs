@@ -416,22 +416,37 @@ impl DataPlane {
             let entries = all.core.partitions();
             entries.map(|(_, entry)| Arc::clone(&entry.partition)).collect()
         });
+        for dir in &self.log_dirs {
+            dir.queue_anchor_check();
+        }
         for partition in partitions {
+            if let Some(reason) = partition.log_dir().anchor.detached_reason() {
+                partition.take_offline(&reason);
+            }
             partition.on_tick(now_ms, wall_ms);
         }
-        locked(py, &self.plane, |all| {
+        let has_progress = locked(py, &self.plane, |all| {
             let now = all.at(now_ms, wall_ms);
-            all.core.check_in_sync(now);
+            all.core.check_in_sync(now)
         });
+        if has_progress {
+            self.plane.wake();
+        }
     }
 
     fn write_checkpoints(&self, py: Python<'_>, log_dir: usize) -> PyResult<()> {
-        let dir = self
-            .log_dirs
-            .get(log_dir)
-            .ok_or_else(|| PyIndexError::new_err("no such log directory"))?;
+        let dir = self.log_dir(log_dir)?;
         py.detach(|| dir.write_checkpoints())
             .map_err(|error| into_py(py, &error))
+    }
+
+    fn check_log_dir(&self, py: Python<'_>, log_dir: usize) -> PyResult<()> {
+        let dir = self.log_dir(log_dir)?;
+        Ok(py.detach(|| dir.anchor.check())?)
+    }
+
+    fn release_reserve(&self, log_dir: usize) -> PyResult<()> {
+        self.log_dir(log_dir).map(|dir| dir.release_reserve())
     }
 
     fn log_dirs<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
@@ -493,10 +508,7 @@ impl DataPlane {
     }
 
     fn discard_partition(&self, py: Python<'_>, log_dir: usize, topic: &str, partition: i32) -> PyResult<()> {
-        let dir = self
-            .log_dirs
-            .get(log_dir)
-            .ok_or_else(|| PyIndexError::new_err("no such log directory"))?;
+        let dir = self.log_dir(log_dir)?;
         let topic_partition = TopicPartition {
             topic: Arc::from(topic),
             partition,
@@ -512,10 +524,7 @@ impl DataPlane {
         topic: &str,
         partition: i32,
     ) -> PyResult<Option<PathBuf>> {
-        let dir = self
-            .log_dirs
-            .get(log_dir)
-            .ok_or_else(|| PyIndexError::new_err("no such log directory"))?;
+        let dir = self.log_dir(log_dir)?;
         let topic_partition = TopicPartition {
             topic: Arc::from(topic),
             partition,
@@ -552,6 +561,13 @@ impl DataPlane {
 
     fn metrics<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         metrics::as_dict(py, &self.plane)
+    }
+}
+
+impl DataPlane {
+    fn log_dir(&self, index: usize) -> PyResult<&Arc<LogDir>> {
+        let dir = self.log_dirs.get(index);
+        dir.ok_or_else(|| PyIndexError::new_err("no such log directory"))
     }
 }
 

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ottla_io::Plane;
-use ottla_log::error::Error;
 use ottla_log::log_dir::LogDir;
 use ottla_plane::log_cleaner::{CleanProgress, CleanStats, LogCleaner};
 use ottla_plane::partition::Partition;
@@ -65,7 +64,8 @@ impl LogMaintenance {
                 let named = partition.topic_partition();
                 let (topic, index) = (named.topic.to_string(), named.partition);
                 match partition.delete_old_segments(wall_ms) {
-                    Ok(0) | Err(Error::LogOffline { .. } | Error::LogClosed { .. }) => {}
+                    Ok(0) => {}
+                    Err(error) if partition.was_interrupted(&error) => {}
                     Ok(count) => deleted.push((topic, index, count)),
                     Err(error) => failed.push((topic, index, error.to_string())),
                 }
@@ -79,6 +79,11 @@ impl LogMaintenance {
         let picked = self.with_cleaner(py, |cleaner| cleaner.pick(&partitions, wall_ms));
         let picked = picked.map_err(|error| into_py(py, &error))?;
         Ok(picked.map(|named| (named.topic.to_string(), named.partition)))
+    }
+
+    fn last_failed(&self, py: Python<'_>) -> Option<(String, i32)> {
+        let failed = self.with_cleaner(py, |cleaner| cleaner.last_failed().cloned());
+        failed.map(|named| (named.topic.to_string(), named.partition))
     }
 
     fn clean<'py>(&self, py: Python<'py>, budget_bytes: u64) -> PyResult<(u64, Option<Bound<'py, PyDict>>)> {

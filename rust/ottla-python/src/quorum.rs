@@ -6,7 +6,8 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use ottla_quorum::{Event, JobDone, LogWriter, PersistJob, Quorum, QuorumConfig, QuorumError, Voter};
+use ottla_log::real_fs::RealFs;
+use ottla_quorum::{Event, JobDone, LogWriter, PersistJob, Quorum, QuorumConfig, QuorumError, StoredLog, Voter};
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyOSError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
@@ -119,6 +120,7 @@ type Work<'py> = (
     Option<QuorumJob>,
 );
 type VoterTuple = (i32, [u8; 16], Vec<(String, String, u16)>);
+type Stored<'py> = (i64, Bound<'py, PyList>, Vec<VoterTuple>, Option<String>);
 type Report = (u64, Vec<String>, usize);
 type Status = (i32, i32, bool, i64, i64, i64, Vec<(i32, i64)>);
 
@@ -162,6 +164,28 @@ impl PyQuorum {
             },
             (report.torn_bytes, report.corrupt_snapshots, report.batches_read),
         ))
+    }
+
+    #[staticmethod]
+    fn read<'py>(py: Python<'py>, directory: &str) -> PyResult<Stored<'py>> {
+        let log = py.detach(|| StoredLog::read(&RealFs, Path::new(directory)));
+        let log = log.map_err(|error| into_py(&error))?;
+        let voters = log.voters().unwrap_or_default().into_iter();
+        let voters = voters.map(|voter| (voter.node_id, voter.directory_id, voter.endpoints));
+        let defect = log.defect.as_ref().map(ToString::to_string);
+        Ok((
+            log.end.end_offset,
+            byte_list(py, &log.records)?,
+            voters.collect(),
+            defect,
+        ))
+    }
+
+    #[staticmethod]
+    fn take_over(py: Python<'_>, directory: &str, voters: Vec<i32>, records: Vec<Bound<'_, PyBytes>>) -> PyResult<()> {
+        let (dir, records) = (Path::new(directory), copied(&records));
+        py.detach(|| StoredLog::read(&RealFs, dir)?.take_over(&RealFs, dir, voters, &records))
+            .map_err(|error| into_py(&error))
     }
 
     fn tick(&self, wall_ms: i64) -> PyResult<()> {

@@ -38,6 +38,10 @@ impl SimulatedDisk {
         Ok(self.0.replace(&path, content, true)?)
     }
 
+    fn read_file(&self, path: PathBuf) -> PyResult<Vec<u8>> {
+        Ok(self.0.read(&path)?)
+    }
+
     #[getter]
     fn is_down(&self) -> bool {
         self.0.is_down()

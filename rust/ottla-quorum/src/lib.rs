@@ -32,6 +32,7 @@ pub mod snapshot;
 pub mod state;
 mod store;
 mod table;
+mod takeover;
 pub mod types;
 pub mod voters;
 
@@ -43,5 +44,6 @@ pub use log::{JobDone, LogWriter, PersistJob};
 pub use node::Quorum;
 pub use recovery::RecoveryReport;
 pub use snapshot::{SnapshotId, SnapshotMeta};
+pub use takeover::StoredLog;
 pub use types::{CommittedBatch, Event, Outgoing, Proposed, QuorumConfig, QuorumStatus, VoterProgress, Work};
 pub use voters::{DirectoryId, Voter};

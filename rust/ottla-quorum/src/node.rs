@@ -1,10 +1,11 @@
 //! [`Quorum`]: the consensus protocol as a sans-I/O state machine.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_log::anchored_fs::AnchoredFs;
 use ottla_log::fs::LogFs;
 use ottla_record::batch::BATCH_OVERHEAD;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
@@ -69,6 +70,8 @@ pub struct Quorum {
     pub(crate) tracked_directories: BTreeMap<i32, DirectoryId>,
     pub(crate) reported_voters: Vec<Voter>,
     pub(crate) snapshot_timers: BTreeMap<u64, SnapshotTimer>,
+    /// The voters that have granted this node a pre-vote since startup: see `awaits_all_voters`.
+    pub(crate) takeover_grants: BTreeSet<i32>,
     pub(crate) failed: Option<String>,
 }
 
@@ -96,6 +99,8 @@ impl Quorum {
     ) -> Result<(Self, LogWriter, RecoveryReport), QuorumError> {
         config.validate()?;
         let found = recover(&*fs, dir, config.cached_bytes)?.of_quorum(config)?;
+        let fs: Arc<dyn LogFs> =
+            AnchoredFs::new(fs, dir.to_path_buf()).map_err(QuorumError::storage("opening the directory"))?;
         let reported_voters = found.history.latest().to_vec();
         let lone = voters::node_ids(&reported_voters) == [config.node_id];
         let end_offset = found.table.end_offset();
@@ -188,6 +193,7 @@ impl Quorum {
             tracked_directories: BTreeMap::new(),
             reported_voters,
             snapshot_timers: BTreeMap::new(),
+            takeover_grants: BTreeSet::new(),
             failed: None,
         };
         if let Some(meta) = newest {
@@ -228,7 +234,7 @@ impl Quorum {
         self.wall_ms = wall_ms;
         let mut message = message::decode(bytes)?;
         self.check_sender(&message)?;
-        if self.ignores(&message) {
+        if self.ignores(&message) || self.awaits_all_voters(&message) {
             return Ok(());
         }
         if message.get_msg_type() == MessageType::MsgSnapshot {

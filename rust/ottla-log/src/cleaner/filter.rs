@@ -32,6 +32,8 @@ pub(crate) struct Filter<'a> {
     pub(crate) latest_offset: i64,
     /// End offset of the round. The batch that ends there is retained, at least as a header, to preserve the offset.
     pub(crate) end_offset: i64,
+    /// See `CleanPlan::compacted_by_all`.
+    pub(crate) compacted_by_all: i64,
     pub(crate) producers: &'a HashMap<i64, LastRecord>,
     pub(crate) delete_retention_ms: i64,
     pub(crate) wall_ms: i64,
@@ -73,10 +75,7 @@ impl Filter<'_> {
             _ => None,
         };
         let is_discardable_marker = marker == Some(Marker::Discardable);
-        let horizon_is_over = batch
-            .delete_horizon_ms()
-            .is_some_and(|horizon_ms| horizon_ms <= self.wall_ms);
-        let discards_records = is_aborted || (is_discardable_marker && horizon_is_over);
+        let discards_records = is_aborted || (is_discardable_marker && self.is_expired(batch, batch.last_offset()));
         let keeps_header = self.is_last_of_producer(batch) || batch.next_offset() == self.end_offset;
         if discards_records && !keeps_header {
             let batch = Cleaned::Gone;
@@ -138,11 +137,13 @@ impl Filter<'_> {
         // A record without a key cannot be compacted. It was written before compaction was enabled.
         let Some(key) = record.key else { return false };
         let is_newest = self.map.get(key).is_none_or(|newest| offset >= newest);
-        let is_expired = record.value.is_none()
-            && batch
-                .delete_horizon_ms()
-                .is_some_and(|horizon_ms| self.wall_ms >= horizon_ms);
-        is_newest && !is_expired
+        is_newest && !(record.value.is_none() && self.is_expired(batch, offset))
+    }
+
+    /// Returns whether the tombstone or marker at `offset` may be removed.
+    fn is_expired(&self, batch: &BatchView<'_>, offset: i64) -> bool {
+        let horizon_ms = batch.delete_horizon_ms();
+        offset < self.compacted_by_all && horizon_ms.is_some_and(|horizon_ms| horizon_ms <= self.wall_ms)
     }
 }
 

@@ -63,6 +63,8 @@ pub struct CleanPlan {
     pub first_dirty_offset: i64,
     /// Exclusive end of the offset range to clean.
     pub end_offset: i64,
+    /// Tombstones and markers from this offset on are retained, because another replica may still need them.
+    pub compacted_by_all: i64,
     /// Aborted transactions that overlap the segments.
     pub aborted: Vec<AbortedTxnRow>,
     /// The last record of each active producer, by producer id.
@@ -397,6 +399,7 @@ impl CleanJob {
                 map: &self.map,
                 latest_offset: self.latest_offset,
                 end_offset: self.plan.end_offset,
+                compacted_by_all: self.plan.compacted_by_all,
                 producers: &self.plan.producers,
                 delete_retention_ms: self.plan.config.delete_retention_ms,
                 wall_ms: self.plan.wall_ms,

@@ -142,6 +142,13 @@ impl WriteQueue {
                 self.lacks_reserve_file
                     .store(!taken.unwrap_or(false), Ordering::Relaxed);
             }
+            BackgroundJob::ReleaseReserveFile => match reserve_file::release_if_full(&*self.files.fs, &self.dir) {
+                Ok(true) => self.lacks_reserve_file.store(true, Ordering::Relaxed),
+                Ok(false) => {}
+                Err(error) => self.warn(&format!("could not free space in {}: {error}", self.dir.display())),
+            },
+            // The anchor keeps the result, and other errors surface with the next write.
+            BackgroundJob::CheckAnchor(anchor) => drop(anchor.check()),
         }
         true
     }

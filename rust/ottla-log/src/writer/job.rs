@@ -7,6 +7,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use bytes::Bytes;
 use ottla_record::types::TopicPartition;
 
+use crate::anchored_fs::AnchoredFs;
 use crate::cache::lock;
 use crate::completion::PartitionId;
 use crate::inventory::CheckpointCell;
@@ -149,6 +150,10 @@ pub(crate) enum BackgroundJob {
     RemoveDir(PathBuf),
     /// Reserve space for a startup on a full disk.
     CreateReserveFile,
+    /// Release that space if the disk is completely full.
+    ReleaseReserveFile,
+    /// Check that the directory is still at its path.
+    CheckAnchor(Arc<AnchoredFs>),
 }
 
 /// A one-shot latch.

@@ -276,6 +276,7 @@ impl DataPlane {
             diverging: None,
             current_leader: None,
             preferred_read_replica: -1,
+            compacted_by_all: -1,
             records: Vec::new(),
         }
     }
@@ -365,6 +366,11 @@ impl DataPlane {
                     diverging: read.diverging,
                     current_leader: None,
                     preferred_read_replica: -1,
+                    compacted_by_all: if is_follower && wanted.clean_offset >= 0 {
+                        entry.partition.compacted_by_all()
+                    } else {
+                        -1
+                    },
                     records: read.slices,
                 };
                 Some((response, read.from_older_segment))

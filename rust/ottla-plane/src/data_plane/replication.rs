@@ -166,25 +166,28 @@ impl DataPlane {
     }
 
     /// Checks for followers that have lagged too long or stopped fetching. Call it about once per second.
-    pub fn check_in_sync(&mut self, now: Now) {
+    /// Returns whether a high watermark has moved.
+    pub fn check_in_sync(&mut self, now: Now) -> bool {
         let silence = Silence {
             since_ms: now.now_ms - self.options.replica_fetch_wait_max_ms - self.options.broker_session_timeout_ms,
             last_fetch_ms: &self.replication.last_fetch_ms,
         };
-        let behind: Vec<_> = self
-            .replication
-            .led
-            .iter()
-            .copied()
-            .filter(|id| {
-                self.table
-                    .get(*id)
-                    .is_some_and(|entry| entry.partition.check_in_sync(silence, now.now_ms))
-            })
-            .collect();
-        for id in behind {
-            self.replication.record_change(id);
+        let check = |id: &PartitionId| {
+            let (progress, is_changing) = self.table.get(*id)?.partition.check_in_sync(silence, now.now_ms);
+            (is_changing || progress.high_watermark_moved).then_some((*id, progress, is_changing))
+        };
+        let changed: Vec<_> = self.replication.led.iter().filter_map(check).collect();
+        let mut has_moved = false;
+        for (id, progress, is_changing) in changed {
+            if is_changing {
+                self.replication.record_change(id);
+            }
+            if progress.high_watermark_moved {
+                self.on_progress(id, progress.appends_failed, now);
+                has_moved = true;
+            }
         }
+        has_moved
     }
 
     /// Returns the quota for data that this broker sends to followers.
@@ -247,6 +250,7 @@ impl DataPlane {
                 fetch_offset: wanted.fetch_offset,
                 last_fetched_epoch: wanted.last_fetched_epoch,
                 current_leader_epoch: wanted.current_leader_epoch,
+                clean_offset: wanted.clean_offset,
             };
             // Errors are reported later, when the records are read.
             let Ok((progress, is_changing)) = entry.partition.on_follower_fetch(of_follower, now.now_ms) else {

@@ -23,6 +23,8 @@ pub struct FollowerPosition {
     pub last_fetched_epoch: i32,
     /// The follower's log start offset.
     pub log_start_offset: i64,
+    /// The log is compacted below this offset; -1 if it never was.
+    pub clean_offset: i64,
 }
 
 /// The leader's offsets from a fetch response.
@@ -34,6 +36,8 @@ pub struct LeaderOffsets {
     pub high_watermark: i64,
     /// The leader's log start offset.
     pub log_start_offset: i64,
+    /// The leader's `Partition::compacted_by_all`.
+    pub compacted_by_all: i64,
 }
 
 impl Partition {
@@ -63,6 +67,7 @@ impl Partition {
             fetch_offset,
             last_fetched_epoch,
             log_start_offset: state.log.log_start_offset,
+            clean_offset: state.log.io.cell.clean_offset().unwrap_or(-1),
         };
         Ok((fetch_offset == state.log.next_offset).then_some(position))
     }
@@ -179,6 +184,7 @@ impl Partition {
         let mut state = lock(&self.state);
         self.check_follower(&state, leader.leader_epoch)?;
         state.leader_high_watermark = leader.high_watermark;
+        state.leader_compacted_by_all = leader.compacted_by_all;
         state.advance_high_watermark();
         let log_start_offset = leader.log_start_offset.min(state.high_watermark.offset);
         state.log.advance_log_start_offset(log_start_offset);

@@ -12,6 +12,8 @@ pub struct BrokerEpochs(RwLock<HashMap<i32, i64>>);
 
 /// The epoch of a broker that sent none.
 const UNKNOWN_BROKER_EPOCH: i64 = -1;
+/// The least time that the high watermark waits for the next fetch of a follower that is about to join the ISR.
+const JOIN_WAIT_MS_MIN: i64 = 500;
 
 impl BrokerEpochs {
     /// Replaces all broker epochs; -1 for a broker that may not join an ISR now.
@@ -93,6 +95,10 @@ pub struct Follower {
     last_fetch_ms: i64,
     /// The leader's log end offset at that fetch.
     leader_end_offset: i64,
+    /// Until then, the high watermark waits for this follower even if it is not in the ISR.
+    awaited_until_ms: i64,
+    /// Its log is compacted below this offset; -1 if unknown.
+    clean_offset: i64,
 }
 
 impl Follower {
@@ -106,6 +112,8 @@ impl Follower {
             broker_epoch: UNKNOWN_BROKER_EPOCH,
             last_fetch_ms: i64::MIN / 2,
             leader_end_offset: -1,
+            awaited_until_ms: i64::MIN,
+            clean_offset: -1,
         }
     }
 
@@ -150,6 +158,9 @@ impl Followers {
         for &node_id in replicas.iter().filter(|node_id| **node_id != self.context.node_id) {
             let known = before.iter().position(|follower| follower.node_id == node_id);
             let mut follower = known.map_or_else(|| Follower::new(node_id), |place| before.swap_remove(place));
+            if follower.is_in_isr && !isr.contains(&node_id) {
+                follower.awaited_until_ms = i64::MIN;
+            }
             follower.is_in_isr = isr.contains(&node_id);
             if is_new_epoch && follower.is_in_isr {
                 follower.last_caught_up_ms = now_ms;
@@ -220,6 +231,12 @@ impl Followers {
             // The follower has every record that the leader had at the time of the follower's previous fetch.
             follower.last_caught_up_ms = follower.last_caught_up_ms.max(follower.last_fetch_ms);
         }
+        let interval_ms = now_ms - follower.last_fetch_ms;
+        let keeps_up = fetch_offset > follower.log_end_offset && fetch_offset >= follower.leader_end_offset;
+        if keeps_up && interval_ms <= self.context.lag_time_max_ms {
+            let wait_ms = (2 * interval_ms).max(JOIN_WAIT_MS_MIN);
+            follower.awaited_until_ms = now_ms + wait_ms.min(self.context.lag_time_max_ms);
+        }
         follower.log_end_offset = fetch_offset;
         follower.log_start_offset = log_start_offset;
         follower.broker_epoch = broker_epoch;
@@ -227,28 +244,36 @@ impl Followers {
         follower.last_fetch_ms = now_ms;
     }
 
+    /// Records the offset below which a follower has compacted its log.
+    pub fn set_clean_offset(&mut self, node_id: i32, clean_offset: i64) {
+        if let Some(follower) = self.all.iter_mut().find(|follower| follower.node_id == node_id) {
+            follower.clean_offset = clean_offset;
+        }
+    }
+
+    /// Returns the lowest clean offset of all replicas, in sync or not. `own` is the leader's.
+    pub fn lowest_clean_offset(&self, own: i64) -> i64 {
+        self.all
+            .iter()
+            .map(|follower| follower.clean_offset)
+            .fold(own, i64::min)
+    }
+
     /// Returns the offset up to which all in-sync replicas have replicated, or `None` if the ISR is too small to
-    /// commit. It also waits for a caught-up follower that is eligible for the ISR, which otherwise might never reach
-    /// the high watermark and join.
+    /// commit. It also waits for the next fetch of a follower that keeps up and is eligible for the ISR, which otherwise
+    /// might never reach the high watermark and join.
     pub fn replicated_offset(&self, leader_end_offset: i64, min_insync_replicas: i32) -> Option<i64> {
         if self.in_sync_count() < self.required(min_insync_replicas) {
             return None;
         }
-        let LeaderContext {
-            lag_time_max_ms,
-            broker_epochs,
-            ..
-        } = &self.context;
         let mut offset = leader_end_offset;
         for follower in self
             .all
             .iter()
             .filter(|follower| follower.log_end_offset < leader_end_offset)
         {
-            let is_awaited = || {
-                follower.is_caught_up(leader_end_offset, self.now_ms, *lag_time_max_ms)
-                    && broker_epochs.may_join_isr(follower)
-            };
+            let is_awaited =
+                || self.now_ms <= follower.awaited_until_ms && self.context.broker_epochs.may_join_isr(follower);
             if self.is_in_maximal_isr(follower) || is_awaited() {
                 offset = offset.min(follower.log_end_offset);
             }
@@ -396,6 +421,39 @@ mod tests {
         assert_eq!(followers.replicated_offset(20, 1), Some(10));
         followers.update(&[1, 2, 3], &[1, 3], false, 7 + LAG_MS);
         assert_eq!(followers.replicated_offset(20, 1), Some(20));
+    }
+
+    #[test]
+    fn a_follower_that_the_controller_removed_is_not_awaited() {
+        let mut followers = led_by_1(&[1, 2, 3]);
+        followers.on_fetch(2, 12, (0, 5), 5, 1);
+        followers.on_fetch(2, 12, (0, 10), 10, 5);
+        followers.on_fetch(3, 13, (0, 11), 11, 6);
+        followers.update(&[1, 2, 3], &[1, 3], false, 7);
+        assert_eq!(followers.replicated_offset(11, 2), Some(11));
+        followers.on_fetch(2, 12, (0, 10), 11, 8); // it fetches again, but cannot write
+        assert_eq!(followers.replicated_offset(11, 2), Some(11));
+    }
+
+    #[test]
+    fn a_follower_that_is_about_to_join_is_awaited_only_for_its_next_fetch() {
+        let mut followers = led_by_1(&[1]);
+        followers.on_fetch(2, 12, (0, 0), 10, 0);
+        assert_eq!(followers.replicated_offset(20, 1), Some(20));
+        followers.on_fetch(2, 12, (0, 10), 20, 100);
+        assert_eq!(followers.replicated_offset(30, 1), Some(10));
+        followers.consider_leaving(30, 101 + JOIN_WAIT_MS_MIN);
+        assert_eq!(followers.replicated_offset(30, 1), Some(30));
+    }
+
+    #[test]
+    fn the_lowest_clean_offset_includes_absent_replicas() {
+        let mut followers = led_by_1(&[1, 2]);
+        followers.set_clean_offset(2, 80);
+        assert_eq!(followers.lowest_clean_offset(90), -1);
+        followers.set_clean_offset(3, 85);
+        assert_eq!(followers.lowest_clean_offset(90), 80);
+        assert_eq!(followers.lowest_clean_offset(70), 70);
     }
 
     /// Returns the ISR proposed at 4 s, if both followers were caught up at `caught_up_ms` and are lagging now.

@@ -109,6 +109,7 @@ impl Partition {
                 epoch_start_offset: log.next_offset,
             },
             followers: None,
+            leader_compacted_by_all: -1,
             leader_high_watermark: high_watermark.offset,
             reported_high_watermark: high_watermark.offset,
             reported_visible: log.visible.offset,
@@ -278,6 +279,20 @@ impl Partition {
         })
     }
 
+    /// Takes an online log offline until it is recovered, because its directory has failed. Non-blocking.
+    pub fn take_offline(&self, reason: &str) {
+        let mut state = lock(&self.state);
+        if state.status == Status::Online {
+            state.status = Status::Offline(reason.to_owned());
+            state.unreported_failure = true;
+            drop(state);
+            self.dir.queue.post_completion(Completion {
+                partition: self.id,
+                outcome: Outcome::Offline,
+            });
+        }
+    }
+
     /// Runs `change` on the files and brings the log online. If that fails, the log is offline until it is recovered.
     fn go_online_after(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
         let changed = change();
@@ -345,6 +360,11 @@ impl Partition {
         let io = LogIo::new(self.id, self.is_internal, generation, Arc::clone(&io.cell));
         state.log.reload(parts, io);
         state.log.adopt_unsynced();
+        // Records that replace a truncated range are not compacted yet.
+        let (cell, end_offset) = (&state.log.io.cell, state.log.next_offset);
+        if cell.clean_offset().is_some_and(|offset| offset > end_offset) {
+            cell.set_clean_offset(end_offset);
+        }
         state.unreported_failure = true;
         state.record_lost_tail(true);
         state.report = report;

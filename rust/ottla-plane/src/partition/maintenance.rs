@@ -148,6 +148,14 @@ impl Partition {
         Ok(count)
     }
 
+    /// Returns whether maintenance failed only because the log is offline, or was deleted, moved or truncated meanwhile.
+    pub fn was_interrupted(&self, error: &Error) -> bool {
+        matches!(
+            error,
+            Error::LogOffline { .. } | Error::LogClosed { .. } | Error::NotLeader { .. }
+        ) || !self.is_online()
+    }
+
     /// Creates the file of an empty segment. After a crash, its name is the only record of an emptied log's end offset.
     fn make_file(&self, segment: &Segment) -> io::Result<()> {
         let fs = &self.dir.files.fs;
@@ -359,6 +367,7 @@ impl Partition {
             segments,
             first_dirty_offset: candidate.first_dirty_offset,
             end_offset: candidate.end_offset,
+            compacted_by_all: self.compacted_by_all(),
             aborted,
             producers,
             config,

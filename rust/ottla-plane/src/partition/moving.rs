@@ -13,12 +13,14 @@ use std::sync::{Arc, OnceLock};
 
 use ottla_log::cache::lock;
 use ottla_log::error::{Error, Result};
-use ottla_log::fs::OpenMode;
+use ottla_log::fs::{LogFile, OpenMode};
 use ottla_log::log::GAPS_FILE;
 use ottla_log::log_dir::{CheckpointCell, LogDir};
 use ottla_log::meta::PARTITION_METADATA;
-use ottla_log::segment::Segment;
+use ottla_log::segment::{Segment, file_name};
+use ottla_log::walk::{Walk, WalkError};
 use ottla_log::writer::LogIo;
+use ottla_record::batch::BatchError;
 
 use super::{Partition, Status};
 
@@ -72,6 +74,8 @@ pub struct LogMove {
     generation: u32,
     /// By file name: the segment that the file belongs to, and the bytes copied. Compaction reuses names for new segments.
     copied: BTreeMap<String, (Arc<Segment>, u64)>,
+    /// By name of a `.log` file: the bytes at the start of its copy that are known to be intact batches.
+    verified: BTreeMap<String, u64>,
 }
 
 impl LogMove {
@@ -84,6 +88,7 @@ impl LogMove {
             future,
             generation: 0,
             copied: BTreeMap::new(),
+            verified: BTreeMap::new(),
         }
     }
 
@@ -191,7 +196,8 @@ impl LogMove {
     fn switch(&mut self, original: &CheckpointCell, end_offset: i64) -> Result<Arc<CheckpointCell>> {
         let fs = Arc::clone(&self.target.files.fs);
         self.copy_files(u64::MAX, true)
-            .and_then(|_| fs.open(&self.future.join(MOVED_IN), OpenMode::Create))
+            .and_then(|_| self.check_complete())
+            .and_then(|()| fs.open(&self.future.join(MOVED_IN), OpenMode::Create))
             .and_then(|_| fs.sync_dir(&self.future))
             .map_err(Error::storage("copying a partition"))?;
         let (source, name) = (&self.partition.dir, &self.partition.topic_partition);
@@ -204,6 +210,41 @@ impl LogMove {
             Ok(()) => {}
         }
         Ok(cell)
+    }
+
+    /// Checks that the copy has every byte of every segment. It counts as synced, so no recovery would find a hole.
+    fn check_complete(&self) -> io::Result<()> {
+        let log = &lock(&self.partition.state).log;
+        let closed = log.closed.iter().map(|closed| (&closed.segment, closed.size_bytes));
+        for (segment, size_bytes) in closed.chain([(&log.active.segment, u64::from(log.active.size_bytes))]) {
+            let name = file_name(segment.base_offset(), "log");
+            let intact_bytes = self.verified.get(&name).copied().unwrap_or(0);
+            if intact_bytes != size_bytes {
+                let text = format!("{name} should have {size_bytes} bytes of records, but has {intact_bytes}");
+                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            }
+        }
+        Ok(())
+    }
+
+    /// Verifies the checksums of the whole batches in the first `end` bytes of a copy, continuing from the last call.
+    fn verify(&mut self, name: &str, copy: &dyn LogFile, end: u64) -> io::Result<()> {
+        let verified = self.verified.entry(name.to_owned()).or_insert(0);
+        let mut walk = Walk::new(copy, *verified, end);
+        loop {
+            match walk.next_batch() {
+                Ok(Some(_)) => *verified = walk.position(),
+                Ok(None)
+                | Err(WalkError::Bad {
+                    error: BatchError::Truncated { .. },
+                    ..
+                }) => return Ok(()),
+                Err(error) => {
+                    let error = io::Error::from(error);
+                    return Err(io::Error::new(error.kind(), format!("{name} {error}")));
+                }
+            }
+        }
     }
 
     /// Copies about `bytes_max` bytes to the future directory. Files that can still change in place are copied only
@@ -235,6 +276,7 @@ impl LogMove {
             {
                 self.copied.insert(name, (segment, bytes));
             } else {
+                self.verified.remove(&name);
                 to.remove_file(&self.future.join(name))?;
             }
         }
@@ -293,6 +335,12 @@ impl LogMove {
             copy.write_all_at(&[IoSlice::new(part)], position)?;
         }
         copy.sync_data()?;
+        if extension(&name) == "log" {
+            if start == 0 {
+                self.verified.remove(&name);
+            }
+            self.verify(&name, &*copy, end)?;
+        }
         if let Some(segment) = segment {
             self.copied.insert(name, (Arc::clone(segment), end));
         }

@@ -61,6 +61,8 @@ pub struct FollowerFetch {
     pub last_fetched_epoch: i32,
     /// The leader epoch that it knows; -1 for none.
     pub current_leader_epoch: i32,
+    /// Its log is compacted below this offset; -1 if it never was.
+    pub clean_offset: i64,
 }
 
 impl Partition {
@@ -250,6 +252,7 @@ impl Partition {
         let visible = state.log.visible.offset;
         let offsets = (fetch.log_start_offset, fetch.fetch_offset);
         followers.on_fetch(fetch.node_id, fetch.broker_epoch, offsets, visible, now_ms);
+        followers.set_clean_offset(fetch.node_id, fetch.clean_offset.min(fetch.fetch_offset));
         state.advance_high_watermark();
         let (high_watermark, epoch_start_offset) = (state.high_watermark.offset, state.leader.epoch_start_offset);
         let followers = state.followers.as_mut();
@@ -258,18 +261,28 @@ impl Partition {
         Ok((state.told(), has_proposal))
     }
 
-    /// Checks for lagging followers and returns whether an ISR change was proposed. Non-blocking; call about once per
-    /// second.
-    pub fn check_in_sync(&self, silence: Silence<'_>, now_ms: i64) -> bool {
+    /// Checks for lagging followers, and stops waiting for those that did not join the ISR in time. The second value is
+    /// whether an ISR change was proposed. Non-blocking; call about once per second.
+    pub fn check_in_sync(&self, silence: Silence<'_>, now_ms: i64) -> (Progress, bool) {
         let mut state = lock(&self.state);
         let visible = state.log.visible.offset;
         let is_online = state.status == Status::Online;
         let min_insync_replicas = state.log.config.min_insync_replicas;
         let followers = state.followers.as_mut().filter(|_| is_online);
-        followers.is_some_and(|followers| {
-            followers.expire_silent(silence, min_insync_replicas);
-            followers.consider_leaving(visible, now_ms)
-        })
+        let Some(followers) = followers else {
+            return (Progress::default(), false);
+        };
+        followers.expire_silent(silence, min_insync_replicas);
+        let has_proposal = followers.consider_leaving(visible, now_ms);
+        let before = state.high_watermark.offset;
+        state.advance_high_watermark();
+        let has_moved = state.high_watermark.offset > before;
+        (if has_moved { state.told() } else { Progress::default() }, has_proposal)
+    }
+
+    /// Returns the offset below which every replica is known to have compacted its log; -1 if unknown. Non-blocking.
+    pub fn compacted_by_all(&self) -> i64 {
+        lock(&self.state).compacted_by_all()
     }
 
     /// Returns the ISR change to propose to the controller. Each is returned only once. Non-blocking.
@@ -341,6 +354,16 @@ impl State {
     fn remember_ends(&mut self) {
         let visible = self.log.visible;
         self.log.ends.get_or_insert_with(|| [visible].into());
+    }
+
+    /// See `Partition::compacted_by_all`. A replica that has not compacted past a tombstone or a marker may still have
+    /// the records that it cancels, so no replica may remove it.
+    pub(super) fn compacted_by_all(&self) -> i64 {
+        match &self.followers {
+            Some(followers) => followers.lowest_clean_offset(self.log.io.cell.clean_offset().unwrap_or(-1)),
+            None if self.leader.is_leader => i64::MAX,
+            None => self.leader_compacted_by_all,
+        }
     }
 
     /// Returns the offset to which the high watermark may advance, or `None` if it must not move.

@@ -212,6 +212,7 @@ impl Fetcher {
                         last_fetched_epoch: position.last_fetched_epoch,
                         log_start_offset: position.log_start_offset,
                         max_bytes: self.options.partition_max_bytes,
+                        clean_offset: position.clean_offset,
                     };
                     wanted.insert(*key, fetch);
                 }
@@ -453,10 +454,16 @@ fn apply_response(
             .truncate_fully_and_start_at(offset, leader_epoch, wall_ms)
             .and_then(|()| partition.append_as_follower(&answer.records, offset, leader_epoch, wall_ms));
     }
-    appended.map_err(|error| warn(&error))?;
-    Ok(Some(LeaderOffsets {
+    let offsets = LeaderOffsets {
         leader_epoch,
         high_watermark: answer.high_watermark,
         log_start_offset: answer.log_start_offset,
-    }))
+        compacted_by_all: answer.compacted_by_all,
+    };
+    if matches!(appended, Err(Error::NoSpace { .. })) {
+        // Deleting records on the leader must free space here too.
+        partition.follow_offsets(offsets).map_err(|error| warn(&error))?;
+    }
+    appended.map_err(|error| warn(&error))?;
+    Ok(Some(offsets))
 }

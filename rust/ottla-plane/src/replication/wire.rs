@@ -5,7 +5,7 @@ use ottla_record::types::TopicId;
 use ottla_record::wire::{Reader, WireError, Writer};
 
 use crate::partition::EpochEndOffset;
-use crate::session::fetch::FetchPartition;
+use crate::session::fetch::{COMPACTION_TAG, FetchPartition, write_compaction_field};
 use crate::session::header::FETCH;
 
 /// The Fetch version that followers send.
@@ -61,7 +61,8 @@ pub fn write_request(
             out.i32(partition.last_fetched_epoch);
             out.i64(partition.log_start_offset);
             out.i32(partition.max_bytes);
-            out.uvarint(0);
+            out.uvarint(u32::from(partition.clean_offset >= 0));
+            write_compaction_field(&mut out, partition.clean_offset);
         }
         out.uvarint(0);
     }
@@ -94,6 +95,7 @@ pub struct FetchedPartition {
     pub error_code: i16,
     pub high_watermark: i64,
     pub log_start_offset: i64,
+    pub compacted_by_all: i64,
     pub diverging: Option<EpochEndOffset>,
     pub records: Bytes,
 }
@@ -152,8 +154,12 @@ fn read_partition(frame: &Bytes, reader: &mut Reader<'_>, topic_id: TopicId) -> 
     } else {
         frame.slice_ref(records)
     };
-    let mut diverging = None;
+    let (mut diverging, mut compacted_by_all) = (None, -1);
     reader.tagged_fields(true, |tag, field| {
+        if tag == COMPACTION_TAG {
+            compacted_by_all = field.i64()?;
+            return Ok(true);
+        }
         if tag != 0 {
             return Ok(false);
         }
@@ -169,6 +175,7 @@ fn read_partition(frame: &Bytes, reader: &mut Reader<'_>, topic_id: TopicId) -> 
         error_code,
         high_watermark,
         log_start_offset,
+        compacted_by_all,
         // Kafka also writes the field when there is no divergence.
         diverging: diverging.filter(|diverging| diverging.end_offset >= 0),
         records,

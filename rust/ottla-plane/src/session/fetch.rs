@@ -21,6 +21,19 @@ const FLEXIBLE_FROM: i16 = 12;
 const TOPIC_IDS_FROM: i16 = 13;
 const LEADER_HINTS_FROM: i16 = 16;
 
+/// Ottla's tagged field in a partition of a follower's request (`FetchPartition::clean_offset`), and of the response to
+/// it (`PartitionResponse::compacted_by_all`). Kafka's own tags are counted from 0.
+pub const COMPACTION_TAG: u32 = 10_000;
+
+/// Writes the field of `COMPACTION_TAG`, unless the offset is -1.
+pub fn write_compaction_field(out: &mut Writer, offset: i64) {
+    if offset >= 0 {
+        out.uvarint(COMPACTION_TAG);
+        out.uvarint(8); // field size
+        out.i64(offset);
+    }
+}
+
 /// Returns whether a version identifies topics by id.
 pub fn uses_topic_ids(version: i16) -> bool {
     version >= TOPIC_IDS_FROM
@@ -46,6 +59,8 @@ pub struct FetchPartition {
     pub log_start_offset: i64,
     /// Size limit for this partition's records, in bytes. The first batch of a response may exceed it (KIP-74).
     pub max_bytes: i32,
+    /// The follower's log is compacted below this offset; -1 if it never was, and from consumers.
+    pub clean_offset: i64,
 }
 
 /// A topic of the request, as named on the wire.
@@ -169,7 +184,14 @@ fn read_topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<(TopicName<'a
         let last_fetched_epoch = if version >= 12 { reader.i32()? } else { -1 };
         let log_start_offset = if version >= 5 { reader.i64()? } else { -1 };
         let max_bytes = reader.i32()?;
-        reader.skip_tagged_fields(flexible)?; // directory id and high watermark of followers
+        let mut clean_offset = -1;
+        // The directory id and the high watermark of followers are skipped.
+        reader.tagged_fields(flexible, |tag, field| {
+            if tag == COMPACTION_TAG {
+                clean_offset = field.i64()?;
+            }
+            Ok(tag == COMPACTION_TAG)
+        })?;
         partitions.push(FetchPartition {
             partition,
             current_leader_epoch,
@@ -177,6 +199,7 @@ fn read_topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<(TopicName<'a
             last_fetched_epoch,
             log_start_offset,
             max_bytes,
+            clean_offset,
         });
     }
     reader.skip_tagged_fields(flexible)?;
@@ -216,6 +239,8 @@ pub struct PartitionResponse {
     pub current_leader: Option<(i32, i32)>,
     /// The broker to read from instead (KIP-392); -1 for none.
     pub preferred_read_replica: i32,
+    /// For a follower, the offset below which every replica has compacted its log; otherwise -1.
+    pub compacted_by_all: i64,
     /// The records.
     pub records: Vec<FileSlice>,
 }
@@ -233,6 +258,7 @@ impl PartitionResponse {
             diverging: None,
             current_leader: None,
             preferred_read_replica: -1,
+            compacted_by_all: -1,
             records: Vec::new(),
         }
     }
@@ -301,7 +327,12 @@ impl FetchResponse {
 
 fn write_tagged_fields(out: &mut Writer, version: i16, partition: &PartitionResponse) {
     let current_leader = partition.current_leader.filter(|_| version >= LEADER_HINTS_FROM);
-    out.uvarint(u32::from(partition.diverging.is_some()) + u32::from(current_leader.is_some()));
+    let present = [
+        partition.diverging.is_some(),
+        current_leader.is_some(),
+        partition.compacted_by_all >= 0,
+    ];
+    out.uvarint(present.into_iter().map(u32::from).sum());
     if let Some(diverging) = partition.diverging {
         out.uvarint(0); // tag: DivergingEpoch
         out.uvarint(4 + 8 + 1); // field size
@@ -316,6 +347,7 @@ fn write_tagged_fields(out: &mut Writer, version: i16, partition: &PartitionResp
         out.i32(leader_epoch);
         out.uvarint(0);
     }
+    write_compaction_field(out, partition.compacted_by_all);
 }
 
 struct FrameWriter {

@@ -43,6 +43,7 @@ struct Cached {
     /// The value last sent to the client; -1 initially and after an error.
     high_watermark: i64,
     log_start_offset: i64,
+    compacted_by_all: i64,
 }
 
 impl Cached {
@@ -53,6 +54,7 @@ impl Cached {
             request,
             high_watermark: -1,
             log_start_offset: -1,
+            compacted_by_all: -1,
         }
     }
 
@@ -61,6 +63,7 @@ impl Cached {
         let changed = response.records_bytes() > 0
             || self.high_watermark != response.high_watermark
             || self.log_start_offset != response.log_start_offset
+            || self.compacted_by_all != response.compacted_by_all
             || response.error_code != 0
             || response.diverging.is_some()
             || response.preferred_read_replica >= 0;
@@ -70,6 +73,7 @@ impl Cached {
             -1
         };
         self.log_start_offset = response.log_start_offset;
+        self.compacted_by_all = response.compacted_by_all;
         changed
     }
 }

@@ -1,9 +1,11 @@
 //! Moving a partition to another log directory, with crashes and disk failures.
 
+use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
 use ottla_log::config::LogConfig;
+use ottla_log::fs::{LogFs, OpenMode};
 use ottla_log::log_dir::LogDir;
 use ottla_log::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
 use ottla_plane::partition::{LogMove, MOVED_IN, Partition};
@@ -76,6 +78,30 @@ fn a_crash_at_any_step_of_a_move_loses_nothing() {
                 break;
             }
         }
+    }
+}
+
+#[test]
+fn a_log_with_a_hole_is_not_moved() {
+    for hole in ["missing segment", "short segment", "zeros"] {
+        let fs = SimFs::new(1);
+        let [source, target] = dirs(&fs);
+        let partition = open(&source, "t", config());
+        write(&partition, b"value", 20);
+        let mut segments = fs.paths();
+        segments.retain(|path| path.extension() == Some("log".as_ref()));
+        segments.sort();
+        let file = fs.open(&segments[1], OpenMode::ReadWrite).unwrap();
+        match hole {
+            "missing segment" => fs.remove_file(&segments[1]),
+            "short segment" => file.truncate(100),
+            _ => file.write_all_at(&[IoSlice::new(&[0; 40])], 100),
+        }
+        .unwrap();
+        let mut moving = LogMove::new(Arc::clone(&partition), target, "t-0.0-future");
+        let moved = moving.copy(u64::MAX).and_then(|_| moving.finish(WALL_MS));
+        assert!(moved.is_err(), "{hole}");
+        assert_eq!(partition.log_dir().path(), Path::new("/a"), "{hole}");
     }
 }
 

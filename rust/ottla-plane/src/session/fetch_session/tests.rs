@@ -10,6 +10,7 @@ fn want(partition: i32, fetch_offset: i64) -> (TopicKey, FetchPartition) {
         last_fetched_epoch: -1,
         log_start_offset: -1,
         max_bytes: 1000,
+        clean_offset: -1,
     };
     (TopicKey::Id(TopicId([1; 16])), partition)
 }
