@@ -88,7 +88,7 @@ def page() -> str:
         "default of three is impossible there.",
         "In a cluster, `broker.heartbeat.interval.ms` is 500 (Kafka: 2000) and `broker.session.timeout.ms` is 2500 "
         "(Kafka: 9000), so that an unresponsive broker is replaced sooner. Ottla nodes and Kafka nodes cannot be "
-        "mixed in one cluster.",
+        "mixed in one cluster, but a stopped cluster [can be swapped](migrate.md#replacing-a-kafka-cluster-in-place).",
         "## Responses that differ from Kafka",
         "`tests/golden` holds edge-case requests and Apache Kafka's responses to them (from 4.3.1, and from 4.4.0 "
         "where it differs). Ottla deliberately responds differently to the following. The wording of error messages "
@@ -99,6 +99,10 @@ def page() -> str:
         "deletes a topic and then lists it with auto-creation enabled therefore sees it again immediately. "
         "FindCoordinator waits until the coordinator's topic is available, whereas Kafka returns "
         "COORDINATOR_NOT_AVAILABLE while it creates the topic.",
+        "Three things differ in a cluster. Tombstones and transaction markers outlive `delete.retention.ms` until "
+        "every replica has compacted past them. A replica on a full disk leaves the ISR while its broker keeps "
+        "running. An unclean election of a partition whose logs are all lost fails with "
+        "ELIGIBLE_LEADERS_NOT_AVAILABLE; `ottla topics accept-loss` uses the additional election type 100 for it.",
         "Dead-letter topics for share groups (KIP-1191) need share.version 2, the default for new clusters. Enable it "
         "on older clusters with `kafka-features upgrade --feature share.version=2`. Ottla is stricter than Kafka in "
         "two ways. It rejects a dead-letter topic that cannot work: one that is missing while auto-creation is off, "

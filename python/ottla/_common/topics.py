@@ -14,6 +14,8 @@ SHARE_GROUP_STATE: Final = "__share_group_state"
 INTERNAL_TOPICS: Final = frozenset({CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE})
 METADATA_TOPIC: Final = "__cluster_metadata"
 METADATA_PARTITION: Final = f"{METADATA_TOPIC}-0"
+ELECTION_ACCEPT_LOSS: Final = 100
+"""Ottla's election type in ElectLeaders: like an unclean election, but a partition without a live log starts empty."""
 
 _LEGAL: Final = re.compile(r"[a-zA-Z0-9._-]+")
 

@@ -26,6 +26,7 @@ from ottla.broker.config import BrokerConfig, check_broker_config
 from ottla.broker.config.endpoints import Endpoint, parse_endpoints
 from ottla.broker.config.protection import check_protection
 from ottla.broker.config.roles import Membership, advertised_listeners, check_alone, client_listeners, membership
+from ottla.broker.controller.kafka_takeover import Takeover, inspect_directories, remove_kafka_marker
 from ottla.broker.controller.single_node import SingleNode
 from ottla.broker.controller.wiring import register_admin_apis
 from ottla.broker.coordinator.wiring import register_find_coordinator
@@ -58,7 +59,7 @@ from ottla.broker.storage.data_dirs import (
     open_data_dirs,
     same_directory,
 )
-from ottla.broker.storage.metrics import log_dir_families, log_families
+from ottla.broker.storage.metrics import log_dir_families, log_families, stray_families
 from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.broker.storage.plane_lifecycle import close_plane, drain_plane, open_plane
 from ottla.broker.storage.runtime import log_recovery_progress, log_warnings
@@ -123,6 +124,11 @@ def _registered(endpoint: Endpoint, protocol: str, host: str) -> RegisteredEndpo
     )
 
 
+def _load_config(settings: Mapping[str, str]) -> BrokerConfig:
+    in_cluster = CLUSTER_DEFAULTS if settings.get("controller.quorum.voters") else {}
+    return BrokerConfig.load({**in_cluster, **settings})
+
+
 class BrokerServer:
     """Connects the features of a broker, and starts them in order. Each `wiring` module builds one feature."""
 
@@ -148,7 +154,10 @@ class BrokerServer:
         )
         credentials, protocols = controller.broker_credentials, protocol_map(config)
         peers = BrokerPeers(
-            lambda: publisher.image, listener_name=inter_broker_security(config).name, credentials=credentials
+            lambda: publisher.image,
+            cluster_id=dirs.cluster_id,
+            listener_name=inter_broker_security(config).name,
+            credentials=credentials,
         )
         request_batch = RequestBatch()
 
@@ -185,6 +194,7 @@ class BrokerServer:
             dirs=dirs,
             inventory=inventory,
             disk_threads=disk_threads,
+            on_not_opened=self._storage.assignments.on_not_opened,
         )
         leaders = self._replication.leaders
         self._share = Share(handlers, plane, publisher, controller, peers, leaders=leaders, disk_threads=disk_threads)
@@ -261,7 +271,12 @@ class BrokerServer:
 
         # Detect strays against the whole metadata log, and rename them before any partition is opened.
         await services.start(self._controller.follow, publisher)
-        await in_thread(partial(rename_strays, plane, publisher.topic, self._inventory, publisher.node_id))
+        had = () if publisher.registration is None else publisher.registration.log_dirs
+        added = {str(Path(path)) for path, directory_id in self._dirs.directory_ids.items() if directory_id not in had}
+        await in_thread(
+            partial(rename_strays, plane, publisher.topic, self._inventory, publisher.node_id, newly_added=added)
+        )
+        await in_thread(self._storage.strays.count_all)
         services.start_soon(self._replication.manager.run)
 
         begin = partial(last_registration.begin, publisher.incarnation_id, publisher.registration, found)
@@ -313,6 +328,7 @@ class BrokerServer:
             *await self._lag.families(),
             *network_families(self._metrics, self._plane.metrics(), connections=len(self._connections)),
             *log_dir_families(self._plane, self._dirs),
+            *stray_families(self._storage.strays),
             *log_families(self._plane),
             *transaction_families(self._plane, self._publisher.broker_config),
             *self._share.families(),
@@ -334,8 +350,8 @@ class Server:
         Raises:
             InvalidConfig: A setting is invalid.
         """
-        in_cluster = CLUSTER_DEFAULTS if settings.get("controller.quorum.voters") else {}
-        self.config = BrokerConfig.load({**in_cluster, **settings})
+        self._settings = settings
+        self.config = _load_config(settings)
         check_broker_config(self.config)
         check_protection(self.config.static)
         self.add_partitions: AddPartitions | None = None
@@ -383,6 +399,9 @@ class Server:
         log_dirs = list(config.names("log.dirs") or config.names("log.dir"))
         node_id = config.integer("node.id") if "node.id" in config.static else None
         metadata_dir = same_directory(config.text("metadata.log.dir") or log_dirs[0], log_dirs)
+        found = await in_thread(partial(inspect_directories, config, log_dirs, metadata_dir, node_id))
+        if found.settings:
+            self.config = config = _load_config({**self._settings, **found.settings})
         member, cluster_id = None, None
         if config.names("controller.quorum.voters"):
             known = partial(known_identity, log_dirs, node_id=node_id, metadata_dir=metadata_dir)
@@ -391,12 +410,15 @@ class Server:
         wanted = client_listeners(config) if member is None or member.is_broker else ()
         sockets = {endpoint.name: resources.enter_context(open_listener(endpoint)) for endpoint in wanted}
         listeners = {endpoint.name: _bound(endpoint, sockets[endpoint.name]) for endpoint in wanted}
+        tls = await in_thread(partial(load_certificates, config, listeners))
 
         controller: SingleNode | ClusterNode
         if member is None:
             controller, dirs = await self._form_cluster_of_one(node_id, log_dirs, metadata_dir, resources)
         else:
-            controller, dirs = await self._join_cluster(member, cluster_id, log_dirs, metadata_dir, quorum, resources)
+            controller, dirs = await self._join_cluster(
+                member, cluster_id, log_dirs, metadata_dir, quorum, resources, takeover=found.takeover
+            )
             if not member.is_broker:
                 assert member.listener is not None
                 page = partial(controller.families, config)
@@ -404,7 +426,6 @@ class Server:
                 await self._wait_for_stop(dirs, {member.listener.name: member.listener}, http, task_status)
                 return
 
-        tls = await in_thread(partial(load_certificates, config, listeners))
         async with self._data_plane(controller, dirs, metadata_dir) as (plane, dirs):
             broker = BrokerServer(
                 plane,
@@ -457,12 +478,16 @@ class Server:
         metadata_dir: str,
         quorum: trio.Nursery,
         resources: contextlib.ExitStack,
+        *,
+        takeover: Takeover | None,
     ) -> tuple[ClusterNode, DataDirs]:
         """Join the quorum, and open the log directories once the cluster id is known."""
         # Imported here to keep the startup of a single broker short.
         from ottla.broker.controller.cluster_node import ClusterNode
         from ottla.broker.security.cluster_security import ClusterSecurity
 
+        if takeover is not None:
+            await takeover.check_kafka_stopped(self.config, member)
         lock = resources.enter_context(await in_thread(partial(lock_directory, metadata_dir)))
         listening = {e.name: resources.enter_context(open_listener(e)) for e in member.listeners(self.config)}
         node = ClusterNode(
@@ -473,6 +498,9 @@ class Server:
             directory_id=await in_thread(partial(metadata_directory_id, metadata_dir)),
             security=await in_thread(partial(ClusterSecurity, self.config, member, listening, self._metrics)),
         )
+        if takeover is not None:
+            await in_thread(takeover.run)
+        await in_thread(partial(remove_kafka_marker, metadata_dir))
         await quorum.start(node.run)
         open_dirs = partial(
             open_data_dirs,

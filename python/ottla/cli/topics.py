@@ -6,6 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
+from ottla.cli.accept_loss import accept_loss
 from ottla.cli.clients import open_admin
 from ottla.cli.completion import complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
@@ -200,3 +201,6 @@ def delete_records(
             return [{"partition": p.partition, "log_start_offset": offset} for p, offset in sorted(low.items())]
 
     print_rows(run(main), ["partition", "log_start_offset"], as_json=as_json, empty="")
+
+
+app.command("accept-loss")(accept_loss)

@@ -70,6 +70,10 @@ def check_directory(directory: Path, summary: Summary) -> Iterator[Finding]:
     if not (directory / CLEAN_SHUTDOWN_MARKER).exists():
         text = "there is no clean shutdown marker: the broker is running, or it crashed and will recover at startup"
         yield Finding(Severity.NOTE, directory, text)
+    for path in sorted(directory.glob("*-stray")):
+        size_bytes = sum(file.stat().st_size for file in path.glob("*"))
+        text = f"holds {size_bytes} bytes of a partition that the metadata lacks: delete it if they are not needed"
+        yield Finding(Severity.NOTE, path, text)
     for path in sorted(p for p in directory.iterdir() if is_partition_directory(p)):
         yield from check_partition(path, summary)
 

@@ -58,7 +58,7 @@ def test_the_emptiest_directory_is_chosen_first(directories: Directories) -> Non
 def test_creation_falls_back_to_another_directory(directories: Directories) -> None:
     take_away(directories.paths[1])
     assert [directories.make() for _ in range(4)] == ["a"] * 4
-    told = directories.plane.warnings()
+    told = [line for line in directories.plane.warnings() if "could not reserve space" not in line]
     assert len(told) == 1, "a directory that failed is not asked again and again"
     assert "t2-0 is created in another" in told[0]
     give_back(directories.paths[1])
@@ -76,7 +76,7 @@ def test_a_backward_clock_jump_does_not_prolong_the_wait(directories: Directorie
 def test_creation_fails_clearly_if_no_directory_works(directories: Directories) -> None:
     for path in directories.paths:
         take_away(path)
-    with pytest.raises(FileNotFoundError, match=r"meta\.properties"):
+    with pytest.raises(OSError, match=r"meta\.properties has disappeared"):
         directories.make()
     assert not any((path / "t1-0").exists() for path in directories.paths)
     for path in directories.paths:

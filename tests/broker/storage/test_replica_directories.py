@@ -17,6 +17,7 @@ from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, Replica, TopicImage
 from ottla.broker.metadata.core.records import (
     DIRECTORY_FAILED,
+    DIRECTORY_FULL,
     DIRECTORY_LOST,
     DIRECTORY_UNASSIGNED,
     MetadataRecord,
@@ -143,7 +144,11 @@ class Assigning:
 
     def partition(self, topic: str, index: int) -> Any:
         log_dir = self.log_dirs.get((topic, index))
-        return None if log_dir is None else SimpleNamespace(log_dir=log_dir, topic_id=TOPIC.bytes)
+        return (
+            None
+            if log_dir is None
+            else SimpleNamespace(topic=topic, partition=index, log_dir=log_dir, topic_id=TOPIC.bytes)
+        )
 
     async def _assign(self, assignments: Told) -> None:
         await trio.lowlevel.checkpoint()
@@ -189,6 +194,19 @@ def test_a_replica_that_opens_late_is_reported_then() -> None:
     found.publish(is_retry=True)
     found.run()
     assert found.told == [{(TOPIC, 0): B}]
+
+
+def test_replicated_partitions_are_reported_while_their_directory_is_full() -> None:
+    found = Assigning()
+    found.log_dirs = {("t", 0): 0, ("t", 1): 0, ("t", 2): 1}
+    shared = [replace(placed(index), replicas=(NODE, 2), directories=(at, GONE)) for index, at in ((1, A), (2, B))]
+    found.publish(TopicRecord(name="t", topic_id=TOPIC), placed(0, A), *shared)
+    found.assignments.set_full({0})
+    found.run()
+    found.publish(PartitionChangeRecord(partition_id=1, topic_id=TOPIC, directories=(DIRECTORY_FULL, GONE)))
+    found.assignments.set_full(set())
+    found.run()
+    assert found.told == [{(TOPIC, 1): DIRECTORY_FULL}, {(TOPIC, 1): A}]
 
 
 def test_reporting_to_an_unavailable_controller_is_retried() -> None:

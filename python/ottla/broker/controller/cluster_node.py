@@ -42,6 +42,8 @@ from ottla.broker.metadata.last_registration import LastRegistration
 from ottla.broker.metadata.metrics import controller_families, replication_families
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Family
+from ottla.broker.rpc.connection import ConnectionLost
+from ottla.broker.rpc.dialer import explain_non_controller
 from ottla.broker.rpc.peer import Address, Connection, Peer
 from ottla.broker.rpc.values import decode_value, encode_value
 from ottla.broker.security.cluster_security import ClusterSecurity
@@ -386,7 +388,12 @@ class ClusterNode:
             endpoints=self._membership.endpoints,
             features=supported_feature_ranges(),
         )
-        welcome = decode_value(Welcome, await connection.call(messages.HELLO, encode_value(hello)))
+        try:
+            welcome = decode_value(Welcome, await connection.call(messages.HELLO, encode_value(hello)))
+        except ConnectionLost:
+            if (wrong := await explain_non_controller(connection.address, self._security.to_controllers)) is None:
+                raise
+            welcome = Welcome(node_id=-1, refusal=wrong)
         if welcome.refusal is not None:
             if welcome.refusal != self._rejections.get(voter):
                 log.error("rejected_by_controller", controller=voter, reason=welcome.refusal)
@@ -395,7 +402,10 @@ class ClusterNode:
                 if welcome.node_id >= 0 and trio.current_time() > self._duplicate_until_s:
                     raise InvalidDataDirectory(f"the controllers rejected this node: {welcome.refusal}")
                 raise KafkaError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, welcome.refusal)
-            if len(self._rejections) > len(self._membership.voters) // 2 and not self._relay.has_cluster_id.is_set():
+            # The address of one controller may briefly lead to another, for example while a DNS entry is stale.
+            is_misrouted = welcome.node_id != voter and welcome.cluster_id == self._known_cluster_id is not None
+            is_majority = len(self._rejections) > len(self._membership.voters) // 2
+            if is_majority and not is_misrouted and not self._relay.has_cluster_id.is_set():
                 raise InvalidDataDirectory(f"the controllers rejected this node: {welcome.refusal}")
             raise KafkaError(ErrorCode.INVALID_REQUEST, welcome.refusal)
         self._rejections.pop(voter, None)

@@ -11,7 +11,7 @@ from ottla._auth.acl import CLUSTER_NAME, Operation, ResourceType
 from ottla._protocol.codec import decode_request, is_flexible
 from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.header import encode_response_frame, skip_tags
-from ottla._protocol.messages.api_versions import ApiVersion
+from ottla._protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
 from ottla._protocol.messages.describe_cluster import (
     DescribeClusterBroker,
     DescribeClusterRequest,
@@ -22,7 +22,7 @@ from ottla.broker.config import BrokerConfig
 from ottla.broker.controller.core.describe_configs import ConfigDescriber
 from ottla.broker.controller.quorum_api import describe_quorum
 from ottla.broker.metadata.api import CLUSTER_OPERATIONS, ENDPOINT_CONTROLLERS, NO_OPERATIONS
-from ottla.broker.metadata.versions_api import with_features
+from ottla.broker.metadata.versions_api import address_error, with_features
 from ottla.broker.network.connection import CloseConnection
 from ottla.broker.network.dispatch import failure, unsupported
 from ottla.broker.network.forwarding import SERVED, Requester, Served
@@ -121,6 +121,9 @@ class AdminApi:
     async def _respond(self, api: ApiKey, version: int, request: Any) -> Any:
         match api:
             case ApiKey.API_VERSIONS:
+                error = address_error(request, self._cluster_id(), self._runtime.quorum.settings.node_id)
+                if error is not ErrorCode.NONE:
+                    return ApiVersionsResponse(error_code=error)
                 return with_features(_ADVERTISED, self._runtime.committed_image(), version)
             case ApiKey.DESCRIBE_CLUSTER:
                 return self._describe_cluster(request)

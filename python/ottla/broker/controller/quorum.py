@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 log = EventLog("quorum")
 
 STALLED_S: Final = 5.0
-NO_SPACE_RETRY_S: Final = 1.0
+NO_SPACE_RETRY_S: Final = 0.25
 BATCH_BYTES_MAX: Final = 8 << 20
 """Kafka: KafkaRaftClient.MAX_BATCH_SIZE_BYTES."""
 SNAPSHOT_RECORDS_PER_SLICE: Final = 256

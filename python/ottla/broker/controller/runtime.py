@@ -353,7 +353,7 @@ class ControllerRuntime:
 
     def _apply(self, records: Sequence[MetadataRecord], *, last_offset: int, epoch: int) -> None:
         self._committed.replay_all(records)
-        _check_feature_levels(self._committed)
+        check_feature_levels(self._committed)
         self._offset, self._epoch = last_offset, epoch
         self._publisher.on_committed(records, last_offset=last_offset, epoch=epoch)
 
@@ -413,7 +413,7 @@ class ControllerRuntime:
         return self._image
 
 
-def _check_feature_levels(metadata: MetadataDelta) -> None:
+def check_feature_levels(metadata: MetadataDelta) -> None:
     """Raise `InconsistentMetadata` if a finalized feature level is newer than this release supports."""
     supported = readable_levels()
     for name, level in metadata.features.items():

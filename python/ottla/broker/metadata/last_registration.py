@@ -14,7 +14,7 @@ import contextlib
 import json
 import os
 import uuid
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -57,8 +57,15 @@ class LastRegistration:
 
     def end(self) -> None:
         """Record a clean shutdown. Call this after everything is synced and all writes have ended."""
-        if self.has_opened_logs:
+        if self.has_opened_logs and self._is_own_file():
             self._write(is_clean=True)
+
+    def _is_own_file(self) -> bool:
+        """Return whether the file is the one that `begin` wrote. The disk may have been unmounted or swapped since."""
+        try:
+            return self._path is not None and any(own in self._path.read_text() for own in self._incarnation_ids)
+        except (OSError, ValueError):
+            return False
 
     def _is_intact(self, registered: BrokerRegistration, log_dirs: Sequence[LogDirInfo]) -> bool:
         if self._path is None or any(log_dir["had_failed_logs"] for log_dir in log_dirs):
@@ -68,7 +75,7 @@ class LastRegistration:
             found = json.loads(self._path.read_text())
             if not ((found["is_clean"] and were_logs_closed) or (found["boot_id"] and found["boot_id"] == _boot_id())):
                 return False
-            if "broker_epoch" in found:  # the format of earlier releases
+            if "broker_epoch" in found:  # from `record_clean_shutdown`
                 return bool(found["broker_epoch"] == registered.broker_epoch)
             return str(registered.incarnation_id) in found["incarnation_ids"]
         except (OSError, ValueError, KeyError, TypeError):
@@ -77,15 +84,24 @@ class LastRegistration:
     def _write(self, *, is_clean: bool) -> None:
         if self._path is None:
             return
-        text = json.dumps({"incarnation_ids": self._incarnation_ids, "is_clean": is_clean, "boot_id": _boot_id()})
-        temporary = self._path.with_suffix(".tmp")
+        content = {"incarnation_ids": self._incarnation_ids, "is_clean": is_clean, "boot_id": _boot_id()}
         # Failure is safe: without the file, the next startup counts as unclean, and the broker only fetches more.
         with contextlib.suppress(OSError):
-            with temporary.open("w") as file:
-                file.write(text)
-                file.flush()
-                os.fsync(file.fileno())
-            temporary.replace(self._path)
+            _replace(self._path, content)
+
+
+def record_clean_shutdown(directory: Path, broker_epoch: int) -> None:
+    """Record that Apache Kafka shut down cleanly in this epoch. Blocking. May raise `OSError`."""
+    _replace(directory / FILE, {"broker_epoch": broker_epoch, "is_clean": True, "boot_id": ""})
+
+
+def _replace(path: Path, content: Mapping[str, object]) -> None:
+    temporary = path.with_suffix(".tmp")
+    with temporary.open("w") as file:
+        json.dump(content, file)
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.replace(path)
 
 
 def _boot_id() -> str:

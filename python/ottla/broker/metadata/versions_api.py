@@ -44,18 +44,18 @@ class VersionsApi:
             if not (_SOFTWARE.fullmatch(name) and _SOFTWARE.fullmatch(version)):
                 return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
             context.connection.software = (name, version)
-        error = self._address_error(request)
+        error = address_error(request, self.cluster_id, self.metadata.node_id)
         if error is not ErrorCode.NONE:
             return ApiVersionsResponse(error_code=error)
         return with_features(self.api_keys, self.metadata.image, context.version)
 
-    def _address_error(self, request: ApiVersionsRequest) -> ErrorCode:
-        """Check the cluster id and node id that the client expects. Requests before version 5 have neither."""
-        meant = (request.cluster_id, request.node_id)
-        if meant in (_UNSPECIFIED, (self.cluster_id, self.metadata.node_id)):
-            return ErrorCode.NONE
-        is_whole = request.cluster_id is not None and request.node_id != _NO_NODE
-        return ErrorCode.REBOOTSTRAP_REQUIRED if is_whole else ErrorCode.INVALID_REQUEST
+
+def address_error(request: ApiVersionsRequest, cluster_id: str | None, node_id: int) -> ErrorCode:
+    """Check the cluster id and node id that the client expects. Requests before version 5 have neither."""
+    if (request.cluster_id, request.node_id) in (_UNSPECIFIED, (cluster_id, node_id)):
+        return ErrorCode.NONE
+    is_whole = request.cluster_id is not None and request.node_id != _NO_NODE
+    return ErrorCode.REBOOTSTRAP_REQUIRED if is_whole else ErrorCode.INVALID_REQUEST
 
 
 def with_features(api_keys: tuple[ApiVersion, ...], image: MetadataImage, version: int) -> ApiVersionsResponse:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -101,6 +101,7 @@ class ReplicaManager:
         inventory: PartitionInventory | None = None,
         offline: OfflineReplicas | None = None,
         was_clean: bool = False,
+        on_not_opened: Callable[[bytes, int], None] = lambda _topic_id, _index: None,
         stall_timeout_s: float = STALL_TIMEOUT_S,
     ) -> None:
         """Create the manager.
@@ -109,6 +110,7 @@ class ReplicaManager:
             inventory: The partitions found in the log directories at startup. None means that there were none.
             offline: Tracks the replicas in offline log directories.
             was_clean: Whether the last shutdown was clean, so that every partition ever created should exist.
+            on_not_opened: Called with the topic id and index of a replicated partition that failed to open.
             stall_timeout_s: How long a publication waits for a disk that makes no progress.
         """
         self._metadata = metadata
@@ -118,6 +120,7 @@ class ReplicaManager:
         self._inventory = inventory or PartitionInventory({})
         self._offline = offline
         self._was_clean = was_clean
+        self._on_not_opened = on_not_opened
         self._stall_timeout_s = stall_timeout_s
         self._is_started = False
         self._is_alone = True
@@ -195,6 +198,10 @@ class ReplicaManager:
     def _release(self, work: _Work) -> None:
         self._busy = {partition: other for partition, other in self._busy.items() if other is not work}
         self._unopened += work.failed
+        for opening in work.failed:
+            role = opening.role
+            if len(role.replicas) > 1 if isinstance(role, Leader) else role.leader_id >= 0:
+                self._on_not_opened(opening.topic_id, opening.partition)
 
     async def _apply_late_work(self) -> list[_Work]:
         """Reconcile finished late work with the current metadata, and return the work that is now complete."""

@@ -23,6 +23,7 @@ from ottla._protocol.messages.alter_partition import (
 )
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.core.records import DIRECTORIES_UNWRITABLE
 from ottla.broker.observability.event_log import EventLog
 from ottla.errors import ErrorCode, KafkaError
 
@@ -69,13 +70,28 @@ class IsrChanges:
         fileno = self._plane.replication_fileno()
         while True:
             await trio.lowlevel.wait_readable(fileno)
-            proposals = self._plane.take_isr_changes()
+            proposals = self._take()
             while proposals:
                 again = await self._propose(proposals[:PROPOSALS_MAX])
                 proposals = proposals[PROPOSALS_MAX:] + again
                 if again:
                     await trio.sleep(RETRY_S)
-                    proposals += self._plane.take_isr_changes()
+                    proposals += self._take()
+
+    def _take(self) -> list[Proposal]:
+        """Return the new proposals, without those that add a replica which cannot write.
+
+        Such a replica may keep fetching, and the controller would write a record for each rejection.
+        """
+        image, proposals = self._image(), []
+        for proposal in self._plane.take_isr_changes():
+            topic, index, _, partition_epoch, isr = proposal
+            known = image.partition(topic, index)
+            if known and any(n not in known.isr and known.directory_of(n) in DIRECTORIES_UNWRITABLE for n, _ in isr):
+                self._plane.reject_isr_change(topic, index, partition_epoch)
+            else:
+                proposals.append(proposal)
+        return proposals
 
     async def _propose(self, proposals: Sequence[Proposal]) -> list[Proposal]:
         """Send proposals to the controller, and return those that must be retried."""

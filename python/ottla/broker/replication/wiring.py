@@ -14,6 +14,7 @@ from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.handlers import Handlers
 from ottla.broker.replication.leaders import PartitionLeaders
+from ottla.broker.replication.links import connect_fetchers
 from ottla.broker.replication.manager import ReplicaManager
 from ottla.broker.replication.runtime import IsrChanges
 from ottla.broker.rpc.broker_peers import BrokerPeers
@@ -39,21 +40,22 @@ class Replication:
         dirs: DataDirs,
         inventory: PartitionInventory,
         disk_threads: Sequence[trio.CapacityLimiter],
+        on_not_opened: Callable[[bytes, int], None],
     ) -> None:
         node_id = metadata.node_id
         was_clean = all(log_dir["was_clean"] for log_dir in plane.log_dirs())
         offline = OfflineReplicas(node_id, dirs, inventory)
-        self.manager = ReplicaManager(plane, metadata, inventory=inventory, offline=offline, was_clean=was_clean)
+        self.manager = ReplicaManager(
+            plane, metadata, inventory=inventory, offline=offline, was_clean=was_clean, on_not_opened=on_not_opened
+        )
         self.leaders = PartitionLeaders(plane, peers, node_id=node_id, image=lambda: metadata.image)
         isr_changes = IsrChanges(
             plane, controller, node_id=node_id, broker_epoch=broker_epoch, image=lambda: metadata.image
         )
-        self._tasks: list[Callable[[], Awaitable[None]]] = [isr_changes.run]
         if credentials is not None:
-            from ottla.broker.security.node_credentials import connect_fetchers
-
             credentials.config = lambda: metadata.broker_config
-            self._tasks.append(partial(connect_fetchers, plane, plane.delegate_links(), credentials))
+        connect = partial(connect_fetchers, plane, plane.delegate_links(), credentials, dirs.cluster_id)
+        self._tasks: list[Callable[[], Awaitable[None]]] = [isr_changes.run, connect]
 
         @handlers.register(ApiKey.LIST_OFFSETS, ApiKey.OFFSET_FOR_LEADER_EPOCH)
         def offset_api() -> object:

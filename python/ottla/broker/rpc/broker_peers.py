@@ -34,7 +34,12 @@ class BrokerPeers:
     """Sends Kafka's inter-broker requests to other brokers."""
 
     def __init__(
-        self, image: Callable[[], MetadataImage], *, listener_name: str, credentials: Credentials | None = None
+        self,
+        image: Callable[[], MetadataImage],
+        *,
+        cluster_id: str,
+        listener_name: str,
+        credentials: Credentials | None = None,
     ) -> None:
         """Create the pool.
 
@@ -42,6 +47,7 @@ class BrokerPeers:
             listener_name: The inter-broker listener. For a broker that lacks it, its first listener is used.
         """
         self._credentials = credentials
+        self._cluster_id = cluster_id
         self._image = image
         self.listener_name = listener_name
         self._idle: dict[int, list[Peer]] = defaultdict(list)
@@ -113,7 +119,9 @@ class BrokerPeers:
 
         if self._nursery is None:
             raise KafkaError(ErrorCode.NETWORK_EXCEPTION, "This broker is not connected to others yet.")
-        peer = Peer(broker_id, partial(self._address, broker_id), credentials=self._credentials)
+        peer = Peer(
+            broker_id, partial(self._address, broker_id), credentials=self._credentials, cluster_id=self._cluster_id
+        )
         start_unless_stopped(self._nursery, peer.run)
         return peer
 

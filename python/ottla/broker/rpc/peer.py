@@ -16,7 +16,15 @@ from ottla._protocol.header import decode_response_frame, encode_request_frame
 from ottla._protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.broker.rpc.connection import ConnectionLost, FrameStream
-from ottla.broker.rpc.dialer import CONNECT_TIMEOUT_S, LOGIN_TIMEOUT_S, SASL_VERSION, SESSION_SHARE, Credentials, dial
+from ottla.broker.rpc.dialer import (
+    CONNECT_TIMEOUT_S,
+    LOGIN_TIMEOUT_S,
+    SASL_VERSION,
+    SESSION_SHARE,
+    Credentials,
+    Identity,
+    dial,
+)
 from ottla.broker.rpc.dialer import Address as Address  # noqa: PLC0414
 from ottla.broker.rpc.frames import correlation_id_of, request_frame
 from ottla.broker.rpc.tls import Stream
@@ -32,8 +40,9 @@ TCP_USER_TIMEOUT_MS: Final = 4_000
 class Connection:
     """One connection to a node. `closed` is set when it has ended."""
 
-    def __init__(self, stream: Stream, name: str) -> None:
+    def __init__(self, stream: Stream, name: str, address: Address) -> None:
         self.closed = trio.Event()
+        self.address = address
         self._name = name
         self._frames = FrameStream(stream, self._on_frame)
         self._in_flight: dict[int, tuple[trio.Event, list[bytes]]] = {}
@@ -157,6 +166,7 @@ class Peer:
         address: Callable[[], Address | None],
         *,
         credentials: Credentials | None = None,
+        cluster_id: str | None = None,
         greet: Callable[[Connection], Awaitable[None]] | None = None,
         on_lost: Callable[[], None] | None = None,
         keeps_connected: bool = False,
@@ -166,6 +176,7 @@ class Peer:
         Args:
             address: Returns the node's current address, or None if it is unknown.
             credentials: For TLS and SASL. None means plaintext.
+            cluster_id: If given, each connection is checked to lead to broker `node_id` of this cluster.
             greet: Runs a handshake on each new connection before other requests. It raises `KafkaError` to close it.
             on_lost: Called when an established connection closes.
             keeps_connected: Connect eagerly rather than on the first request.
@@ -177,6 +188,7 @@ class Peer:
         """Why the last attempt to connect failed."""
         self._address = address
         self._credentials = credentials
+        self._intended = None if cluster_id is None else Identity(cluster_id, node_id)
         self._greet = greet
         self._on_lost = on_lost
         self._keeps_connected = keeps_connected
@@ -206,13 +218,13 @@ class Peer:
             return False
         name = f"node {self.node_id} at {address[0]}:{address[1]}"
         try:
-            stream, lifetime_ms = await dial(address, self._credentials)
+            stream, lifetime_ms = await dial(address, self._credentials, self._intended)
         except ConnectionLost as error:
             self.refusal = f"{name}: {error.message}"
             return False
         if hasattr(socket, "TCP_USER_TIMEOUT"):  # only Linux has it
             stream.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)
-        connection = Connection(stream, name)
+        connection = Connection(stream, name, address)
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(connection.run)

@@ -29,10 +29,15 @@ class ClusterSecurity:
     ) -> None:
         """Load the key stores (blocking), or raise `InvalidConfig`. `listening` has the controller's sockets."""
         self.listeners = ControllerListeners(config, listening, metrics) if listening else None
-        self.to_controllers = _credentials(controller_security(config), config, listens=bool(listening))
+        self.to_controllers = controller_credentials(config, listens=bool(listening))
         self.to_brokers = (
             _credentials(inter_broker_security(config), config, listens=True) if member.is_broker else None
         )
+
+
+def controller_credentials(config: BrokerConfig, *, listens: bool) -> NodeCredentials | None:
+    """Load the credentials for connections to controllers (blocking), or raise `InvalidConfig`."""
+    return _credentials(controller_security(config), config, listens=listens)
 
 
 def _credentials(security: ListenerSecurity, config: BrokerConfig, *, listens: bool) -> NodeCredentials | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -12,15 +12,11 @@ from ottla._auth import sasl
 from ottla._auth.jaas import SASL_MECHANISMS
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.rpc.connection import ConnectionLost
-from ottla.broker.rpc.dialer import SESSION_SHARE, Address, dial
+from ottla.broker.rpc.dialer import Address
 from ottla.broker.rpc.tls import Stream, TlsStream
 from ottla.broker.security.core.oauth import OAUTHBEARER
 from ottla.broker.security.core.plain import PLAIN
 from ottla.broker.security.listener_security import GSSAPI, ListenerSecurity
-
-if TYPE_CHECKING:
-    from ottla._native import DataPlane
 
 log = EventLog("links")
 
@@ -113,25 +109,3 @@ def _login(security: ListenerSecurity, config: BrokerConfig) -> tuple[str, Calla
     if mechanism == PLAIN:
         return mechanism, lambda _: sasl.plain(name, password)
     return mechanism, lambda _: sasl.scram(mechanism, name, password, nonce=secrets.token_urlsafe(24))
-
-
-async def connect_fetchers(plane: DataPlane, requests_fd: int, credentials: NodeCredentials) -> None:
-    """Open authenticated connections for the replica fetcher threads, until cancelled.
-
-    `requests_fd` comes from `DataPlane.delegate_links`.
-    """
-
-    async def connect(leader_id: int, host: str, port: int) -> None:
-        try:
-            stream, lifetime_ms = await dial((host, port), credentials)
-        except ConnectionLost as error:
-            plane.reject_link(leader_id, error.message or "")
-        else:
-            session = stream.session if isinstance(stream, TlsStream) else None
-            plane.attach_link(leader_id, stream.socket.detach(), session, round(SESSION_SHARE * lifetime_ms))
-
-    async with trio.open_nursery() as nursery:
-        while True:
-            await trio.lowlevel.wait_readable(requests_fd)
-            for request in plane.take_link_requests():
-                nursery.start_soon(connect, *request)

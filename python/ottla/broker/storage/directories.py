@@ -16,19 +16,20 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration, Replica, TopicImage
-from ottla.broker.metadata.core.records import DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED
+from ottla.broker.metadata.core.records import DIRECTORY_FULL, DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.errors import KafkaError
 
 if TYPE_CHECKING:
-    from ottla._native import DataPlane
+    from ottla._native import DataPlane, Partition
     from ottla.broker.metadata.runtime import Published
 
 log = EventLog("directories")
 
-_UNASSIGNED: Final = frozenset({DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING})
+_UNASSIGNED: Final = frozenset({DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING, DIRECTORY_FULL})
+"""The ids that do not say which directory a replica is in."""
 ASSIGNMENTS_MAX: Final = 2000
 """Maximum replicas per request to the controller."""
 RETRY_S: Final = 0.5
@@ -68,11 +69,12 @@ class OfflineReplicas:
         """Return whether a replica is offline and must not be recreated on this broker. If so, record it."""
         at, topic_id = (topic.name, index), topic.topic_id.bytes
         directory = topic.partitions[index].directory_of(self._node_id)
-        if directory in self._online or self._inventory.holds(*at, topic_id):
-            return False
-        if directory in _UNASSIGNED and self._uncertain.get(at) != topic_id:
-            return False
-        if self._can_be_copied(topic.partitions[index]):
+        if (
+            directory in self._online
+            or self._inventory.holds(*at, topic_id)
+            or (directory in _UNASSIGNED and self._uncertain.get(at) != topic_id)
+            or self._can_be_copied(topic.partitions[index])
+        ):
             self._found.pop(at, None)
             return False
         if self._found.get(at) != topic_id:
@@ -127,11 +129,31 @@ class DirectoryAssignments:
         self._failed: dict[Replica, uuid.UUID] = {}
         self._pending: dict[Replica, uuid.UUID] = {}
         self._woken = trio.Event()
+        self._full: set[int] = set()
+        self.has_peers = trio.Event()
+        """Set once another broker has registered."""
 
     def on_published(self, published: Published) -> None:
         self._image = image = published.image
-        changed: Mapping[uuid.UUID, Collection[int]] = published.delta.changed_partitions
-        if published.is_retry:
+        if len(image.brokers) > 1:
+            self.has_peers.set()
+        self._report_changes(None if published.is_retry else published.delta.changed_partitions)
+
+    def set_full(self, log_dirs: set[int]) -> None:
+        """Set the full directories. The controller lets other replicas take over from the replicas in them."""
+        if log_dirs != self._full:
+            self._full = log_dirs
+            self._report_changes(None)
+
+    def on_not_opened(self, topic_id: bytes, index: int) -> None:
+        """Report a replica that could not be opened, so that other replicas take over until it is."""
+        self._pending[uuid.UUID(bytes=topic_id), index] = DIRECTORY_FULL
+        self._woken.set()
+
+    def _report_changes(self, changed: Mapping[uuid.UUID, Collection[int]] | None) -> None:
+        """Queue a report for each of these partitions (None: all) whose directory differs from the metadata."""
+        image = self._image
+        if changed is None:
             changed = {topic.topic_id: topic.partitions.keys() for topic in image.topics.values()}
         for topic_id, indexes in changed.items():
             topic = image.topics[topic_id]
@@ -146,7 +168,7 @@ class DirectoryAssignments:
         """Queue a report for a replica that may have changed its log directory."""
         if (partition := self._plane.partition(topic, index)) is not None:
             replica = uuid.UUID(bytes=partition.topic_id), index
-            self._pending[replica] = self._failed.get(replica) or self._directory_ids[partition.log_dir]
+            self._pending[replica] = self._failed.get(replica) or self._directory_of(partition)
             self._woken.set()
 
     def set_failed(self, topic: str, index: int, topic_id: bytes, how: uuid.UUID | None) -> None:
@@ -184,13 +206,21 @@ class DirectoryAssignments:
         if self._node_id not in registration.replicas or (topic.topic_id, index) in self._failed:
             return None
         known = registration.directory_of(self._node_id)
-        if self._directory_ids == (known,):
+        if self._directory_ids == (known,) and not self._full:
             return None
         partition = self._plane.partition(topic.name, index)
         if partition is None or partition.topic_id != topic.topic_id.bytes:
             return None
-        directory = self._directory_ids[partition.log_dir]
+        directory = self._directory_of(partition)
         return None if directory == known else directory
+
+    def _directory_of(self, partition: Partition) -> uuid.UUID:
+        """Return the id to report for an online replica. No other broker could take over from a sole replica."""
+        if partition.log_dir in self._full:
+            registration = self._image.partition(partition.topic, partition.partition)
+            if registration is not None and len(registration.replicas) > 1:
+                return DIRECTORY_FULL
+        return self._directory_ids[partition.log_dir]
 
     async def run(self) -> None:
         """Send queued assignments until cancelled."""

@@ -111,6 +111,7 @@ class LogMoves:
                 await _remove(before)
             if partition.log_dir != log_dir:
                 try:
+                    await in_thread(partial(self._plane.check_log_dir, log_dir))
                     await in_thread(future.path.mkdir)
                 except OSError:
                     return ErrorCode.KAFKA_STORAGE_ERROR

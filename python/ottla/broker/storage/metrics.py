@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from ottla._native import DataPlane
 from ottla.broker.observability.metrics import Family
 from ottla.broker.storage.data_dirs import DataDirs
+from ottla.broker.storage.strays import StrayCounts
 
 
 def log_dir_families(plane: DataPlane, dirs: DataDirs) -> Iterator[Family]:
@@ -22,6 +23,15 @@ def log_dir_families(plane: DataPlane, dirs: DataDirs) -> Iterator[Family]:
     for log_dir in dirs.offline:
         offline.add(1, {"log_dir": log_dir})
     yield from (tail, full, offline)
+
+
+def stray_families(strays: StrayCounts) -> Iterator[Family]:
+    count = Family("ottla_log_dir_stray_partitions", "gauge", "Directories of partitions that the metadata lacks.")
+    size = Family("ottla_log_dir_stray_bytes", "gauge", "Bytes in the directories of stray partitions.")
+    for log_dir, (directories, size_bytes) in strays.by_log_dir.items():
+        count.add(directories, {"log_dir": log_dir})
+        size.add(size_bytes, {"log_dir": log_dir})
+    yield from (count, size)
 
 
 def log_families(plane: DataPlane) -> Iterator[Family]:

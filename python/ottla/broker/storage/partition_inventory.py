@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from ottla._native import LogDirInfo
 
 PARTITION_METADATA: Final = "partition.metadata"
+_read_text: Final = Path.read_text
+"""The simulation replaces this, because its logs are not on the real disk."""
 
 
 class PartitionInventory:
@@ -47,7 +49,7 @@ class PartitionInventory:
 def _stored_topic_id(log_dir: str, topic: str, partition: int) -> bytes | None:
     """Read the topic id from `partition.metadata`. Return None if it is missing or unreadable. Blocking."""
     with contextlib.suppress(OSError, ValueError):
-        for line in (Path(log_dir) / f"{topic}-{partition}" / PARTITION_METADATA).read_text().splitlines():
+        for line in _read_text(Path(log_dir) / f"{topic}-{partition}" / PARTITION_METADATA).splitlines():
             key, _, value = line.partition(":")
             if key.strip() == "topic_id":
                 found = base64.urlsafe_b64decode(value.strip() + "==")

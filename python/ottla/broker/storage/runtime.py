@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -23,6 +24,10 @@ if TYPE_CHECKING:
 log = EventLog("logs")
 
 TICK_S: Final = 1.0
+FULL_CHECK_S: Final = 0.2
+"""Interval at which a broker of a cluster checks for full directories. Their partitions' writes wait for the check."""
+FULL_HOLD_S: Final = 2.0
+"""How long a directory must have had space before its replicas may rejoin the ISR."""
 CHECKPOINT_S: Final = 60.0
 """Kafka: log.flush.offset.checkpoint.interval.ms."""
 RECOVERY_RETRY_S: Final = 5.0
@@ -67,12 +72,13 @@ async def maintain_logs(
         settings: Returns the current settings. It is called on every iteration.
         on_log_start: Called for partitions whose log start offset was advanced by retention.
         on_log_recovered: Called with the high watermark for partitions that were offline and may have been truncated.
-        assignments: Notified when logs go offline and when they recover.
+        assignments: Notified when logs go offline and when they recover, and when directories are full.
     """
     from ottla._native import LogMaintenance
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_tick, plane, nursery, partial(_recover_log, plane, on_log_recovered, assignments))
+        nursery.start_soon(_report_full_dirs, plane, assignments)
         for log_dir in range(len(plane.log_dirs())):
             maintenance = LogMaintenance(plane, log_dir, dedupe_buffer_bytes=settings().cleaner_dedupe_buffer_bytes)
             nursery.start_soon(_write_checkpoints, plane, log_dir)
@@ -115,6 +121,21 @@ async def _tick(plane: DataPlane, nursery: trio.Nursery, recover_log: Callable[[
         for topic, partition, reason in plane.take_offline():
             log.error("log_offline", topic=topic, partition=partition, reason=reason)
             nursery.start_soon(recover_log, topic, partition)
+
+
+async def _report_full_dirs(plane: DataPlane, assignments: DirectoryAssignments) -> None:
+    await assignments.has_peers.wait()
+    indexes = {Path(info["path"]): index for index, info in enumerate(plane.log_dirs())}
+    full_until_s: dict[int, float] = {}
+    while True:
+        now_s = trio.current_time()
+        full_until_s = {log_dir: until_s for log_dir, until_s in full_until_s.items() if until_s > now_s}
+        for log_dir in map(indexes.__getitem__, plane.full_log_dirs()):
+            if log_dir not in full_until_s:
+                plane.release_reserve(log_dir)  # the metadata log may be on this disk, and must record the failover
+            full_until_s[log_dir] = now_s + FULL_HOLD_S
+        assignments.set_full(set(full_until_s))
+        await trio.sleep(FULL_CHECK_S)
 
 
 async def _recover_log(
@@ -178,7 +199,7 @@ async def _compact(maintenance: LogMaintenance, settings: Callable[[], Maintenan
                 await _compact_one(maintenance, *picked, settings)
                 continue
         except (KafkaError, OSError) as error:
-            topic, partition = picked or (None, None)
+            topic, partition = picked or maintenance.last_failed() or (None, None)
             log.error("compaction_failed", topic=topic, partition=partition, reason=str(error))
         await rest(settings().cleaner_backoff_ms / 1000)
 

@@ -7,14 +7,20 @@ been installed in the wrong host.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+import contextlib
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trio
 
 from ottla._common.topics import METADATA_TOPIC
 from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.storage.data_dirs import InvalidDataDirectory
 from ottla.broker.storage.partition_inventory import PartitionInventory
+from ottla.broker.threads import in_thread
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane
@@ -22,19 +28,54 @@ if TYPE_CHECKING:
 log = EventLog("logs")
 
 Find = Callable[[str], TopicImage | None]
+COUNT_INTERVAL_S: Final = 60.0
 
 
-def rename_strays(plane: DataPlane, find: Find, inventory: PartitionInventory, node_id: int) -> None:
+class StrayCounts:
+    """The number and size of the stray directories, which stay until an operator removes them."""
+
+    def __init__(self, log_dirs: Sequence[str]) -> None:
+        self.by_log_dir = dict.fromkeys(log_dirs, (0, 0))
+        """(directories, bytes) by path."""
+
+    def count(self, log_dir: str) -> None:
+        """Update one directory's figures, and warn if there are more strays. Blocking. An error keeps the old ones."""
+        with contextlib.suppress(OSError):
+            strays = list(Path(log_dir).glob("*-stray"))
+            size_bytes = sum(file.stat().st_size for stray in strays for file in stray.glob("*"))
+            if len(strays) > self.by_log_dir[log_dir][0]:
+                remedy = "delete the directories *-stray if their records are not needed"
+                log.warning("stray_partitions", log_dir=log_dir, count=len(strays), bytes=size_bytes, remedy=remedy)
+            self.by_log_dir[log_dir] = len(strays), size_bytes
+
+    def count_all(self) -> None:
+        for log_dir in self.by_log_dir:
+            self.count(log_dir)
+
+    async def run(self, log_dir: str) -> None:
+        """Recount a directory periodically, until cancelled."""
+        while True:
+            await trio.sleep(COUNT_INTERVAL_S)
+            await in_thread(partial(self.count, log_dir))
+
+
+def rename_strays(
+    plane: DataPlane, find: Find, inventory: PartitionInventory, node_id: int, *, newly_added: Collection[str] = ()
+) -> None:
     """Rename the partition directories that match no topic from `find`. Blocking; call it before serving.
 
     Replicas that were reassigned to other brokers while this one was down are deleted.
 
+    Args:
+        newly_added: The log directories that the previous run did not have. If a partition in one of them is also in
+            another directory, it was created again there while its disk was away, and the old copy is a stray.
+
     Raises:
-        InvalidDataDirectory: A partition exists in two directories.
+        InvalidDataDirectory: A partition exists in two directories, and neither is known to be obsolete.
         OSError: A directory cannot be renamed or deleted.
     """
     holders: dict[tuple[str, int], str] = {}
-    for log_dir, info in enumerate(plane.log_dirs()):
+    for log_dir, info in sorted(enumerate(plane.log_dirs()), key=lambda each: str(each[1]["path"]) in newly_added):
         for name, index in info["partitions"]:
             if name == METADATA_TOPIC:
                 continue  # the quorum's own log, which the metadata does not list
@@ -50,6 +91,9 @@ def rename_strays(plane: DataPlane, find: Find, inventory: PartitionInventory, n
                 log.info("reassigned_partition_deleted", topic=name, partition=index)
                 plane.discard_partition(log_dir, name, index)
             elif other := holders.get((name, index)):
+                if str(path) in newly_added and str(other) not in newly_added:
+                    _rename_stray(plane, log_dir, name, index)
+                    continue
                 problem = f"{name}-{index} is in two log directories, {other} and {path}: remove one of them"
                 raise InvalidDataDirectory(problem)
             else:

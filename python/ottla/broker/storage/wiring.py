@@ -16,6 +16,7 @@ from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.storage.directories import DirectoryAssignments
 from ottla.broker.storage.log_moves import LogMoves
 from ottla.broker.storage.runtime import MaintenanceSettings, maintain_logs
+from ottla.broker.storage.strays import StrayCounts
 
 DISK_THREADS: Final = 4
 """Threads per log directory for disk reads that Python starts."""
@@ -44,6 +45,7 @@ class Storage:
         self.assignments = DirectoryAssignments(
             plane, lifecycle.assign_replicas_to_dirs, node_id=metadata.node_id, directory_ids=dirs.directory_ids
         )
+        self.strays = StrayCounts(log_dirs)
         self.moves = LogMoves(
             plane, log_dirs, config=lambda: metadata.broker_config, on_moved=self.assignments.on_moved
         )
@@ -66,6 +68,8 @@ class Storage:
 
     def start_maintenance(self, services: trio.Nursery, on_log_recovered: Callable[[str, int, int], None]) -> None:
         """Start retention, compaction, checkpoints and recovery. For `on_log_recovered` see `maintain_logs`."""
+        for log_dir in self.strays.by_log_dir:
+            services.start_soon(self.strays.run, log_dir)
         services.start_soon(
             maintain_logs,
             self._plane,

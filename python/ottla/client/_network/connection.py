@@ -16,7 +16,7 @@ from ottla._protocol.codec import MalformedMessage
 from ottla._protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.client._network.core.wire import Wire, WireError
-from ottla.client._network.errors import ConnectionLost, NotKafka
+from ottla.client._network.errors import ConnectionLost, NotKafka, WrongBroker
 from ottla.client._network.thread import log, resolve
 from ottla.errors import ErrorCode, KafkaError
 
@@ -31,6 +31,8 @@ REAUTHENTICATE_FRACTION = 0.85
 """Re-authenticate after this fraction of the session lifetime, as Java's clients do."""
 LOAN_S = 1.0
 """Interval at which a connection checks whether its borrower has a request in flight."""
+IDENTITY_VERSION = 5
+"""The first version of ApiVersions that names the intended broker."""
 SOFTWARE_NAME, SOFTWARE_VERSION = "ottla", "0.1.0"
 
 
@@ -184,11 +186,23 @@ class Connection(asyncio.BufferedProtocol):
                 if not self.is_ready:
                     await self.authenticate(self._security, timeout_ms)
 
-    async def negotiate(self, timeout_ms: float) -> None:
-        """Fetch the broker's API versions, falling back to ApiVersions 0 for old brokers."""
-        message = ApiVersionsRequest(client_software_name=SOFTWARE_NAME, client_software_version=SOFTWARE_VERSION)
+    async def negotiate(self, timeout_ms: float, intended: tuple[str, int] | None = None) -> None:
+        """Fetch the broker's API versions, falling back to ApiVersions 0 for old brokers.
+
+        `intended` is the cluster id and node id that the address should lead to. Another broker responds with
+        REBOOTSTRAP_REQUIRED (KIP-1242), which raises `ConnectionLost`, so that the client refreshes its metadata.
+        """
+        cluster_id, node_id = intended or (None, -1)
+        message = ApiVersionsRequest(
+            client_software_name=SOFTWARE_NAME,
+            client_software_version=SOFTWARE_VERSION,
+            cluster_id=cluster_id,
+            node_id=node_id,
+        )
         request = partial(self._request, ApiKey.API_VERSIONS, message, timeout_ms=timeout_ms)
-        response: ApiVersionsResponse = await request(version=4)
+        response: ApiVersionsResponse = await request(version=4 if intended is None else IDENTITY_VERSION)
+        if response.error_code is ErrorCode.REBOOTSTRAP_REQUIRED:
+            raise WrongBroker(f"{self._name} does not lead to broker {node_id} of cluster {cluster_id}")
         if response.error_code is ErrorCode.UNSUPPORTED_VERSION:
             response = await request(version=0)
         if response.error_code is not ErrorCode.NONE:
@@ -306,9 +320,15 @@ async def first_connection(candidates: Sequence[Callable[[], Awaitable[Connectio
 
 
 async def open_connection(
-    host: str, port: int, *, client_id: str, timeout_ms: int, security: Security | None = None
+    host: str,
+    port: int,
+    *,
+    client_id: str,
+    timeout_ms: int,
+    security: Security | None = None,
+    intended: tuple[str, int] | None = None,
 ) -> Connection:
-    """Connect, negotiate versions and authenticate.
+    """Connect, negotiate versions and authenticate. For `intended` see `Connection.negotiate`.
 
     Raises:
         ConnectionLost: The broker is unreachable; `NotKafka` if the peer is not a broker.
@@ -330,7 +350,10 @@ async def open_connection(
         with anyio.fail_after(timeout_ms / 1000):
             connection = await first_connection([partial(connect, address) for address in await resolve(host, port)])
             try:
-                await connection.negotiate(timeout_ms)
+                await connection.negotiate(timeout_ms, intended)
+            except WrongBroker as wrong:
+                log.warning("%s: %s", client_id, wrong)
+                raise
             except ConnectionLost as lost:
                 await _explain(host, port, lost, security)
                 raise

@@ -19,3 +19,7 @@ class NotKafka(ConnectionLost):
     """The peer speaks another protocol, so retrying cannot help."""
 
     retriable = False
+
+
+class WrongBroker(ConnectionLost):
+    """A broker's address leads to another broker or another cluster (KIP-1242)."""

@@ -18,7 +18,14 @@ from ottla._protocol.messages.find_coordinator import Coordinator, FindCoordinat
 from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla._protocol.versions import ApiKey
 from ottla.client._environment import default_security
-from ottla.client._network.connection import Connection, OnResponse, await_response, first_connection, open_connection
+from ottla.client._network.connection import (
+    IDENTITY_VERSION,
+    Connection,
+    OnResponse,
+    await_response,
+    first_connection,
+    open_connection,
+)
 from ottla.client._network.core.cluster import ClusterView
 from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.forks import raise_forked, watch
@@ -193,9 +200,11 @@ class Network:
     async def _connect(self, node_id: int, api: ApiKey | None) -> Connection:
         first = self._connections.get((BOOTSTRAP_NODE, None))
         if node_id == BOOTSTRAP_NODE:
-            addresses = dict.fromkeys([(b.host, b.port) for b in self.view.brokers.values()] + self._servers)
-            failed_last = sorted(addresses, key=lambda address: first is not None and address == first.address)
-            return await first_connection([partial(self._open, *address) for address in failed_last])
+            # Any broker may respond at a bootstrap address, so that the client can follow a rebuilt cluster.
+            ids: dict[tuple[str, int], int | None] = {(b.host, b.port): b.node_id for b in self.view.brokers.values()}
+            ids |= dict.fromkeys(self._servers)
+            failed_last = sorted(ids, key=lambda address: first is not None and address == first.address)
+            return await first_connection([partial(self._open, *address, ids[address]) for address in failed_last])
         broker = self.view.brokers.get(node_id)
         if broker is None:
             raise ConnectionLost(f"broker {node_id} is not known")
@@ -208,15 +217,24 @@ class Network:
             and first.address == (broker.host, broker.port)
         ):
             return first
-        return await self._open(broker.host, broker.port)
+        return await self._open(broker.host, broker.port, node_id)
 
-    async def _open(self, host: str, port: int) -> Connection:
+    async def _open(self, host: str, port: int, node_id: int | None) -> Connection:
+        first, cluster_id = self._connections.get((BOOTSTRAP_NODE, None)), self.view.cluster_id
+        # A cluster that cannot check the identity would cost each connection another round trip.
+        can_check = first is not None and first.versions.get(ApiKey.API_VERSIONS, (0, 0))[1] >= IDENTITY_VERSION
+        intended = (cluster_id, node_id) if can_check and cluster_id and node_id is not None else None
         timeout_ms = self._lookup_timeout_ms()
         with anyio.CancelScope() as scope:
             self._connecting[scope] = (host, port), time.monotonic()
             try:
                 return await open_connection(
-                    host, port, client_id=self.client_id, timeout_ms=timeout_ms, security=self._security
+                    host,
+                    port,
+                    client_id=self.client_id,
+                    timeout_ms=timeout_ms,
+                    security=self._security,
+                    intended=intended,
                 )
             finally:
                 del self._connecting[scope]

@@ -17,6 +17,8 @@ from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from tests.kit.broken_disk import break_disk, give_back, mend_disk, take_away
+from tests.kit.operating import ottla
+from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
 TOPICS = [f"topic-{n}" for n in range(6)]
@@ -286,3 +288,44 @@ def test_a_partition_that_was_moved_to_another_directory_is_found_there(disks: D
                 break_disk(disks.disks["b"])
         broker.start()
         assert "partitions_offline" not in disks.log()
+
+
+@pytest.mark.slow
+def test_nothing_is_written_to_the_mount_point_of_a_disk_that_disappears(disks: Disks) -> None:
+    broker, mount_point = disks.broker, disks.dirs["b"]
+    with broker, Wire(broker.port) as wire:
+        placed = disks.fill(wire)
+        take_away(mount_point)
+        mount_point.mkdir()
+        wait_until(lambda: disks.log().count("log_offline") >= len(placed["b"]), disks.log)
+        assert "meta.properties has disappeared or was replaced" in disks.log()
+        assert wire.produce(placed["b"][0], b"lost").error_code is ErrorCode.KAFKA_STORAGE_ERROR
+        assert wire.produce(placed["a"][0], b"more").error_code is ErrorCode.NONE
+        broker.terminate()
+        mount_point.rmdir()  # fails unless it is empty
+        give_back(mount_point)
+        broker.start()
+        with Wire(broker.port) as wire:
+            assert [wire.values(topic) for topic in placed["b"]] == [[topic.encode()] for topic in placed["b"]]
+
+
+@pytest.mark.slow
+def test_the_loss_of_one_partition_is_accepted_and_its_old_copy_becomes_a_stray(disks: Disks) -> None:
+    broker = disks.broker
+    with broker:
+        with Wire(broker.port) as wire:
+            lost, kept, *_ = disks.fill(wire)["b"]
+        broker.terminate()
+        break_disk(disks.disks["b"])
+        broker.start()
+        printed = ottla("topics", "accept-loss", lost, 0, "--yes", "-b", broker.bootstrap_servers)
+        assert printed == f"{lost}-0 is led by broker 1, and continues at offset 0.\n"
+        with Wire(broker.port) as wire:
+            assert wire.produce(lost, b"new").error_code is ErrorCode.NONE
+            assert wire.produce(kept, b"new").error_code is ErrorCode.KAFKA_STORAGE_ERROR
+        broker.terminate()
+        mend_disk(disks.disks["b"])
+        broker.start()
+        with Wire(broker.port) as wire:
+            assert (wire.values(lost), wire.values(kept)) == ([b"new"], [kept.encode()])
+        assert f"stray_partitions log_dir={disks.dirs['b']} count=1" in disks.log()

@@ -23,8 +23,7 @@ from ottla.broker.controller.core.sessions import BrokerSessions
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import BrokerRegistration
 from ottla.broker.metadata.core.records import (
-    DIRECTORY_FAILED,
-    DIRECTORY_LOST,
+    DIRECTORIES_UNWRITABLE,
     DIRECTORY_MIGRATING,
     DIRECTORY_UNASSIGNED,
     Endpoint,
@@ -33,9 +32,7 @@ from ottla.broker.metadata.core.records import (
 )
 from ottla.errors import ErrorCode
 
-RESERVED_DIRECTORIES: Final = frozenset(
-    {None, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, DIRECTORY_LOST, DIRECTORY_FAILED}
-)
+RESERVED_DIRECTORIES: Final = frozenset({None, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, *DIRECTORIES_UNWRITABLE})
 """Ids that no log directory may use. The all-zero id is decoded as None."""
 
 

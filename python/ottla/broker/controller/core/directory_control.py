@@ -17,6 +17,7 @@ from ottla.broker.controller.core.result import ControllerResult
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import PartitionRegistration
 from ottla.broker.metadata.core.records import (
+    DIRECTORY_FULL,
     DIRECTORY_LOST,
     DIRECTORY_MIGRATING,
     DIRECTORY_UNASSIGNED,
@@ -35,7 +36,7 @@ class DirectoryControl:
         self._cluster = cluster
 
     def on_broker_registered(self, broker_id: int, log_dirs: Collection[uuid.UUID | None]) -> list[MetadataRecord]:
-        """Mark a broker's unassigned replicas as lost if it registers without one of its previous directories.
+        """Mark a broker's unassigned and full replicas as lost if it registers without one of its directories.
 
         Those replicas may have been in the missing directory. See KIP-858 and Kafka's DirectoryId.LOST.
 
@@ -49,7 +50,8 @@ class DirectoryControl:
             _assigned(topic.topic_id, index, partition, broker_id, DIRECTORY_LOST)
             for topic in self._metadata.topics.values()
             for index, partition in topic.partitions.items()
-            if broker_id in partition.replicas and partition.directory_of(broker_id) == DIRECTORY_UNASSIGNED
+            if broker_id in partition.replicas
+            and partition.directory_of(broker_id) in (DIRECTORY_UNASSIGNED, DIRECTORY_FULL)
         ]
 
     def change_of_directories(

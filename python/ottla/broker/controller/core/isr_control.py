@@ -25,7 +25,7 @@ from ottla.broker.controller.core.partition_control import PartitionControl
 from ottla.broker.controller.core.result import ControllerResult
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import PartitionRegistration, TopicImage
-from ottla.broker.metadata.core.records import DIRECTORY_FAILED, DIRECTORY_LOST, NO_LEADER_CHANGE, PartitionChangeRecord
+from ottla.broker.metadata.core.records import DIRECTORIES_UNWRITABLE, NO_LEADER_CHANGE, PartitionChangeRecord
 from ottla.errors import ErrorCode, KafkaError
 
 
@@ -73,7 +73,7 @@ class IsrControl:
                     records.append(change)
                     partition = changed[at] = partition.merge(change)
                     if change.leader not in (NO_LEADER_CHANGE, request.broker_id):
-                        # The new ISR completed a reassignment that removes this leader.
+                        # The new ISR completed a reassignment that removes this leader, or replaces its full disk.
                         results.append(_error_result(wanted, ErrorCode.NEW_LEADER_ELECTED))
                         continue
                 results.append(_state(wanted.partition_index, partition))
@@ -119,10 +119,8 @@ class IsrControl:
             return ErrorCode.INVALID_REQUEST
         if not all(map(self._may_be_in_sync, _new_isr(wanted))):
             return ErrorCode.INELIGIBLE_REPLICA
-        if any(
-            partition.directory_of(new) in (DIRECTORY_FAILED, DIRECTORY_LOST) for new in without(isr, partition.isr)
-        ):
-            # The new replica's log has failed. After recovery it may be shorter than the leader believes.
+        if any(partition.directory_of(new) in DIRECTORIES_UNWRITABLE for new in without(isr, partition.isr)):
+            # The new replica cannot write. If its log has failed, it may recover shorter than the leader believes.
             return ErrorCode.INELIGIBLE_REPLICA
         return ErrorCode.NONE
 

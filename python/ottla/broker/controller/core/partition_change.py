@@ -8,6 +8,9 @@ Eligible leader replicas (ELR, KIP-966): below min.insync.replicas, no acks=all 
 leaves the ISR at that point has every acknowledged record and can lead without data loss, unless it lost its log tail
 in a crash. With ELR, the ISR may become empty. Without ELR, the last replica stays in the ISR, and the partition waits
 for it. Candidates are tried in the order of Kafka's PartitionChangeBuilder.
+
+Replicas with a full disk leave the ISR only if enough others remain to acknowledge writes. Otherwise they stay, because
+they still serve reads, and internal topics can still use their reserved space.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 
 from ottla.broker.metadata.core.image import PartitionRegistration
-from ottla.broker.metadata.core.records import NO_LEADER, NO_LEADER_CHANGE, PartitionChangeRecord
+from ottla.broker.metadata.core.records import DIRECTORY_FULL, NO_LEADER, NO_LEADER_CHANGE, PartitionChangeRecord
 
 V = TypeVar("V")
 
@@ -93,6 +96,11 @@ def change_partition(
         stay, stay_in_sync = without(replicas, removing), without(isr, removing)
         if stay and stay_in_sync and set(stay) <= set(stay_in_sync):
             replicas, isr, adding, removing = stay, stay_in_sync, (), ()
+
+    if DIRECTORY_FULL in partition.directories:
+        writable = tuple(replica for replica in isr if partition.directory_of(replica) != DIRECTORY_FULL)
+        if sum(map(context.can_lead, writable)) >= max(context.min_isr, 1):
+            isr = writable
 
     eligible: tuple[int, ...] = ()
     if context.has_elr and len(isr) < context.min_isr:

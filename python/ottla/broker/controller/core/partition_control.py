@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from ottla._common.topics import ELECTION_ACCEPT_LOSS
 from ottla._protocol.messages.elect_leaders import (
     ElectLeadersRequest,
     ElectLeadersResponse,
@@ -19,14 +20,21 @@ from ottla.broker.config import TOPIC_KEYS, topic_setting
 from ottla.broker.controller.core.cluster_control import ClusterControl
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
 from ottla.broker.controller.core.partition_change import ChangeContext, Election, Target, change_partition, without
+from ottla.broker.controller.core.partition_loss import has_online_log, restart_empty
 from ottla.broker.controller.core.result import ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE
 from ottla.broker.metadata.core.image import BrokerRegistration, PartitionRegistration, TopicImage
-from ottla.broker.metadata.core.records import DIRECTORY_FAILED, DIRECTORY_LOST, NO_LEADER, PartitionChangeRecord
+from ottla.broker.metadata.core.records import (
+    DIRECTORY_FAILED,
+    DIRECTORY_FULL,
+    DIRECTORY_LOST,
+    NO_LEADER,
+    PartitionChangeRecord,
+)
 from ottla.errors import ErrorCode, KafkaError
 
-_ELECTIONS: Final = {0: Election.PREFERRED, 1: Election.UNCLEAN}
+_ELECTIONS: Final = {0: Election.PREFERRED, 1: Election.UNCLEAN, ELECTION_ACCEPT_LOSS: Election.UNCLEAN}
 _OFFLINE: Final = (DIRECTORY_FAILED, DIRECTORY_LOST)
 ELECTIONS_MAX: Final = 1000
 """Maximum number of automatic elections in one batch (Kafka's MAX_ELECTIONS_PER_IMBALANCE)."""
@@ -171,7 +179,7 @@ class PartitionControl:
         return self._changes(target_of, leaving=broker_id)
 
     def on_replica_assigned(self, broker_id: int, assignment: PartitionChangeRecord) -> PartitionChangeRecord | None:
-        """Handle a broker's report that a replica's log has failed, has lost records, or has recovered.
+        """Handle a broker's report that a replica's log has failed, has lost records, is full, or has recovered.
 
         A replica that has failed without known data loss may stay in the ELR, because its broker reports any loss
         before it brings the log online again.
@@ -182,7 +190,9 @@ class PartitionControl:
         if (directory := after.directory_of(broker_id)) in _OFFLINE and len(after.replicas) > 1:
             crashed = broker_id if directory == DIRECTORY_LOST else None
             target = Target(isr=without(after.isr, (broker_id,)), crashed=crashed)
-        elif before.directory_of(broker_id) in _OFFLINE and after.leader == NO_LEADER:
+        elif DIRECTORY_FULL in after.directories or (
+            before.directory_of(broker_id) in _OFFLINE and after.leader == NO_LEADER
+        ):
             target = Target()
         else:
             return None
@@ -217,7 +227,9 @@ class PartitionControl:
 
     def elect_leaders(self, request: ElectLeadersRequest) -> ControllerResult[ElectLeadersResponse]:
         election = _ELECTIONS.get(request.election_type)
-        everywhere = request.topic_partitions is None
+        everywhere, accepts_loss = request.topic_partitions is None, request.election_type == ELECTION_ACCEPT_LOSS
+        if accepts_loss and everywhere:
+            election = None  # each partition must be named
         wanted = (
             [(topic.name, sorted(topic.partitions)) for topic in self._metadata.topics.values()]
             if request.topic_partitions is None
@@ -233,7 +245,7 @@ class PartitionControl:
                     if election is None:
                         raise Rejected(ErrorCode.INVALID_REQUEST, f"There is no election type {request.election_type}.")
                     if (name, index) not in records:
-                        records[name, index] = self._elect(name, index, election)
+                        records[name, index] = self._elect(name, index, election, accepts_loss=accepts_loss)
                 except KafkaError as rejected:
                     code, text = rejected.code, rejected.message
                 if not (everywhere and code is ErrorCode.ELECTION_NOT_NEEDED):
@@ -245,11 +257,18 @@ class PartitionControl:
         )
         return ControllerResult(response=response, records=list(records.values()))
 
-    def _elect(self, name: str, index: int, election: Election) -> PartitionChangeRecord:
+    def _elect(self, name: str, index: int, election: Election, *, accepts_loss: bool) -> PartitionChangeRecord:
         topic = self._metadata.topic(name)
         partition = None if topic is None else topic.partitions.get(index)
         if topic is None or partition is None:
             raise Rejected(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no partition {name}-{index}.")
+        live = self._live_brokers()
+        if election is Election.UNCLEAN and not any(has_online_log(partition, r, live) for r in partition.replicas):
+            if accepts_loss:
+                return restart_empty(topic, index, live)
+            remedy = f"If its disks are lost, run `ottla topics accept-loss {name} {index}`."
+            text = f"No replica of {name}-{index} that could take over is live. {remedy}"
+            raise Rejected(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, text)
         if _needs_no_election(partition, election):
             raise Rejected(ErrorCode.ELECTION_NOT_NEEDED, f"{name}-{index} does not need an election.")
         context = self.change_context(topic, partition)

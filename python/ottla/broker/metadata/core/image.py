@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ottla.broker.metadata.core.held_records import KeyedRecord
 from ottla.broker.metadata.core.records import (
     DIRECTORY_FAILED,
+    DIRECTORY_FULL,
     DIRECTORY_LOST,
     DIRECTORY_MIGRATING,
     DIRECTORY_UNASSIGNED,
@@ -191,8 +192,8 @@ class BrokerRegistration(Struct, frozen=True, kw_only=True):
         return next((e for e in self.end_points if e.name == listener_name), next(iter(self.end_points), None))
 
     def has_directory(self, directory: uuid.UUID) -> bool:
-        """Return whether a log directory is online. An unassigned or migrating directory counts as online."""
-        if directory in (DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING):
+        """Return whether a log directory is online. An unassigned, migrating or full directory counts as online."""
+        if directory in (DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING, DIRECTORY_FULL):
             return True
         return directory not in (DIRECTORY_FAILED, DIRECTORY_LOST) and (not self.log_dirs or directory in self.log_dirs)
 

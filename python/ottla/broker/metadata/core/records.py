@@ -47,6 +47,10 @@ DIRECTORY_LOST: Final = uuid.UUID(int=2)
 """Reserved ids, which no real directory has."""
 DIRECTORY_FAILED: Final = uuid.UUID(int=3)
 """An Ottla extension in Kafka's reserved range: the replica's log is offline, but not known to have lost records."""
+DIRECTORY_FULL: Final = uuid.UUID(int=4)
+"""Another extension: the replica cannot take writes, because its disk is full or its log could not be created."""
+DIRECTORIES_UNWRITABLE: Final = (DIRECTORY_LOST, DIRECTORY_FAILED, DIRECTORY_FULL)
+"""A replica with one of these may not join the ISR."""
 
 
 class MalformedRecord(Exception):
