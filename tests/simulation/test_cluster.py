@@ -50,6 +50,20 @@ def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
     assert simulate(int(replay[1]), "--count", "1").returncode == 0, "the seed fails without the bug too"
 
 
+@pytest.mark.parametrize(
+    ("bug", "condition", "symptom"),
+    [
+        ("unreported_full_disk", "full_disk", "no progress under|stopped writes"),
+        ("unchecked_addresses", "swapped_addresses", "no progress under"),
+    ],
+)
+@pytest.mark.soak
+def test_a_condition_exposes_its_bug(bug: str, condition: str, symptom: str) -> None:
+    assert re.search(
+        symptom, simulate(0, "--count", "10", "--bug", bug, "--condition", condition, "--until-failure").stdout
+    )
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize("options", [(), ("--harsh",)], ids=["mild", "harsh"])
 def test_fresh_seeds(options: tuple[str, ...]) -> None:

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import trio
+
 from ottla._native import ReplicatedPlane
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.controller.core.partition_control import PartitionControl
 from ottla.broker.replication.manager import ReplicaManager
 from ottla.broker.replication.runtime import IsrChanges, Proposal
+from ottla.broker.rpc import dialer
+from ottla.broker.storage.directories import DirectoryAssignments
 from tests.simulation.cluster.checks import PASSING_TOPIC, before
 from tests.simulation.cluster.node import Node, current
 from tests.simulation.cluster.world import World
@@ -74,3 +78,17 @@ def isr_without_the_controller(_: World) -> None:
     _replace(ReplicatedPlane, "follow", spread)
     _replace(IsrChanges, "_propose", propose)
     _replace(ReplicaManager, "_log_config", lambda config, *a: config(*a) | {"min.insync.replicas": "1"})
+
+
+def unreported_full_disk(_: World) -> None:
+    """A broker keeps its leaderships when its disk is full."""
+    _replace(DirectoryAssignments, "set_full", lambda *_: None)
+
+
+def unchecked_addresses(_: World) -> None:
+    """A connection is kept whichever broker it leads to."""
+
+    async def accept(stream: Any, address: Any, intended: Any) -> None:
+        await trio.lowlevel.checkpoint()
+
+    dialer._check_identity = accept

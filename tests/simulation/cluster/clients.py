@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -74,7 +74,8 @@ class Client:
         PROCESS.set(Process("client"))
         async with trio.open_nursery() as nursery:
             for node in self.world.brokers:
-                self._peers[node.node_id] = Peer(node.node_id, partial(tuple, (node.host, 9092)))  # type: ignore[arg-type]
+                address: Any = partial(tuple, (node.host, 9092))
+                self._peers[node.node_id] = Peer(node.node_id, address, cluster_id=self.world.cluster_id)
                 nursery.start_soon(self._peers[node.node_id].run)
             try:
                 await work(self, *arguments)
@@ -139,13 +140,18 @@ class Client:
                 self._targets[target], self._leader_epochs[target] = found.leader_id, found.leader_epoch
         return self._targets[target]
 
+    async def leader(self, at: At) -> int:
+        self.forget(at)
+        return await self._find(at)
+
     async def rest(self, seconds_max: float) -> None:
         await trio.sleep(self.world.random.uniform(0, seconds_max))
 
-    async def create(self, *names: str) -> None:
-        configs = () if self.world.compacts else (CreatableTopicConfig(name="segment.ms", value=str(SEGMENT_MS)),)
+    async def create(self, *names: str, configs: Mapping[str, str] | None = None) -> None:
+        configs = configs or ({} if self.world.compacts else {"segment.ms": str(SEGMENT_MS)})
+        listed = tuple(CreatableTopicConfig(name=name, value=value) for name, value in configs.items())
         for name in names:
-            topic = CreatableTopic(name=name, num_partitions=PARTITIONS, replication_factor=3, configs=configs)
+            topic = CreatableTopic(name=name, num_partitions=PARTITIONS, replication_factor=3, configs=listed)
             request = CreateTopicsRequest(topics=(topic,), timeout_ms=1_500)
             outcomes = ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.INVALID_REPLICATION_FACTOR
             while (
@@ -170,11 +176,12 @@ class Client:
         response = await self.ask(target, ApiKey.INIT_PRODUCER_ID, 4, request)
         self._producer_id, self._epoch, self._sequences = response.producer_id, response.producer_epoch, {}
 
-    async def produce(self, at: At, values: Sequence[str]) -> None:
+    async def produce(self, at: At, values: Sequence[str], *, deletes: bool = False) -> None:
+        """Write records whose keys equal their values. With `deletes`, write tombstones for these keys."""
         sequence = self._sequences.get(at, 0)
         self._sequences[at] = sequence + len(values)
         batch = build_batch(
-            [(value.encode(), value.encode(), wall_ms(), ()) for value in values],
+            [(value.encode(), None if deletes else value.encode(), wall_ms(), ()) for value in values],
             producer_id=self._producer_id,
             producer_epoch=self._epoch,
             base_sequence=sequence,
@@ -184,7 +191,7 @@ class Client:
         request = ProduceRequest(transactional_id=self.transactional_id, acks=-1, timeout_ms=1_500, topic_data=(data,))
         answer = await self.ask(at, ApiKey.PRODUCE, 12, request, lambda all: all.responses[0].partition_responses[0])
         for offset, value in enumerate(values, answer.base_offset):
-            self.world.checks.on_told("acknowledged", at, offset, value.encode())
+            self.world.checks.on_told("acknowledged", at, offset, None if deletes else value.encode())
 
     async def end_transaction(self, *, commit: bool) -> None:
         request = EndTxnRequest(
@@ -244,6 +251,16 @@ class Client:
                     values[record[0]] = value
             offset = batch.last_offset + 1
         return values, offset
+
+    async def read_all(self, at: At, node_id: int, end_offset: int) -> list[str]:
+        """Return one replica's committed values up to `end_offset`, with "" for a tombstone."""
+        self.replica, offset, found = node_id, 0, list[str]()
+        self._leader_epochs.pop(at, None)
+        while offset < end_offset:
+            values, offset = await self.fetch(at, offset)
+            found += values.values()
+        self.replica = None
+        return found
 
 
 async def write(client: Client, partition: int) -> None:

@@ -104,6 +104,8 @@ class Network:
         self.on_delivered = on_delivered
         self.links: dict[Link, None] = {}
         self.is_calm = True
+        self.aliases: dict[str, str] = {}
+        """The names that currently lead to another host."""
         self._cuts: list[tuple[str, str]] = []
         self._listeners: dict[tuple[str, int], tuple[str, Process]] = {}
         self._numbers = itertools.count()
@@ -147,6 +149,7 @@ class Network:
     async def open_tcp_stream(self, host: str, port: int) -> trio.SocketStream:
         caller = PROCESS.get()
         assert caller is not None
+        host = self.aliases.get(host, host)
         await trio.sleep(self.delay_s())
         while not (self.reaches(caller.host, host) and self.reaches(host, caller.host)):  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_S)

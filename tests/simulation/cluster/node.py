@@ -20,8 +20,7 @@ from ottla.broker import node as server
 from ottla.broker.controller import quorum as quorum_runtime
 from ottla.broker.foreground import explain
 from ottla.broker.metadata import last_registration
-from ottla.broker.security.node_credentials import connect_fetchers
-from ottla.broker.storage import plane_lifecycle
+from ottla.broker.storage import partition_inventory, plane_lifecycle
 from ottla.errors import ErrorCode, KafkaError
 from tests.simulation.cluster.loop import PROCESS, Process
 
@@ -38,7 +37,11 @@ class Node:
         self.host = f"node{node_id}"
         self.settings = settings
         self.is_broker = "broker" in settings["process.roles"]
+        self.log_dirs = settings["log.dirs"].split(",")
+        """All log directories, which share one disk. The settings omit one that is unplugged."""
         self.replace_disk()
+        self.is_held = False
+        """If set, the node is not restarted."""
         self.disk_busy_until_s = 0.0
         self.boots = 0
         self.may_fail = False
@@ -52,12 +55,13 @@ class Node:
 
     def replace_disk(self) -> None:
         """Replace the disk with an empty one."""
-        shutil.rmtree(self.settings["log.dirs"], ignore_errors=True)
         self.disk = SimulatedDisk(self.world.random.getrandbits(64))
-        self.disk.write_file(f"{self.settings['log.dirs']}/.lock", b"")
+        for log_dir in self.log_dirs:
+            shutil.rmtree(log_dir, ignore_errors=True)
+            self.disk.write_file(f"{log_dir}/.lock", b"")
 
     def start(self) -> None:
-        if self.process is None:
+        if self.process is None and not self.is_held:
             self.world.tell("start", self.host)
             while self._mend:
                 self._mend.pop()()
@@ -90,7 +94,7 @@ class ServerProcess(Process):
     def __init__(self, node: Node) -> None:
         super().__init__(node.host)
         self.node = node
-        self.server = server.Server(node.settings)
+        self.server = server.Server(dict(node.settings))
         self.is_ready = False
         self.frozen_until_s = 0.0
         self.plane: DataPlane | None = None
@@ -118,7 +122,8 @@ class ServerProcess(Process):
         for log_dir in log_dirs:
             self.node.disk.write_file(f"{log_dir}/meta.properties", Path(log_dir, "meta.properties").read_bytes())
         self.plane = plane = DataPlane(log_dirs=log_dirs, **arguments, disk=self.node.disk)
-        self._nursery.start_soon(connect_fetchers, plane, plane.delegate_links(), cast("Any", None))
+        if plane.offline_log_dirs():  # an operator restarts the broker to get the directory back
+            self.node.world.loop.after(3, lambda: self.node.process is self and self.node.kill())
         self._watch_plane()
         return plane
 
@@ -211,6 +216,7 @@ def replace_the_machine(world: World) -> None:
         (server, "lock_directory", _unlocked),
         (os, "fsync", lambda _: None),
         (last_registration, "_boot_id", lambda: f"boot {current().node.boots}"),
+        (partition_inventory, "_read_text", lambda path: current().node.disk.read_file(str(path)).decode()),
         (plane_lifecycle, "DataPlane", lambda **arguments: current().open_plane(**arguments)),
         (
             quorum_runtime,

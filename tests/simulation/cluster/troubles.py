@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -52,6 +53,8 @@ def fail_power(world: World, node: Node, duration_s: float) -> None:
 
 def replace_disk(world: World, node: Node, _: float) -> None:
     node = world.nodes[-1]
+    if world.network.aliases:
+        return  # a new node takes misrouted controllers for a wrong configuration, and exits
     if node.settings["process.roles"] == "broker" and not world.syncs_each_write and world.may_forget(node):
         node.kill()
         node.replace_disk()
@@ -114,8 +117,33 @@ def lose_writes_at_sync(world: World, node: Node, duration_s: float) -> None:
     """Fail a partition's next sync, at a segment roll or shutdown, and drop the unwritten data."""
     if world.syncs_each_write or world.may_forget(node):
         node.may_fail = node.drops_pages = True
-        node.disk.lose_writes_at_sync(f"{node.settings['log.dirs']}/{world.random.choice(world.topics)}-0")
+        topic = world.random.choice(world.topics)
+        for log_dir in node.log_dirs:
+            node.disk.lose_writes_at_sync(f"{log_dir}/{topic}-0")
         world.loop.after(max(duration_s, SEGMENT_MS / 1000), node.disk.heal)
+
+
+def swap_addresses(world: World, node: Node, duration_s: float) -> None:
+    """Make the names of two nodes lead to each other, as stale DNS entries do, and reset the connections to them."""
+    network, other = world.network, world.conditions.choice([each for each in world.brokers if each is not node])
+    if not network.aliases and all(Path(each.log_dirs[0], "meta.properties").exists() for each in world.nodes):
+        network.aliases = {node.host: other.host, other.host: node.host}
+        world.loop.after(duration_s, network.aliases.clear)
+        for link in [link for link in network.links if link.processes[1].host in network.aliases]:
+            link.reset()
+
+
+def unplug_log_dir(world: World, node: Node, duration_s: float) -> None:
+    """Restart a broker without its second log directory, and later with it."""
+
+    def restart_with(log_dirs: list[str]) -> None:
+        node.settings["log.dirs"] = ",".join(log_dirs)
+        node.kill()
+        node.start()
+
+    if "," in node.settings["log.dirs"] and world.may_forget(node):
+        restart_with(node.log_dirs[:1])
+        world.loop.after(duration_s, restart_with, node.log_dirs)
 
 
 async def elect_preferred_leaders(client: Client) -> None:
@@ -193,6 +221,8 @@ FAULTS: Final[tuple[Callable[[World, Node, float], None], ...]] = (
 """Each fault takes the affected node and its duration in seconds."""
 DISK_FAULTS: Final = (stall_disk, stall_disk, fail_disk, lose_writes_at_sync, stop)
 """Faults that harsh runs inject more often. A shutdown syncs all logs."""
+RARE_FAULTS: Final = (swap_addresses, unplug_log_dir)
+"""Faults that are added to the others, drawn from `World.conditions`."""
 OPERATIONS: Final = (
     elect_preferred_leaders,
     make_a_topic_again,

@@ -21,16 +21,19 @@ from tests.kit.faults.history import History, anomalies
 from tests.simulation.cluster import clients
 from tests.simulation.cluster.checks import PASSING_TOPIC, Checks
 from tests.simulation.cluster.clients import PARTITIONS, At, Client
+from tests.simulation.cluster.conditions import COMPACTS, CONDITIONS
 from tests.simulation.cluster.loop import PROCESS, Loop
 from tests.simulation.cluster.network import CONTROLLER_PORT, Network
 from tests.simulation.cluster.node import Node, replace_the_machine
 from tests.simulation.cluster.share_consumer import take
-from tests.simulation.cluster.troubles import DISK_FAULTS, FAULTS, OPERATIONS, elect_uncleanly
+from tests.simulation.cluster.troubles import DISK_FAULTS, FAULTS, OPERATIONS, RARE_FAULTS, elect_uncleanly
 
 DURATIONS_S: Final = (0.2, 1, 3, 5)
 TROUBLES: Final = (2, 3, 4, 6, 10)
 LOADS: Final = ("transactional", "copied", "taken")
 """Optional workloads in addition to idempotent producers and a consumer: transactions, a copier, a share group."""
+CONDITION_SHARE: Final = 0.2
+RARE_FAULT_SHARE: Final = 0.06
 HEALING_S: Final = 60.0
 BOTH: Final = "broker,controller"
 SHAPES: Final = (
@@ -64,11 +67,27 @@ class World(logging.Handler):
     """`digest` is a hash of every byte that crossed the network, and of when it did."""
 
     def __init__(
-        self, seed: int, directory: Path, *, is_harsh: bool, is_verbose: bool, end: Callable[[str | None], NoReturn]
+        self,
+        seed: int,
+        directory: Path,
+        *,
+        is_harsh: bool,
+        is_verbose: bool,
+        condition: str | None,
+        end: Callable[[str | None], NoReturn],
     ) -> None:
-        """Set up the run. `end` exits the process and takes the failure, if any."""
+        """Set up the run. `end` exits the process and takes the failure, if any.
+
+        `condition` overrides the one that the seed draws; "" means none.
+        """
         super().__init__()
         self.random = Random(seed)
+        self.conditions = Random(f"conditions {seed}")
+        """A separate stream, so that a new condition changes no other draw."""
+        drawn = self.conditions.choice(list(CONDITIONS)) if self.conditions.random() < CONDITION_SHARE else None
+        self._condition = drawn if condition is None else condition or None
+        has_two_dirs = self.conditions.random() < 0.3 or self._condition == "unplugged_disk"
+        self.cluster_id: str | None = None
         self.digest = hashlib.sha256()
         self.history = History()
         self.is_writing, self.is_written, self.is_copied = True, False, False
@@ -81,7 +100,7 @@ class World(logging.Handler):
         self._forgetful: Node | None = None
         self.syncs_each_write = self.random.random() < 0.25
         """If set, all nodes may lose power, even at the same time."""
-        self.compacts = self.random.random() < (0.6 if is_harsh else 0.3)
+        self.compacts = COMPACTS.get(self._condition or "", self.random.random() < (0.6 if is_harsh else 0.3))
         self.loads = [load for load in LOADS if self.random.random() < (0.6 if is_harsh else 0.35)]
         self.topics = ["plain", *(load for load in self.loads if load != "taken")]
         roles = dict(enumerate(self.random.choice(SHAPES), 1))
@@ -91,13 +110,14 @@ class World(logging.Handler):
         self.nodes = []
         for node_id, role in roles.items():
             listeners = [f"PLAINTEXT://node{node_id}:9092"] * ("broker" in role)
+            suffixes = ("", "b") if has_two_dirs and "broker" in role else ("",)
             settings = {
                 "node.id": str(node_id),
                 "process.roles": role,
                 "controller.quorum.voters": voters,
                 "advertised.listeners": ",".join(listeners),
                 "listeners": ",".join(listeners + [f"CONTROLLER://node{node_id}:9093"] * ("controller" in role)),
-                "log.dirs": str(directory / str(node_id)),
+                "log.dirs": ",".join(str(directory / f"{node_id}{suffix}") for suffix in suffixes),
                 "metadata.log.max.record.bytes.between.snapshots": snapshot_bytes,
                 "replica.lag.time.max.ms": lag_ms,
             } | ({"log.flush.interval.messages": "1"} if self.syncs_each_write else {})
@@ -114,6 +134,7 @@ class World(logging.Handler):
         line = TextFormatter().format(record).partition(" ")[2]
         self.tell(getattr(PROCESS.get(), "host", ""), line)
         self.checks.expect(" traceback=" not in line, line.replace("\\n", "\n"))
+        self.checks.expect(" topic=None" not in line, f"a log line does not name its topic: {line}")
 
     def tell(self, *words: object) -> None:
         if self._is_verbose:
@@ -149,7 +170,7 @@ class World(logging.Handler):
         for node in self.nodes:
             self.loop.after(self.random.uniform(0, 0.3), node.start)
         self._deadline("the cluster does not start", lambda: bool(self.checks.committed))
-        await Client(self, "admin").run(Client.create, *self.topics)
+        await Client(self, "admin").run(self._create_topics)
         async with trio.open_nursery() as readers:
             readers.start_soon(Client(self, "reader").run, clients.read)
             if "taken" in self.loads:
@@ -165,6 +186,18 @@ class World(logging.Handler):
         self.tell("read")
         await Client(self, "judge").run(self._judge)
 
+    async def _create_topics(self, client: Client) -> None:
+        await client.create(*self.topics)
+        self.cluster_id = (await client.ask(None, ApiKey.METADATA, 9, MetadataRequest(topics=()))).cluster_id
+
+    async def _live_through(self, client: Client, condition: str) -> None:
+        self.tell("CONDITION", condition)
+        is_over = False
+        self._deadline(f"no progress under {condition}", lambda: is_over)
+        await CONDITIONS[condition](client)
+        await self.wait_whole(client)
+        is_over = True
+
     def _deadline(self, otherwise: str, holds: Callable[[], bool]) -> None:
         self.loop.after(HEALING_S, lambda: self.checks.expect(holds(), otherwise))
 
@@ -178,8 +211,11 @@ class World(logging.Handler):
             if "transactional" in self.loads:
                 writers.start_soon(Client(self, "committer").run, clients.write_transactions)
             await trio.sleep(random.uniform(0, 1))
+            if self._condition is not None:
+                await Client(self, "witness").run(self._live_through, self._condition)
             self.network.is_calm = False
-            for _ in range(random.choice(TROUBLES) + 6 * self._is_harsh):
+            count = random.choice(TROUBLES) + 6 * self._is_harsh
+            for _ in range(count if self._condition is None else count // 2):  # every run takes about as long
                 running = [node for node in self.nodes if node.process is not None]
                 if random.random() < 0.2 or not running:
                     operation = random.choice(OPERATIONS)
@@ -189,6 +225,10 @@ class World(logging.Handler):
                     fault, node, duration_s = random.choice(faults), random.choice(running), random.choice(DURATIONS_S)
                     self.tell("TROUBLE", fault.__name__, node.host, duration_s)
                     fault(self, node, duration_s)
+                    if self.conditions.random() < RARE_FAULT_SHARE:
+                        fault, node = self.conditions.choice(RARE_FAULTS), self.conditions.choice(self.brokers)
+                        self.tell("TROUBLE", fault.__name__, node.host, duration_s)
+                        fault(self, node, duration_s)
                 await trio.sleep(random.choice((0, 0.01, 0.1, 0.5, 1, 2, 3)))
             self.tell("healing")
             self.network.is_calm, self.is_writing = True, False
@@ -196,8 +236,7 @@ class World(logging.Handler):
 
     async def _judge(self, client: Client) -> None:
         """Check that every replica gets in sync and serves what the clients observed."""
-        while not (replicas := await self._replicas_if_whole(client)):
-            await client.rest(0.4)
+        replicas = await self.wait_whole(client, is_idle=True)
         below = self.checks.deleted_below
         deleted = {place: value for place, value in self.history.read if place[2] < below.get(place[:2], 0)}
         for rank in range(3):
@@ -209,10 +248,20 @@ class World(logging.Handler):
                 found.pop(f"not {load}", None)
             assert not found, f"anomalies: {found}"
 
-    async def _replicas_if_whole(self, client: Client) -> dict[At, tuple[int, ...]]:
-        """The replicas of all partitions, if all nodes serve and each replica is in sync with the committed log."""
+    async def wait_whole(self, client: Client, *, is_idle: bool = False) -> dict[At, tuple[int, ...]]:
+        """Return the replicas of all partitions, once all nodes serve with all their directories and are in sync.
+
+        With `is_idle`, each replica must also have been compared with the whole committed log.
+        """
+        while not (replicas := await self._replicas_if_whole(client, is_idle=is_idle)):
+            await client.rest(0.4)
+        return replicas
+
+    async def _replicas_if_whole(self, client: Client, *, is_idle: bool) -> dict[At, tuple[int, ...]]:
         metadata = await client.ask(None, ApiKey.METADATA, 9, MetadataRequest(topics=None))
         processes = {node.node_id: node.process for node in self.nodes if node.process and node.process.is_ready}
+        if any(node.settings["log.dirs"] != ",".join(node.log_dirs) for node in self.nodes):
+            return {}
         if len(processes) == len(self.nodes):
             self.checks.expect_kept(processes.values())
         replicas = {}
@@ -226,8 +275,10 @@ class World(logging.Handler):
                     or not len(partition.replica_nodes) == len(partition.isr_nodes) == 3
                 ):
                     return {}
-                if topic.name != PASSING_TOPIC and not all(
-                    self.checks.has_all(processes[n], at) for n in partition.isr_nodes
+                if (
+                    is_idle
+                    and topic.name != PASSING_TOPIC
+                    and not all(self.checks.has_all(processes[n], at) for n in partition.isr_nodes)
                 ):
                     return {}
                 replicas[at] = partition.replica_nodes

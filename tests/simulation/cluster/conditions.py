@@ -1,0 +1,145 @@
+"""Conditions from years of operation. Each hits a healthy cluster under load alone, so its effect can be bounded.
+
+A run has at most one, before its random faults.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Awaitable, Callable
+from time import monotonic
+from typing import Final
+
+import trio
+
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
+from tests.simulation.cluster.checks import PASSING_TOPIC
+from tests.simulation.cluster.clients import FILLER, At, Client
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.troubles import swap_addresses, unplug_log_dir
+
+PLAIN: Final = "plain", 0
+DELETING: Final = "deleting", 0
+DELETING_CONFIGS: Final = {"cleanup.policy": "compact", "delete.retention.ms": "100", "segment.ms": "300"}
+
+
+async def _replicas(client: Client, at: At) -> list[Node]:
+    """Wait until all replicas of all partitions are in sync, and return a partition's nodes, the leader first."""
+    replicas = (await client.world.wait_whole(client))[at]
+    leader = await client.leader(at)
+    return [client.world.nodes[node_id - 1] for node_id in sorted(replicas, key=lambda node_id: node_id != leader)]
+
+
+async def _expect_writes(client: Client, *, gap_s_max: float, duration_s: float) -> None:
+    until_s = monotonic() + duration_s
+    while (began_s := monotonic()) < until_s:
+        await client.produce(PLAIN, [FILLER])
+        gap_s = monotonic() - began_s
+        client.world.checks.expect(gap_s <= gap_s_max, f"one node's fault stopped writes for {gap_s:.1f} s")
+        await client.rest(0.3)
+
+
+async def full_disk(client: Client) -> None:
+    """The disk of one replica fills. Writes continue, and the replica rejoins when it has space."""
+    await client.init_producer()
+    leader, follower, _ = await _replicas(client, PLAIN)
+    node = client.world.conditions.choice((leader, leader, follower))
+    node.may_fail = True
+    node.disk.set_free_bytes(0)
+    await _expect_writes(client, gap_s_max=2, duration_s=2.5)
+    node.disk.heal()
+
+
+async def failed_follower(client: Client) -> None:
+    """A follower's disk rejects writes to a segment. The record in flight is committed without it."""
+    await client.init_producer()
+    node = (await _replicas(client, PLAIN))[1]
+    node.may_fail = client.world.may_forget(node)
+    node.disk.fail("write", path_suffix=f"plain-0/{0:020}.log", times=1 << 30, errno=errno.EIO)
+    await _expect_writes(client, gap_s_max=2, duration_s=2.5)
+    node.disk.heal()
+
+
+async def swapped_addresses(client: Client) -> None:
+    """The leader's name leads to another broker for three seconds. No connection to that broker may be kept."""
+    swap_addresses(client.world, (await _replicas(client, PLAIN))[0], 3)
+    await trio.sleep(3)
+    await client.init_producer()
+    await client.produce(PLAIN, [FILLER])
+
+
+async def unplugged_disk(client: Client) -> None:
+    """A broker runs without its second log directory, replicates its partitions again, and gets the directory back."""
+    unplug_log_dir(client.world, (await _replicas(client, PLAIN))[0], 6)
+    await trio.sleep(6.5)
+
+
+async def long_absence(client: Client) -> None:
+    """A replica misses a deletion and an abort for longer than `delete.retention.ms`. Neither record may return."""
+    world, client.transactional_id = client.world, client.name
+    await client.create(DELETING[0], configs=DELETING_CONFIGS)
+    away = (await _replicas(client, DELETING))[-1]
+    await client.init_producer()
+
+    async def write_fillers(rounds: int) -> None:
+        for _ in range(rounds):
+            await client.produce(DELETING, [FILLER])
+            await client.end_transaction(commit=True)
+            await trio.sleep(0.4)
+
+    async def values_on(node: Node) -> list[str]:
+        return await client.read_all(DELETING, node.node_id, len(world.checks.committed[DELETING]))
+
+    await client.produce(DELETING, ["deleted"])
+    await client.end_transaction(commit=True)
+    await client.produce(DELETING, ["aborted"])
+    away.is_held = True
+    away.kill()
+    await client.end_transaction(commit=False)
+    await client.produce(DELETING, ["deleted"], deletes=True)
+    await write_fillers(10)
+    away.is_held = False
+    away.start()
+    nodes = await _replicas(client, DELETING)
+    while any(found := [await values_on(node) for node in nodes]):  # until every replica has removed the tombstone
+        world.checks.expect(all(v in ([], [""], ["deleted", ""]) for v in found), f"records came back: {found}")
+        await write_fillers(2)
+
+
+async def recreated_topic(client: Client) -> None:
+    """A topic is deleted and created again while a replica is away. That replica must not keep the old records."""
+    world, at = client.world, (PASSING_TOPIC, 0)
+    await client.create(PASSING_TOPIC)
+    away = world.conditions.choice(await _replicas(client, at))
+    await client.init_producer()
+    await client.produce(at, ["old"] * world.conditions.choice((1, 2, 5)))
+    away.is_held = True
+    away.kill()
+    request, gone = (
+        DeleteTopicsRequest(topic_names=(PASSING_TOPIC,), timeout_ms=1_500),
+        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+    )
+    await client.ask(None, ApiKey.DELETE_TOPICS, 5, request, lambda all: all.responses[0], (gone,))
+
+    async def write_again(client: Client) -> None:
+        await client.create(PASSING_TOPIC)
+        await client.init_producer()
+        await client.produce(at, ["new", "newer"])
+        away.is_held = False
+        away.start()
+        for node in await _replicas(client, at):
+            found = await client.read_all(at, node.node_id, 2)
+            world.checks.expect(found == ["new", "newer"], f"{node.host} has {found} in the recreated topic")
+
+    await trio.sleep(1)  # until all brokers know of the deletion
+    await Client(world, "recreator").run(write_again)  # a new client, because the leader epochs start again
+
+
+COMPACTS: Final = {"long_absence": True, "failed_follower": False}
+"""Whether the run compacts, for conditions that depend on it. Compacting runs roll their first segment early."""
+CONDITIONS: Final[dict[str, Callable[[Client], Awaitable[None]]]] = {
+    each.__name__: each
+    for each in (full_disk, failed_follower, swapped_addresses, unplugged_disk, long_absence, recreated_topic)
+}
