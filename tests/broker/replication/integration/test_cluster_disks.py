@@ -1,7 +1,8 @@
-"""A leader's disk fails a sync and drops what it had not written: the other replicas keep those records."""
+"""A leader's disk drops what it had not synced, or fills up: the other replicas take over."""
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -51,3 +52,20 @@ def test_a_leader_that_lost_a_segment_fetches_it_again(tmp_path: Path, monkeypat
             wait_values(node, "t", values)
         assert "the disk has lost offsets 0 to " in leader.output_path.read_text()
         assert partition(other, "t").leader_id != 1
+
+
+@pytest.mark.soak
+def test_a_leader_with_a_full_disk_is_replaced_and_rejoins(tmp_path: Path) -> None:
+    (disk := tmp_path / "node-1").mkdir()
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=40m", "tmpfs", disk], check=False).returncode != 0:
+        pytest.skip("mounting a tmpfs takes rights that this user does not have")
+    try:
+        with LocalCluster(tmp_path, brokers=3, settings=PATIENT) as cluster:
+            wait_formed(cluster)
+            other, values = cluster.nodes[2], [bytes(500_000)] * 60
+            create(other, "t", (1, 2, 3), values, min_insync_replicas="2")
+            wait_in_sync(other, "t", (2, 3))
+            subprocess.run(["mount", "-o", "remount,size=100m", disk], check=True)
+            wait_in_sync(other, "t", (1, 2, 3))
+    finally:
+        subprocess.run(["umount", "--lazy", disk], check=True)
