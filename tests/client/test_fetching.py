@@ -107,7 +107,7 @@ async def fetch(brokers: Brokers, subscription: Subscription, reset: OffsetReset
                 tasks,
                 subscription,
                 options,
-                on_news=lambda error: errors.append(error) if error else None,
+                on_event=lambda error: errors.append(error) if error else None,
                 on_stale_metadata=lambda: None,
             )
             while not (records := subscription.take(records_max=10)) and not errors:

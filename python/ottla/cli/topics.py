@@ -114,9 +114,11 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
             lost = {i: p.leader_id for i, p in topic.partitions.items() if p.leader_id in state.unresponsive}
             led = [TopicPartition(name, i) for i, p in topic.partitions.items() if p.leader_id >= 0 and i not in lost]
             starts, no_starts = await admin.offsets.list_offsets_with_retries(
-                dict.fromkeys(led, EARLIEST), patience_ms=LIST_OFFSETS_RETRY_MS
+                dict.fromkeys(led, EARLIEST), retry_timeout_ms=LIST_OFFSETS_RETRY_MS
             )
-            ends, no_ends = await admin.offsets.list_offsets_with_retries(dict.fromkeys(starts, LATEST), patience_ms=0)
+            ends, no_ends = await admin.offsets.list_offsets_with_retries(
+                dict.fromkeys(starts, LATEST), retry_timeout_ms=0
+            )
             errors = {at.partition: error.code.name for at, error in (no_starts | no_ends).items()}
             errors |= {index: f"offline: leader {leader} is unreachable" for index, leader in lost.items()}
             return not (lost or state.no_controller), [

@@ -43,7 +43,7 @@ def _watch(
             if topic is not None:
                 watcher = Watcher(admin, servers, topics=[topic], groups=[], is_thorough=True)
             elif group is not None:
-                await require_controller(admin, patience_s=0)
+                await require_controller(admin, timeout_s=0)
                 lags = await admin.groups.lag(await admin.groups.describe(group))
                 read = {lag.partition.topic for lag in lags}
                 watcher = Watcher(admin, servers, topics=read, groups=[group], is_thorough=True)

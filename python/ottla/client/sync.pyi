@@ -790,9 +790,9 @@ class Offsets:
             KafkaError: A lookup failed, or retries ran out. `errors` has the error of each partition.
         """
     def list_offsets_with_retries(
-        self, timestamps: Mapping[TopicPartition, int], *, patience_ms: int
+        self, timestamps: Mapping[TopicPartition, int], *, retry_timeout_ms: int
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
-        """Like `list_offsets`, but retry for at most `patience_ms` and return partial results.
+        """Like `list_offsets`, but retry for at most `retry_timeout_ms` and return partial results.
 
         Returns:
             The offsets that were found, and the errors of the other partitions.

@@ -21,7 +21,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 STRAGGLER_S: Final = 0.8
 """Without a controller, how long the other brokers get after the first has responded."""
-PATIENCE_S: Final = 5.0
+TIMEOUT_S: Final = 5.0
 """How long they get otherwise."""
 ELECTION_S: Final = 10.0
 """How long an election may take while most brokers respond."""
@@ -75,7 +75,7 @@ class _Check:
                 is_majority_up = 2 * len(self.round_trips_ms) > len(self.brokers)
                 describing.cancel_scope.deadline = began_s + (ELECTION_S if is_majority_up else MINORITY_S)
             # A controller fences dead brokers, so a late one is probably only slow or far away.
-            tasks.cancel_scope.deadline = began_s + (STRAGGLER_S if self.has_no_controller else PATIENCE_S)
+            tasks.cancel_scope.deadline = began_s + (STRAGGLER_S if self.has_no_controller else TIMEOUT_S)
         for broker_id in sorted(set(self.brokers) - self.round_trips_ms.keys()):
             self.unresponsive.setdefault(broker_id, "it sent no response in time")
 
@@ -167,9 +167,9 @@ async def check_availability(
     )
 
 
-async def require_controller(admin: Admin, *, patience_s: float = PATIENCE_S) -> None:
-    """Raise `KafkaError` if no controller is active, and none becomes active within `patience_s` seconds."""
-    deadline_s = anyio.current_time() + patience_s
+async def require_controller(admin: Admin, *, timeout_s: float = TIMEOUT_S) -> None:
+    """Raise `KafkaError` if no controller is active, and none becomes active within `timeout_s` seconds."""
+    deadline_s = anyio.current_time() + timeout_s
     while (cause := (await check_availability(admin)).no_controller) is not None:
         if anyio.current_time() >= deadline_s:
             raise KafkaError(ErrorCode.NOT_CONTROLLER, f"{cause} {REMEDY}")

@@ -85,9 +85,9 @@ class OffsetsClient:
         return await self._network.retrying(once) if timestamps else {}
 
     async def list_offsets_with_retries(
-        self, timestamps: Mapping[TopicPartition, int], *, patience_ms: int
+        self, timestamps: Mapping[TopicPartition, int], *, retry_timeout_ms: int
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
-        """Like `list_offsets`, but retry for at most `patience_ms` and return partial results.
+        """Like `list_offsets`, but retry for at most `retry_timeout_ms` and return partial results.
 
         Returns:
             The offsets that were found, and the errors of the other partitions.
@@ -97,7 +97,7 @@ class OffsetsClient:
         """
         found: dict[TopicPartition, ListedOffset] = {}
         failed: dict[TopicPartition, KafkaError] = {}
-        deadline = anyio.current_time() + patience_ms / 1000
+        deadline = anyio.current_time() + retry_timeout_ms / 1000
         while True:
             missing = {partition: timestamp for partition, timestamp in timestamps.items() if partition not in found}
             listed, failed = await self.list_offsets_once(missing, read_committed=False)

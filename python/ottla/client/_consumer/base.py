@@ -42,10 +42,10 @@ class ConsumerBase(Client):
         self._reader = Reader(self.network, self._tasks, self._subscription, self._scopes, self._options)
 
     def _on_closed(self) -> None:
-        self._reader.on_news(None)
+        self._reader.on_event(None)
 
     def _on_error(self, error: Exception) -> None:
-        self._reader.on_news(error)
+        self._reader.on_event(error)
 
     @property
     def _open_reader(self) -> Reader:

@@ -61,12 +61,12 @@ class Fetcher:
         subscription: Subscription,
         options: FetchOptions,
         *,
-        on_news: Callable[[KafkaError | None], None],
+        on_event: Callable[[KafkaError | None], None],
         on_stale_metadata: Callable[[], None],
     ) -> None:
         self._network, self._tasks = network, tasks
         self._subscription, self._options = subscription, options
-        self._on_news, self._on_stale_metadata = on_news, on_stale_metadata
+        self._on_event, self._on_stale_metadata = on_event, on_stale_metadata
         self._fetching: set[int] = set()
         self._sessions: dict[int, FetchSession] = {}
         self._preferred: dict[TopicPartition, tuple[int, float]] = {}
@@ -179,7 +179,7 @@ class Fetcher:
             if not has_response:
                 session.on_lost()
             self._fetching.discard(node_id)
-            self._on_news(error)
+            self._on_event(error)
 
     async def _after_disconnect(self, partitions: list[TopicPartition]) -> None:
         for partition in partitions:
@@ -279,4 +279,4 @@ class Fetcher:
             error = raised
         finally:
             self._fetching.discard(leader)
-            self._on_news(error)
+            self._on_event(error)

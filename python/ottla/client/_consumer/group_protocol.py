@@ -53,7 +53,7 @@ async def enter_group(
     options: GroupOptions,
     *,
     idle_ms: Callable[[], int],
-    on_news: Callable[[KafkaError | None], None],
+    on_event: Callable[[KafkaError | None], None],
     on_revoked: Callable[[Collection[TopicPartition]], Awaitable[None]],
 ) -> Member:
     """Create a member whose heartbeats run in `tasks`. Raises `KafkaError`."""
@@ -71,7 +71,7 @@ async def enter_group(
             ),
             idle_ms=idle_ms,
             max_poll_interval_ms=options.max_poll_interval_ms,
-            on_news=on_news,
+            on_event=on_event,
             on_revoked=on_revoked,
         )
         member.subscribe(topics)
@@ -104,7 +104,7 @@ async def enter_group(
         membership,
         idle_ms=idle_ms,
         max_poll_interval_ms=options.max_poll_interval_ms,
-        on_news=on_news,
+        on_event=on_event,
         on_revoked=on_revoked,
     )
     member.subscribe(topics)

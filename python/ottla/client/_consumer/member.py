@@ -23,7 +23,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 
 def now_ms() -> int:
-    """Return the monotonic clock of group members, in milliseconds."""
+    """Return `time.monotonic()` in milliseconds. `Membership` takes its times in this form."""
     return int(time.monotonic() * 1000)
 
 
@@ -41,7 +41,7 @@ class Member(ABC):
         idle_ms: Callable[[], int],
         max_poll_interval_ms: int,
         heartbeat_timeout_ms: int,
-        on_news: Callable[[KafkaError | None], None],
+        on_event: Callable[[KafkaError | None], None],
         on_revoked: Callable[[Collection[TopicPartition]], Awaitable[None]] = _ignore_revocation,
     ) -> None:
         """Configure the member.
@@ -51,14 +51,14 @@ class Member(ABC):
             idle_ms: Returns the time since the application last polled.
             max_poll_interval_ms: The member leaves when `idle_ms` exceeds this.
             heartbeat_timeout_ms: Maximum wait for a heartbeat response.
-            on_news: Called with `None` when `join` is needed, or with a non-retriable error.
+            on_event: Called with `None` when `join` is needed, or with a non-retriable error.
             on_revoked: Awaited by `join` before these partitions are reassigned, or afterwards if the member was
                 evicted.
         """
         self._network = network
         self._idle_ms, self._max_poll_interval_ms = idle_ms, max_poll_interval_ms
         self._heartbeat_timeout_ms = heartbeat_timeout_ms
-        self._on_news, self._on_revoked = on_news, on_revoked
+        self._on_event, self._on_revoked = on_event, on_revoked
         self._held: set[TopicPartition] = set()
         """The partitions that the application may be working on."""
         self._reschedule = Signal()
@@ -133,7 +133,7 @@ class Member(ABC):
                     await self._heartbeat()
             except KafkaError as error:
                 if not error.retriable:
-                    self._on_news(error)
+                    self._on_event(error)
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000 if error.retriable else 1)
 
     async def _send(self, api: ApiKey, message: Any, *, timeout_ms: int | None = None) -> Any:
@@ -142,10 +142,17 @@ class Member(ABC):
 
 
 class ClassicMember(Member):
-    """Drives a `Membership` of the classic protocol, in which the leader assigns (KIP-62, KIP-429).
+    """A member of a group that uses the classic protocol, in which the group leader assigns (KIP-62, KIP-429).
 
-    Run `run` as a task on the client thread, and call `join` whenever `is_settled` is false. The keyword arguments are
-    `idle_ms`, `max_poll_interval_ms`, `on_news` and `on_revoked`, as in `Member`.
+    Start `run`, which sends the heartbeats, as a task on the client thread. Call `join` whenever the member must
+    rejoin, that is, whenever `is_settled` is false.
+
+    Args:
+        network: The client's connections.
+        membership: The protocol's state, with the group id and the assignors.
+        **options: `max_poll_interval_ms`; `idle_ms`, a function that returns the time since the last poll; `on_event`,
+            called with None when a rejoin is needed, or with a fatal error; `on_revoked`, awaited with the partitions
+            that are about to be reassigned.
     """
 
     def __init__(self, network: Network, membership: Membership, **options: Any) -> None:
@@ -172,11 +179,13 @@ class ClassicMember(Member):
 
     @property
     def identity(self) -> tuple[int, str, str | None]:
+        """The generation, the member id and the `group.instance.id`, which an offset commit must carry."""
         membership = self._membership
         return membership.generation_id, membership.member_id, membership.group_instance_id
 
     @property
     def losses(self) -> int:
+        """How often the member has lost its assignment, for example because its session timed out."""
         return self._membership.losses
 
     def subscribe(self, topics: list[str]) -> None:
@@ -185,6 +194,7 @@ class ClassicMember(Member):
         self._membership.request_rejoin()
 
     def on_partitions_changed(self) -> None:
+        """Request a rebalance, because the partition count of a subscribed topic has changed."""
         self._membership.request_rejoin()
 
     def on_commit_error(self, code: ErrorCode) -> None:
@@ -195,6 +205,7 @@ class ClassicMember(Member):
         """Do nothing: the generation changes only when the member rejoins."""
 
     async def join(self) -> None:
+        """Complete a rebalance (JoinGroup and SyncGroup). Raise `KafkaError` for a non-retriable error."""
         membership = self._membership
         while membership.state is not MemberState.STABLE:
             try:
@@ -242,7 +253,7 @@ class ClassicMember(Member):
         if membership.on_heartbeat(response, generation_id=generation_id) is Outcome.FIND_COORDINATOR:
             self._network.invalidate_coordinator(membership.group_id)
         if membership.state is MemberState.UNJOINED:
-            self._on_news(None)
+            self._on_event(None)
 
     async def leave(self) -> None:
         """Leave the group (LeaveGroup). A static member only resets its local state.
@@ -343,7 +354,7 @@ class ConsumerMember(Member):
                     self._network.invalidate_coordinator(membership.group_id)
                 raise
         if not membership.is_settled:
-            self._on_news(None)
+            self._on_event(None)
 
     async def leave(self) -> None:
         request = self._membership.leave_request()

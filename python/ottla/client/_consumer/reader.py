@@ -68,7 +68,7 @@ class Reader:
             tasks,
             subscription,
             options.fetch,
-            on_news=self._on_fetched,
+            on_event=self._on_fetched,
             on_stale_metadata=self._on_stale_metadata,
         )
         self.wakeup: Signal = Signal()
@@ -173,14 +173,14 @@ class Reader:
 
     # in the background
 
-    def on_news(self, error: Exception | None) -> None:
+    def on_event(self, error: Exception | None) -> None:
         if error is not None:
             self._error, self._is_active = error, False
         self.wants_poll = True
         self.wakeup.notify()
 
     def _on_fetched(self, error: KafkaError | None) -> None:
-        self.on_news(error)
+        self.on_event(error)
         if self._options.fetch.max_wait_ms and self._options.fetch.min_bytes:
             self._proceed(is_polled=False)
         else:
@@ -220,7 +220,7 @@ class Reader:
                 if self._network.is_transient(error):
                     await asyncio.sleep(RETRY_BACKOFF_MS / 1000)
                 else:
-                    self.on_news(error)
+                    self.on_event(error)
             self.wakeup.notify()
             self._proceed()
 
@@ -272,7 +272,7 @@ class Reader:
                 topics,
                 self._options.group,
                 idle_ms=self._idle_ms,
-                on_news=self.on_news,
+                on_event=self.on_event,
                 on_revoked=self._on_revoked,
             )
             if self._topics is not None and self._topics != topics:

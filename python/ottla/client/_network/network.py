@@ -169,7 +169,7 @@ class Network:
             raise ClosedClient(f"{self.client_id} is used outside its `async with` block (or `with` block)")
 
     def ready(self, node_id: int, api: ApiKey | None) -> Connection | None:
-        """Return the connection for `submit` if it is open and authenticated."""
+        """Return the open, authenticated connection to a node for this API, or None. Never connects."""
         connection = self._connections.get((node_id, api if api in LONG_POLLS else None))
         return connection if connection is not None and connection.is_ready else None
 

@@ -89,7 +89,7 @@ class DeliveryWaits:
             return delivery.is_done
         return False
 
-    def forget(self) -> None:
+    def discard_abandoned(self) -> None:
         """Drop the errors of cancelled waits: the caller has reported the failure in another way."""
         self._abandoned.clear()
 

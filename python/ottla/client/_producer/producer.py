@@ -495,7 +495,7 @@ class Producer(Client, Generic[K, V]):
 
     def _take_unreported(self) -> tuple[BaseException, int] | None:
         if self._transactions is not None:
-            self._waits.forget()  # the commit raises these errors, and an abort must discard them
+            self._waits.discard_abandoned()  # the commit raises these errors, and an abort must discard them
         found = [
             one for one in (self._accumulator.take_unawaited_error(), self._waits.take_unreported()) if one is not None
         ]
@@ -529,11 +529,3 @@ class Producer(Client, Generic[K, V]):
         """
         await self._open_sender.flush()
         self._raise_unreported()
-
-
-def discard_cancelled_errors(producer: Producer[Any, Any]) -> None:
-    """Discard the errors of deliveries whose waits were cancelled, so that no later call raises them.
-
-    For callers that have already reported the failure in another way, such as a timeout.
-    """
-    producer._waits.forget()

@@ -94,7 +94,7 @@ async def follow_members(
             failures.append(error)
         changed.set()
 
-    how: dict[str, Any] = {"idle_ms": lambda: 0, "max_poll_interval_ms": 1, "on_news": on_event}
+    how: dict[str, Any] = {"idle_ms": lambda: 0, "max_poll_interval_ms": 1, "on_event": on_event}
     member = _Member(network, membership, **how)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(member.run)

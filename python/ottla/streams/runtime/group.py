@@ -100,7 +100,7 @@ class ClassicGroup:
             membership,
             idle_ms=client.idle_ms,
             max_poll_interval_ms=settings.max_poll_interval_ms,
-            on_news=client.notify,
+            on_event=client.notify,
         )
 
     def _assign(self, subscriptions: Subscriptions, counts: Any) -> dict[str, list[TopicPartition]]:

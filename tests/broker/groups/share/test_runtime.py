@@ -16,7 +16,7 @@ from ottla._protocol.messages.alter_share_group_offsets import (
 from ottla._protocol.messages.initialize_share_group_state import InitializeShareGroupStateResponse
 from ottla.broker.coordinator.core.shard import Outcome, Reply
 from ottla.broker.groups.core.caller import Caller
-from ottla.broker.groups.share.core.admin import Moved
+from ottla.broker.groups.share.core.admin import AlteredOffsets
 from ottla.broker.groups.share.core.group import NamedSet
 from ottla.broker.groups.share.runtime import ShareGroups
 
@@ -45,7 +45,7 @@ class Groups:
         return reply.response
 
     def alter(self, request: AlterShareGroupOffsetsRequest, caller: Caller) -> Outcome:
-        moved = Moved(RESPONSE, 1, {TOPIC: {0: 3}}, {TOPIC: NamedSet("t", frozenset({0}))})
+        moved = AlteredOffsets(RESPONSE, 1, {TOPIC: {0: 3}}, {TOPIC: NamedSet("t", frozenset({0}))})
         return Outcome().write((), Reply(caller.token, moved))
 
     def initialized(self, group_id: str, begun: Any, failed: Any) -> Outcome:

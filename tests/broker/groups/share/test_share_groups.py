@@ -18,7 +18,7 @@ from ottla._protocol.messages.alter_share_group_offsets import (
 from ottla.broker.coordinator.core.record_schema import RecordContent
 from ottla.broker.coordinator.core.timeline import Timeline
 from ottla.broker.groups.core import records
-from ottla.broker.groups.share.core.admin import Forgotten, Moved
+from ottla.broker.groups.share.core.admin import AlteredOffsets, StateDeletion
 from ottla.broker.groups.share.core.group import NamedSet, ShareGroup, ShareMember, StatePartitions
 from ottla.broker.groups.share.core.records import ShareGroupKey, ShareMemberMetadataValue
 from ottla.errors import ErrorCode
@@ -186,7 +186,7 @@ def test_states_are_deleted_with_their_topic() -> None:
     assert context.states() == ({}, {"other": {0}}, set())
 
 
-def alter(context: ShareContext, **offsets: int) -> Moved:
+def alter(context: ShareContext, **offsets: int) -> AlteredOffsets:
     caller = context.caller(version=0)
     topics = tuple(
         AlterShareGroupOffsetsRequestTopic(
@@ -198,15 +198,15 @@ def alter(context: ShareContext, **offsets: int) -> Moved:
     request = AlterShareGroupOffsetsRequest(group_id=GROUP, topics=topics)
     context.run(context.machine.share_states.alter(request, caller))
     moved = context.reply_to(caller.token)
-    assert isinstance(moved, Moved)
+    assert isinstance(moved, AlteredOffsets)
     return moved
 
 
-def forget(context: ShareContext, *topics: str) -> Forgotten:
+def forget(context: ShareContext, *topics: str) -> StateDeletion:
     caller = context.caller(version=0)
     context.run(context.machine.share_states.begin_offset_deletion(GROUP, topics, caller))
     forgotten = context.reply_to(caller.token)
-    assert isinstance(forgotten, Forgotten)
+    assert isinstance(forgotten, StateDeletion)
     return forgotten
 
 
@@ -259,13 +259,13 @@ def test_deleting_a_group_leaves_nothing() -> None:
     caller = context.caller(version=0)
     context.run(context.machine.share_states.begin_deletion(GROUP, caller))
     refused = context.reply_to(caller.token)
-    assert isinstance(refused, Forgotten)
+    assert isinstance(refused, StateDeletion)
     assert refused.error is ErrorCode.NON_EMPTY_GROUP
     context.beat("a", -1)
     caller = context.caller(version=0)
     context.run(context.machine.share_states.begin_deletion(GROUP, caller))
     forgotten = context.reply_to(caller.token)
-    assert isinstance(forgotten, Forgotten)
+    assert isinstance(forgotten, StateDeletion)
     assert [set(topic.partitions) for topic in forgotten.topics.values()] == [{0, 1, 2, 3}]
     caller = context.caller(version=0)
     context.run(context.machine.directory.delete([GROUP], caller))

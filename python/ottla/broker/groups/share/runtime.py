@@ -55,7 +55,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from ottla.broker.groups.core.events import StatesInitializing
-    from ottla.broker.groups.share.core.admin import Forgotten, Moved
+    from ottla.broker.groups.share.core.admin import AlteredOffsets, StateDeletion
     from ottla.broker.groups.share.core.group import NamedSet
     from ottla.broker.share.routing import ShareStateRouter
 
@@ -158,7 +158,7 @@ class ShareGroups:
         """Set the start offsets of a share group. May raise `KafkaError`."""
         partition = self._groups.partition_for(request.group_id)
         moved = cast(
-            "Moved",
+            "AlteredOffsets",
             await self._groups.runtime.write(
                 partition, lambda machine, token, _: machine.share_states.alter(request, caller._replace(token=token))
             ),
@@ -182,7 +182,7 @@ class ShareGroups:
         partition = self._groups.partition_for(group_id)
         names = list(dict.fromkeys(topic.topic_name for topic in request.topics))
         found = cast(
-            "Forgotten",
+            "StateDeletion",
             await self._groups.runtime.write(
                 partition,
                 lambda machine, token, _: machine.share_states.begin_offset_deletion(
@@ -209,12 +209,12 @@ class ShareGroups:
             )
             for topic_id, topic in found.topics.items()
         ]
-        return DeleteShareGroupOffsetsResponse(responses=(*answers, *found.refused))
+        return DeleteShareGroupOffsetsResponse(responses=(*answers, *found.rejected))
 
     async def delete_state(self, group_id: str, caller: Caller) -> ErrorCode:
         """Delete the share state, if any, of a group that is being deleted. May raise `KafkaError`."""
         found = cast(
-            "Forgotten",
+            "StateDeletion",
             await self._groups.runtime.write(
                 self._groups.partition_for(group_id),
                 lambda machine, token, _: machine.share_states.begin_deletion(group_id, caller._replace(token=token)),

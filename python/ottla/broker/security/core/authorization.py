@@ -137,7 +137,7 @@ def respond(response: Any) -> Verdict:
 # Common rule types
 
 
-def anybody(_context: AuthorizationContext, request: Any) -> Verdict:
+def allow_all(_context: AuthorizationContext, request: Any) -> Verdict:
     """Allow every client. The handler may do its own authorization."""
     return Verdict(request)
 

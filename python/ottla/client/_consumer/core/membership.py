@@ -47,7 +47,7 @@ class MemberState(Enum):
 
 
 class Outcome(Enum):
-    """What the driver must do after a response."""
+    """The next step that the caller must take after a response."""
 
     CONTINUE = auto()
     ASSIGNED = auto()
@@ -57,7 +57,7 @@ class Outcome(Enum):
 
 @dataclass(slots=True, kw_only=True)
 class Membership:
-    """The state machine of a classic group member. `ClassicMember` drives it.
+    """The sans-I/O state machine of a classic group member. `ClassicMember` sends its requests.
 
     The constructor's timeouts and intervals are the Kafka settings of the same names. The `on_*` methods raise
     `KafkaError` for errors that rejoining cannot fix.

@@ -36,7 +36,7 @@ from ottla.errors import ErrorCode
 ASSIGNOR: Final = "simple"
 
 
-class Moved(NamedTuple):
+class AlteredOffsets(NamedTuple):
     """New start offsets for the share coordinator, and the response to send once it has stored them."""
 
     response: AlterShareGroupOffsetsResponse
@@ -47,13 +47,13 @@ class Moved(NamedTuple):
     """The same partitions, with topic names."""
 
 
-class Forgotten(NamedTuple):
+class StateDeletion(NamedTuple):
     """The partitions whose state the share coordinator must delete, and the errors found beforehand."""
 
     error: ErrorCode = ErrorCode.NONE
     message: str | None = None
     topics: Mapping[uuid.UUID, NamedSet] = {}
-    refused: tuple[DeleteShareGroupOffsetsResponseTopic, ...] = ()
+    rejected: tuple[DeleteShareGroupOffsetsResponseTopic, ...] = ()
 
 
 class ShareStates:
@@ -107,14 +107,14 @@ class ShareStates:
     # Altering offsets
 
     def alter(self, request: AlterShareGroupOffsetsRequest, caller: Caller) -> Outcome:
-        """Set the start offsets of an empty or new group. Replies with `Moved`."""
+        """Set the start offsets of an empty or new group. Replies with `AlteredOffsets`."""
         try:
             group = self._heartbeats.find_or_create_group(request.group_id)
             if len(group.members):
                 raise Rejected(ErrorCode.NON_EMPTY_GROUP, "The group has members.")
         except Rejected as error:
             response = AlterShareGroupOffsetsResponse(error_code=error.code, error_message=error.message)
-            return Outcome().reply(caller.token, Moved(response, 0, {}, {}))
+            return Outcome().reply(caller.token, AlteredOffsets(response, 0, {}, {}))
         responses = []
         offsets: dict[uuid.UUID, dict[int, int]] = {}
         topics: dict[uuid.UUID, NamedSet] = {}
@@ -131,21 +131,21 @@ class ShareStates:
             states = group.states or StatePartitions()
             records.append(states.with_initializing(topics).record(group.group_id))
         response = AlterShareGroupOffsetsResponse(responses=tuple(responses))
-        return Outcome().write(records, Reply(caller.token, Moved(response, group.epoch, offsets, topics)))
+        return Outcome().write(records, Reply(caller.token, AlteredOffsets(response, group.epoch, offsets, topics)))
 
     # Deleting offsets
 
     def begin_offset_deletion(self, group_id: str, names: Sequence[str], caller: Caller) -> Outcome:
-        """Record that the state of these topics is about to be deleted. Replies with `Forgotten`."""
+        """Record that the state of these topics is about to be deleted. Replies with `StateDeletion`."""
         try:
             group = self._heartbeats.find_group(group_id)
             if len(group.members):
                 raise Rejected(ErrorCode.NON_EMPTY_GROUP, "The group has members.")
         except Rejected as error:
-            return Outcome().reply(caller.token, Forgotten(error.code, error.message))
+            return Outcome().reply(caller.token, StateDeletion(error.code, error.message))
         states = group.states
         if states is None:
-            return Outcome().write((), Reply(caller.token, Forgotten()))
+            return Outcome().write((), Reply(caller.token, StateDeletion()))
         gone: dict[uuid.UUID, NamedSet] = {}
         rejected = []
         for name in names:
@@ -164,8 +164,8 @@ class ShareStates:
             initialized={i: topic for i, topic in states.initialized.items() if i not in gone},
             deleting={**states.deleting, **{i: topic.name for i, topic in gone.items()}},
         )
-        forgotten = Forgotten(topics=gone, refused=tuple(rejected))
-        return Outcome().write([left.record(group_id)], Reply(caller.token, forgotten))
+        deletion = StateDeletion(topics=gone, rejected=tuple(rejected))
+        return Outcome().write([left.record(group_id)], Reply(caller.token, deletion))
 
     def end_offset_deletion(self, group_id: str, topic_ids: Collection[uuid.UUID], caller: Caller) -> Outcome:
         """Record that the share coordinator has deleted the state of these topics. The reply is empty."""
@@ -177,15 +177,15 @@ class ShareStates:
         return Outcome().write([states._replace(deleting=left).record(group_id)], Reply(caller.token))
 
     def begin_deletion(self, group_id: str, caller: Caller) -> Outcome:
-        """If this is a share group, record that its state is about to be deleted. Replies with `Forgotten`."""
+        """If this is a share group, record that its state is about to be deleted. Replies with `StateDeletion`."""
         group = self._table.shares.get(group_id)
         if group is None:
-            return Outcome().reply(caller.token, Forgotten())
+            return Outcome().reply(caller.token, StateDeletion())
         if len(group.members):
-            return Outcome().reply(caller.token, Forgotten(ErrorCode.NON_EMPTY_GROUP))
+            return Outcome().reply(caller.token, StateDeletion(ErrorCode.NON_EMPTY_GROUP))
         states = group.states
         if states is None:
-            return Outcome().write((), Reply(caller.token, Forgotten()))
+            return Outcome().write((), Reply(caller.token, StateDeletion()))
         gone = dict(states.known())
         for topic_id, name in states.deleting.items():
             if topic_id in self._topics.image.topics:
@@ -193,7 +193,7 @@ class ShareStates:
         # The share coordinator drops the state of deleted topics by itself.
         there = {topic_id: topic for topic_id, topic in gone.items() if topic_id in self._topics.image.topics}
         left = StatePartitions(deleting={topic_id: topic.name for topic_id, topic in there.items()})
-        return Outcome().write([left.record(group_id)], Reply(caller.token, Forgotten(topics=there)))
+        return Outcome().write([left.record(group_id)], Reply(caller.token, StateDeletion(topics=there)))
 
     def on_topics_deleted(self, topic_ids: Collection[uuid.UUID]) -> list[CoordinatorRecord]:
         """Remove deleted topics from all groups. The share coordinator drops their state by itself."""
