@@ -8,6 +8,7 @@ Applications need only `ottla.client`. This module adds:
   the clock `now_ms`). `Assignor`, `Subscriptions`, `MemberSubscription`, `decode_subscription` and
   `MalformedSubscription` cover the embedded consumer protocol.
 - Records: `partition_for` is the default partitioner, and `known_timestamp` maps "no timestamp" to `None`.
+  `discard_cancelled_errors` clears the errors that a producer keeps after cancelled waits.
 - Threads: `submit` starts work on the client thread, where `Tasks` owns background tasks. `block` runs a client's
   coroutine in a thread without an event loop. `Event` can be set from any thread.
 - Settings: `ADMIN`, `CONSUMER` and `PRODUCER` are the `Table`s of the Kafka properties that each client accepts.
@@ -22,7 +23,7 @@ from ottla._common.lazy import lazy_exports
 __all__ = [
     "ADMIN", "Assignor", "CONSUMER", "ClassicMember", "Event", "FETCH_VERSION_MAX", "MalformedSubscription",
     "MemberState", "MemberSubscription", "Membership", "Network", "Outcome", "PRODUCER", "Subscriptions", "Table",
-    "Tasks", "block", "decode_subscription", "fetch", "known_timestamp", "list_offsets",
+    "Tasks", "block", "discard_cancelled_errors", "decode_subscription", "fetch", "known_timestamp", "list_offsets",
     "now_ms", "partition_for", "records_of",
     "submit",
 ]  # fmt: skip
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
     from ottla.client._network.signal import Event, block
     from ottla.client._network.thread import Tasks, submit
     from ottla.client._producer.partitioner import partition_for
+    from ottla.client._producer.producer import discard_cancelled_errors
     from ottla.client._records import known_timestamp
 else:
     __getattr__, __dir__ = lazy_exports(
@@ -59,6 +61,7 @@ else:
             "ottla.client._network.signal": "Event block",
             "ottla.client._network.thread": "Tasks submit",
             "ottla.client._producer.partitioner": "partition_for",
+            "ottla.client._producer.producer": "discard_cancelled_errors",
             "ottla.client._records": "known_timestamp",
         },
     )

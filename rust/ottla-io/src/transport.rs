@@ -62,7 +62,7 @@ impl Transport {
         }
     }
 
-    /// Undoes `lend`.
+    /// Puts back the TLS state that `lend` moved to a handshake thread.
     pub fn restore_tls(&mut self, tls: Box<Tls>) {
         if let Self::Lent(socket) = self {
             *self = Self::Tls(Arc::clone(socket), tls);

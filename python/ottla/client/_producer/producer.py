@@ -529,3 +529,11 @@ class Producer(Client, Generic[K, V]):
         """
         await self._open_sender.flush()
         self._raise_unreported()
+
+
+def discard_cancelled_errors(producer: Producer[Any, Any]) -> None:
+    """Discard the errors of deliveries whose waits were cancelled, so that no later call raises them.
+
+    For callers that have already reported the failure in another way, such as a timeout.
+    """
+    producer._waits.discard_abandoned()

@@ -17,6 +17,7 @@ from typing import Final
 import anyio
 
 from ottla.client import LATEST, Admin, Consumer, NewTopic, Producer, ResourceType, TopicPartition
+from ottla.client.lowlevel import discard_cancelled_errors
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.worker.codec import StorageRecord
 from ottla.connect.worker.configs import Configs
@@ -279,6 +280,6 @@ class KafkaStorage(Storage):
                     while self._next_offsets.get(place, 0) <= written.offset:
                         await self.changed.wait()
         except TimeoutError:
-            self._producer._waits.forget()  # a later write must not raise this write's error
+            discard_cancelled_errors(self._producer)  # a later write must not raise this write's error
             text = f"{topic} did not acknowledge a record within {WRITE_TIMEOUT_S:.0f} s"
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text) from None

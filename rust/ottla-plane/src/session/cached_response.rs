@@ -34,7 +34,7 @@ impl CacheUse {
         (before > WITHDRAWN).then_some(before)
     }
 
-    /// Stores `state` and returns the previous value. A withdrawn response stays withdrawn, and gives `None`.
+    /// Stores `state` and returns the previous value. If the response was invalidated, changes nothing and returns `None`.
     fn update(&self, state: i64) -> Option<i64> {
         let keep = |before| (before != WITHDRAWN).then_some(state);
         self.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, keep).ok()

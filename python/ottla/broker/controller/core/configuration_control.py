@@ -121,7 +121,7 @@ class ConfigurationControl:
     ) -> ControllerResult[incremental_alter_configs.IncrementalAlterConfigsResponse]:
         counts = Counter((resource.resource_type, resource.resource_name) for resource in request.resources)
         records: list[ConfigRecord] = []
-        responses = []
+        responses: list[incremental_alter_configs.AlterConfigsResourceResponse] = []
         for wanted in request.resources:
             resource = ConfigResource(wanted.resource_type, wanted.resource_name)
             code, text = ErrorCode.NONE, None
@@ -149,7 +149,7 @@ class ConfigurationControl:
         """Replace a resource's whole configuration: keys that are not in the request are removed."""
         counts = Counter((resource.resource_type, resource.resource_name) for resource in request.resources)
         records: list[ConfigRecord] = []
-        responses = []
+        responses: list[alter_configs.AlterConfigsResourceResponse] = []
         for wanted in request.resources:
             resource = ConfigResource(wanted.resource_type, wanted.resource_name)
             code, text = ErrorCode.NONE, None
