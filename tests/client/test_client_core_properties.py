@@ -149,3 +149,14 @@ def test_arrow_columns_hold_what_was_written(rows: list[Any], cut: int) -> None:
         }
         for i, (key, value, _, headers) in enumerate(rows)
     ]
+
+
+def test_offsets_from_before_a_reset_are_not_committed() -> None:
+    progress = Progress()
+    for offset in (1, 14, 0, 1):
+        progress.begin(offset)
+    for offset in (1, 1, 14):
+        progress.end(offset)
+    assert progress.next_offset is None
+    progress.end(0)
+    assert progress.next_offset == 2

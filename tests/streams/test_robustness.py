@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 import urllib.request
@@ -267,3 +268,10 @@ def test_groups_and_branches_reject_illegal_names() -> None:
         stream.split().branch(lambda *_: True, name="a b")
     with pytest.raises(TopologyError, match="a b"):
         stream.split().default_branch(name="a b")
+
+
+def test_the_flush_limit_recovers_from_a_fixed_cost() -> None:
+    limit = FlushLimit(10_000)
+    for _ in range(50):
+        limit.on_flushed(limit.entries, 2_200 * math.ceil(limit.entries / 100))  # 100 concurrent calls at a time
+    assert limit.entries >= 50

@@ -8,11 +8,12 @@ from typing import Any, Final
 import pytest
 
 from ottla._protocol.codec import decode_response, encode_response
-from ottla._protocol.messages.describe_configs import DescribeConfigsRequest
+from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from ottla._protocol.messages.list_config_resources import ListConfigResourcesRequest
 from ottla._protocol.versions import API_VERSIONS
 from ottla.broker.config import DEVIATIONS, ConfigSource
 from ottla.broker.controller.core.describe_configs import ConfigDescriber
+from ottla.errors import ErrorCode
 from tests.golden.admin.ask_kafka import ANSWERS
 from tests.golden.admin.plain import plain
 from tests.golden.admin.scenario import SETTINGS, STEPS, Step
@@ -86,3 +87,13 @@ def test_responses_match_kafka(step: str, ours: Answers, kafkas: Answers) -> Non
 
 def test_too_many_new_partitions_are_a_policy_violation(ours: Answers) -> None:
     assert [result["error_code"] for result in ours["grow: 10001 more"]["results"]] == ["POLICY_VIOLATION"]
+
+
+def test_a_response_with_configurations_has_a_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.broker.controller.core.describe_configs.RESPONSE_BYTES_MAX", 500_000)
+    cluster = Broker().cluster
+    describer = ConfigDescriber(node_id=1, image=cluster.image(), static=cluster.config, log_levels={})
+    broker = DescribeConfigsResource(resource_type=4, resource_name="1", configuration_keys=None)
+    for count, code in ((1, ErrorCode.NONE), (50, ErrorCode.INVALID_REQUEST)):
+        response = describer.describe(DescribeConfigsRequest(resources=(broker,) * count, include_documentation=True))
+        assert [result.error_code for result in response.results] == [code] * count

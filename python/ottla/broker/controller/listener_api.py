@@ -87,7 +87,7 @@ class AdminApi:
         Raises:
             MalformedMessage: The request cannot be served, and the connection must close.
         """
-        work = ClientWork()
+        work = ClientWork(caller.principal)
         return await work.run(partial(self._serve, work, caller, frame))
 
     async def _serve(self, work: ClientWork, caller: Caller, frame: RequestFrame) -> bytes:

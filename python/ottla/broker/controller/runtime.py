@@ -280,8 +280,9 @@ class ControllerRuntime:
                 await trio.sleep(step_ms / 1000)
                 woken_ms = self._monotonic_ms()
                 if (late_ms := round((monotonic() - began_s) * 1000) - step_ms) > LATE_WAKEUP_MS:
-                    # The limit lets a controller that is always late still fence a dead broker.
-                    until_ms = min(woken_ms + min(late_ms + interval_ms, session_ms), deadline_ms + 2 * session_ms)
+                    until_ms = woken_ms + min(late_ms + interval_ms, session_ms)
+                    if late_ms <= STALL_THRESHOLD_MS:  # a controller that is always a little late must still fence
+                        until_ms = min(until_ms, deadline_ms + 2 * session_ms)
                     grace_until_ms = max(grace_until_ms, until_ms)
                 continue
             try:

@@ -358,7 +358,7 @@ class Connection:
 
     async def _permit_many(self, listener: Listener, query: Request) -> None:
         try:
-            work = ClientWork()
+            work = ClientWork(self.principal)
             work.is_large = True
             self._plane.permit(self.session_id, await work.run(partial(listener.many_permissions, self, query[5])))
             listener.count_time(self, query[4], work.worked_ns)

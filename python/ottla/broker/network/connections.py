@@ -154,7 +154,7 @@ class Network:
                     # As in Kafka, `max.connections` does not apply to a separate inter-broker listener.
                     is_exempt = len(self._listeners) > 1 and len(self._connections) > self._connections_max
                     self._connections[session_id].set_provisional(is_exempt=is_exempt)
-                elif not listener.accepts(peer[0]):
+                if not listener.accepts(peer[0]):
                     self._plane.refuse(session_id, "connection_creation_rate")
             for session_id, request in requests:
                 connection = self._connections.get(session_id)

@@ -113,7 +113,7 @@ class Dispatcher:
         if not iscoroutinefunction(handler) and api is not ApiKey.SASL_HANDSHAKE:
             self._sync_routes[key, version] = _SyncRoute(api, request_decoder(api, version, SMALL_ITEMS_MAX), handler)
         context = RequestContext(self._access, connection, api, version, client_id, instant())
-        work = ClientWork(is_urgent=connection.is_node(client_id))
+        work = ClientWork(connection.principal, is_urgent=connection.is_node(client_id))
         return await work.run(partial(self._serve_in_slices, work, handler, context, request))
 
     async def _serve_in_slices(

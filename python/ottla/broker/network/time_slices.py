@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterable
 from contextvars import ContextVar
 from time import monotonic_ns, thread_time_ns
 from typing import Any, Final, Generic, TypeVar
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -68,6 +69,8 @@ class _Queue:
         self.spent_ns = 0
         self.thread = trio.CapacityLimiter(1)
         """More threads would only compete with the event loop for the GIL."""
+        self.by_principal = WeakValueDictionary[str, trio.Lock]()
+        """Lets one request of each principal queue for the thread, so that more connections gain nothing."""
         self.thread_for_small = trio.CapacityLimiter(1)
         """A small request with a large response does not wait for large requests."""
         self.long_work = trio.Lock()
@@ -98,15 +101,16 @@ class ClientWork:
         worked_ns: The running time so far, on the loop and in the thread, without waiting.
     """
 
-    __slots__ = ("_is_long", "_is_urgent", "_queue", "_slice_ends_ns", "is_large", "worked_ns")
+    __slots__ = ("_is_long", "_is_urgent", "_principal", "_queue", "_slice_ends_ns", "is_large", "worked_ns")
 
-    def __init__(self, *, is_urgent: bool = False) -> None:
+    def __init__(self, principal: str = "", *, is_urgent: bool = False) -> None:
         """Begin a request. An urgent one is from another node, and does not queue behind clients."""
         try:
             self._queue = _QUEUE.get()
         except LookupError:
             self._queue = _Queue()
             _QUEUE.set(self._queue)
+        self._principal = principal
         self._is_urgent = is_urgent
         self._is_long = False
         self._slice_ends_ns = 0
@@ -178,7 +182,7 @@ async def offload(function: Callable[[], T], *, may_be_slow: bool = False) -> T:
     work._is_long = True
     if work._is_urgent or not work.is_large:
         return await trio.to_thread.run_sync(timed, limiter=None if work._is_urgent else work._queue.thread_for_small)
-    async with work._queue.thread:
+    async with work._queue.by_principal.setdefault(work._principal, trio.Lock()), work._queue.thread:
         loop = _LoopActivity()
         trio.lowlevel.add_instrument(loop)
         try:

@@ -32,6 +32,8 @@ from ottla.errors import ErrorCode, KafkaError
 FETCH_VERSION_MAX = 12
 """The last version that identifies topics by name."""
 FETCH_VERSION_BY_ID = 13
+STALE_METADATA_S = 30.0
+"""How long metadata with the previous id of a recreated topic is ignored."""
 HELD_WAIT_MS = 20
 """Maximum fetch wait at a broker whose other partitions are held back and may need a fetch at any time."""
 AHEAD_BYTES_MAX = 32 << 20
@@ -73,6 +75,7 @@ class Fetcher:
         """Each partition's preferred read replica (KIP-392) and its expiry time."""
         self.trouble: KafkaError | None = None
         """The last fetch error."""
+        self._stale_until_s = 0.0
 
     def start(self, *, include_buffered: bool = True) -> None:
         """Start background fetches for all partitions that need one.
@@ -116,13 +119,17 @@ class Fetcher:
         """Reset the positions in topics that were recreated."""
         reset = self._options.reset
         for at, state in list(self._subscription.partitions.items()):
-            if (topic_id := self._network.view.topic_id(at.topic)) in (None, state.topic_id, state.deleted_topic_id):
+            topic_id = self._network.view.topic_id(at.topic)
+            if state.topic_id is None and topic_id == state.deleted_topic_id and time.monotonic() > self._stale_until_s:
+                state.deleted_topic_id = None  # the metadata that caused the reset was the stale one
+            if topic_id in (None, state.topic_id, state.deleted_topic_id):
                 continue
             if state.topic_id is not None:
                 text = "%s was deleted and recreated (new topic id %s): resetting offset %s by auto_offset_reset=%s"
                 log.warning(text, at, topic_id, state.position, reset.value)
                 self._preferred.pop(at, None)
                 self._subscription.on_recreated(at, reset)
+                self._stale_until_s = time.monotonic() + STALE_METADATA_S
                 self._on_stale_metadata()
             elif state.paused and state.position is not None:
                 self._on_stale_metadata()  # no fetch will confirm the id

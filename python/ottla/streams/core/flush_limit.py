@@ -10,19 +10,25 @@ from typing import Final
 
 FIRST_ENTRIES: Final = 100
 """The limit until a flush has been measured."""
-TARGET_MS_MAX: Final = 2_000
+EXACTLY_ONCE_TARGET_MS: Final = 2_000
+AT_LEAST_ONCE_TARGET_MS: Final = 10_000
+"""Without a transaction, a long flush delays only the shutdown, and frequent flushes would defeat the cache."""
 
 
 class FlushLimit:
     """The number of dirty cache entries at which a thread commits."""
 
-    def __init__(self, timeout_ms: int) -> None:
+    def __init__(self, timeout_ms: int, *, exactly_once: bool = True) -> None:
         """`timeout_ms` is the shortest timeout that a commit must stay within."""
-        self._target_ms = min(TARGET_MS_MAX, timeout_ms / 5)
+        self._timeout_ms = timeout_ms
+        self._target_ms = min(EXACTLY_ONCE_TARGET_MS if exactly_once else AT_LEAST_ONCE_TARGET_MS, timeout_ms / 5)
         self.entries = FIRST_ENTRIES
 
     def on_flushed(self, entries: int, took_ms: float) -> None:
         """Adjust the limit. A short flush never lowers it, because fixed costs may have dominated its duration."""
         if entries:
+            if entries == self.entries == 1 and took_ms > self._target_ms:
+                # The cost may be fixed, as that of a concurrent call is. Then more entries take no longer.
+                self._target_ms = min(2 * took_ms, self._timeout_ms / 2)
             estimate = max(1, int(entries * self._target_ms / max(took_ms, 1)))
             self.entries = estimate if took_ms >= self._target_ms / 10 else max(self.entries, estimate)

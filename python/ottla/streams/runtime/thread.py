@@ -112,7 +112,9 @@ class StreamThread:
         self._is_interruptible = False
         self._is_reported = False
         timeout_ms = settings.transaction_timeout_ms if settings.exactly_once else settings.max_poll_interval_ms
-        self._flush_limit = FlushLimit(min(timeout_ms, settings.max_poll_interval_ms))
+        self._flush_limit = FlushLimit(
+            min(timeout_ms, settings.max_poll_interval_ms), exactly_once=settings.exactly_once
+        )
         self._rotation = 0
         self._has_uncommitted = False
         self._holds_output = False

@@ -15,12 +15,13 @@ from ottla.streams.runtime.environment import Environment
 
 INTERVAL_MS: Final = 3_000
 CONFIRM_S: Final = 1.0
-"""A topic must be missing twice, this far apart, because a broker may not know a new topic yet."""
+CONFIRMATIONS: Final = 6
+"""How often in a row, `CONFIRM_S` apart, a topic must be missing or have another id. A broker's metadata may lag."""
 
 
 async def watch_topics(environment: Environment, client: ThreadClient, on_resized: Callable[[], None]) -> None:
     """Stop the instance when one of its topics is deleted. Call `on_resized` when a partition count changes."""
-    view, missing = client.network.view, set[str]()
+    view, missing = client.network.view, dict[str, int]()
     while True:
         await anyio.sleep(CONFIRM_S if missing else min(INTERVAL_MS, environment.settings.metadata_max_age_ms) / 1000)
         if not (known := dict(environment.topic_ids)):
@@ -29,13 +30,19 @@ async def watch_topics(environment: Environment, client: ThreadClient, on_resize
             await client.network.refresh(known)
         except KafkaError:
             continue  # the thread's own requests report an outage
-        before, missing = missing, {t for t in known if view.errors.get(t) is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
-        recreated = {topic for topic, topic_id in known.items() if view.topic_id(topic) not in (None, topic_id)}
-        if deleted := sorted(recreated | (missing & before)):
+        missing = {
+            topic: missing.get(topic, 0) + 1
+            for topic, topic_id in known.items()
+            if view.errors.get(topic) is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            or (topic_id is not None and view.topic_id(topic) not in (None, topic_id))
+        }
+        if deleted := sorted(topic for topic, count in missing.items() if count >= CONFIRMATIONS):
             error = _deleted(environment, deleted[0])
             # State listeners may block, so they must not run on the client thread.
             threading.Thread(target=environment.on_remote_shutdown, args=(error,), daemon=True).start()
             return
+        if missing:
+            continue
         counts = environment.layout.counts
         if any(view.partition_count(topic) not in (None, counts[topic]) for topic in known.keys() & counts.keys()):
             on_resized()

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ottla._common.topics import check_topic_name
 from ottla._protocol.messages.describe_configs import (
@@ -53,6 +54,9 @@ _ALL_TYPES: Final = (
     ResourceType.CLIENT_METRICS,
     ResourceType.GROUP,
 )
+
+RESPONSE_BYTES_MAX: Final = 100 << 20
+"""A request may name the same resource any number of times."""
 
 _ResultCache = dict[
     tuple[int, str, frozenset[str], frozenset[tuple[str, str]]], tuple[DescribeConfigsResourceResult, ...]
@@ -98,6 +102,11 @@ class _Entry(Struct, frozen=True, kw_only=True):
         )
 
 
+def _size_bytes(entry: DescribeConfigsResourceResult) -> int:
+    """Estimate the size of an entry on the wire."""
+    return (len(entry.name) + len(entry.value or "")) * (1 + len(entry.synonyms)) + len(entry.documentation or "")
+
+
 class ConfigDescriber(Struct, frozen=True, kw_only=True):
     """A broker's view of all configurations.
 
@@ -121,7 +130,19 @@ class ConfigDescriber(Struct, frozen=True, kw_only=True):
 
     def describe(self, request: DescribeConfigsRequest) -> DescribeConfigsResponse:
         cache: _ResultCache = {}
-        return DescribeConfigsResponse(results=tuple([self._result(request, r, cache) for r in request.resources]))
+        results, size_bytes = [], 0
+        for resource in request.resources:
+            results.append(result := self._result(request, resource, cache))
+            size_bytes += sum(map(_size_bytes, result.configs))
+            if size_bytes > RESPONSE_BYTES_MAX:
+                message = f"the response would exceed {RESPONSE_BYTES_MAX} bytes: describe fewer resources at a time"
+                error = replace(result, error_code=ErrorCode.INVALID_REQUEST, error_message=message, configs=())
+                results = [
+                    replace(error, resource_type=each.resource_type, resource_name=each.resource_name)
+                    for each in request.resources
+                ]
+                break
+        return DescribeConfigsResponse(results=tuple(results))
 
     def _result(
         self, request: DescribeConfigsRequest, resource: DescribeConfigsResource, cache: _ResultCache

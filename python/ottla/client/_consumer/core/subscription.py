@@ -302,7 +302,8 @@ class Subscription:
             left -= len(taken)
             left_bytes -= records.expanded_bytes - before_bytes
             state.position = state.taken_offset = records.position
-            state.leader_epoch = records.leader_epoch
+            if taken:
+                state.leader_epoch = records.leader_epoch
             if records.is_empty and records.error is None:
                 state.buffered, self.is_changed = None, True
                 self.partitions[partition] = self.partitions.pop(partition)
