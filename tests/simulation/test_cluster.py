@@ -55,6 +55,7 @@ def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
     [
         ("unreported_full_disk", "full_disk", "no progress under|stopped writes"),
         ("unchecked_addresses", "swapped_addresses", "no progress under"),
+        ("unconfirmed_leadership", "replaced_coordinator", "stale offset"),
     ],
 )
 @pytest.mark.soak

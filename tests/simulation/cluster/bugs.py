@@ -10,6 +10,7 @@ import trio
 from ottla._native import ReplicatedPlane
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.controller.core.partition_control import PartitionControl
+from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.replication.manager import ReplicaManager
 from ottla.broker.replication.runtime import IsrChanges, Proposal
 from ottla.broker.rpc import dialer
@@ -92,3 +93,8 @@ def unchecked_addresses(_: World) -> None:
         await trio.lowlevel.checkpoint()
 
     dialer._check_identity = accept
+
+
+def unconfirmed_leadership(_: World) -> None:
+    """A group coordinator returns stable offsets without checking that it still leads."""
+    _replace(GroupCoordinator, "check_leadership", lambda *_: None)

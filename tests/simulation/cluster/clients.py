@@ -118,6 +118,9 @@ class Client:
             pause_s = min(pause_s + 0.05, 0.4)
             await trio.sleep(pause_s)
 
+    def remember(self, target: Target, node_id: int) -> None:
+        self._targets[target] = node_id
+
     def forget(self, target: Target) -> None:
         self._targets.pop(target, None)
 

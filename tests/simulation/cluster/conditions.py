@@ -5,8 +5,10 @@ A run has at most one, before its random faults.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 from collections.abc import Awaitable, Callable
+from itertools import permutations
 from time import monotonic
 from typing import Final
 
@@ -16,7 +18,7 @@ from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from tests.simulation.cluster.checks import PASSING_TOPIC
-from tests.simulation.cluster.clients import FILLER, At, Client
+from tests.simulation.cluster.clients import FILLER, GROUP, At, Client, TransactionEnded
 from tests.simulation.cluster.node import Node
 from tests.simulation.cluster.troubles import swap_addresses, unplug_log_dir
 
@@ -137,9 +139,35 @@ async def recreated_topic(client: Client) -> None:
     await Client(world, "recreator").run(write_again)  # a new client, because the leader epochs start again
 
 
+async def replaced_coordinator(client: Client) -> None:
+    """A group's coordinator is cut off from the other nodes. It must not return the offsets that it knew before."""
+    world, client.transactional_id = client.world, client.name
+
+    async def commit(offset: int) -> None:
+        while True:
+            with contextlib.suppress(TransactionEnded):
+                await client.init_producer()
+                await client.send_offset(PLAIN, offset)
+                return await client.end_transaction(commit=True)
+
+    await commit(1)
+    node = (await _replicas(client, ("__consumer_offsets", 0)))[0]
+    ways = [way for other in world.nodes if other is not node for way in permutations((node.host, other.host))]
+    repairs = [world.network.cut(*way) for way in ways]
+    await commit(2)
+    client.remember((GROUP, client.name), node.node_id)
+    offset = await client.committed_offset(PLAIN)
+    world.checks.expect(offset == 2, f"a replaced coordinator returned the stale offset {offset}")
+    for repair in repairs:
+        repair()
+
+
 COMPACTS: Final = {"long_absence": True, "failed_follower": False}
 """Whether the run compacts, for conditions that depend on it. Compacting runs roll their first segment early."""
 CONDITIONS: Final[dict[str, Callable[[Client], Awaitable[None]]]] = {
     each.__name__: each
-    for each in (full_disk, failed_follower, swapped_addresses, unplugged_disk, long_absence, recreated_topic)
+    for each in (
+        *(full_disk, failed_follower, swapped_addresses, unplugged_disk),
+        *(long_absence, recreated_topic, replaced_coordinator),
+    )
 }

@@ -156,6 +156,7 @@ class GroupApi:
                 answered = await self._write_and_wait(
                     context, asked.group_id, lambda machine, caller, _: machine.offsets.fetch_stable(asked, caller)
                 )
+                self.coordinator.check_leadership(partition)
             else:
                 answered = self.coordinator.runtime.read(partition, lambda machine, _: machine.offsets.fetch(asked))
         except KafkaError as failure:

@@ -54,6 +54,9 @@ TARGETS_QUIET_MS: Final = 2
 CODECS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
 """Codec names, indexed by `offsets.topic.compression.codec`."""
 
+FOLLOWER_SILENCE_MS: Final = 1_500
+"""How long after its fetch should have returned a follower counts as silent."""
+
 
 class GroupCoordinator:
     """The group coordinator of this broker."""
@@ -208,6 +211,21 @@ class GroupCoordinator:
     def partition_for(self, group_id: str) -> int:
         """Return the group's partition. Raise `KafkaError` (NOT_COORDINATOR) if the topic does not exist yet."""
         return self.topic.partition_for(group_id)
+
+    def check_leadership(self, partition: int) -> None:
+        """Raise `KafkaError` (NOT_COORDINATOR) if another broker may lead this offsets partition by now.
+
+        An isolated broker does not learn that it was replaced. Its writes time out, but its reads would return stale
+        offsets. Its successor was in the ISR and has stopped fetching from it, which this check notices.
+        """
+        since_ms = now_ms() - self._config.integer("replica.fetch.wait.max.ms") - FOLLOWER_SILENCE_MS
+        try:
+            followers = self._plane.replicas(CONSUMER_OFFSETS, partition)
+        except KeyError:
+            return  # the read itself fails
+        for node_id, _, caught_up_ms, is_in_isr in followers:
+            if is_in_isr and caught_up_ms < since_ms:
+                raise KafkaError(ErrorCode.NOT_COORDINATOR, f"broker {node_id} may have become the coordinator")
 
     def begin_verification(
         self, partition: int, producer_id: int, producer_epoch: int, *, supports_epoch_bump: bool
