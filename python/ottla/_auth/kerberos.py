@@ -132,7 +132,8 @@ class KerberosServer:
             if not self._has_offered:
                 self._has_offered = True
                 return bytes(context.wrap(_NO_LAYER, False).message)
-            # Like Kafka, ignore the authorization id after the layer choice: only the ticket identifies the client.
+            # Like Kafka, ignore the authorization id that follows the chosen security layer. Only the Kerberos ticket
+            # identifies the client.
             if gssapi.raw.unwrap(context, message).message[:1] != _NO_LAYER[:1]:
                 raise AuthenticationFailed("the client requests a GSSAPI security layer")
             client = str(context.initiator_name)

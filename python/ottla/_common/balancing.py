@@ -257,7 +257,7 @@ class _Planner:
             for old in [*(broker for broker in replicas if broker in leaving), *[None] * (factor - len(replicas))]:
                 if (new := self._best_target(number, replacing=old)) is not None:
                     self._replace(number, old, new)
-        self._measure()  # the means have changed
+        self._measure()  # the mean loads have changed
 
     def spread_over_racks(self) -> bool:
         """Move replicas out of racks that have more than necessary. Return whether any moved."""
@@ -284,7 +284,8 @@ class _Planner:
         for number in sorted(self._hosted[source] - self._hosted[target]):
             gain = loads.gain(number, source, target)
             if gain > _GAIN_MIN and self._crowding(number, target, without=source) <= self._crowding(number, source):
-                # Among equal gains, even out each topic, because topics differ in ways that sizes do not show.
+                # Among moves with equal gain, prefer the one that spreads a topic more evenly over the brokers, because
+                # topics differ in ways that their sizes do not show.
                 topic = self._partitions[number].partition.topic
                 here, there = self._topic_counts[topic, source], self._topic_counts[topic, target]
                 surplus = (here - there - 2 * seen[topic] - 1) / (here + there)

@@ -129,7 +129,7 @@ def _translated(found: re.Match[str]) -> str:
         return "".join(f"\\x{{{ord(char):x}}}" for char in found[1])
     letter, hyphen = found[2], found[3]
     if letter.lower() in _ASCII:
-        # In `[\w-.]`, the hyphen makes no range.
+        # In `[\w-.]`, the hyphen is a literal character, not a range operator.
         return f"[{'^' * letter.isupper()}{_ASCII[letter.lower()]}]" + ("\\-" if hyphen else "")
     return letter + hyphen if letter in "<>" else found[0]
 

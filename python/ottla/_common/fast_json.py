@@ -38,6 +38,6 @@ def encoder(*, allow_nan: bool) -> Callable[[Any], bytes]:
         try:
             return join(chunks(value, 0)).encode()
         except RecursionError:
-            return general.encode(value).encode()  # only this one detects a circular reference
+            return general.encode(value).encode()  # only the general encoder detects circular references
 
     return dumps

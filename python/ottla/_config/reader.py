@@ -56,7 +56,7 @@ def read(
 
 def did_you_mean(name: str, known: Iterable[str]) -> str:
     """Return a suffix for an error message that suggests the most similar known name; "" if none is similar."""
-    from difflib import get_close_matches  # only errors need it
+    from difflib import get_close_matches  # imported lazily: only error messages need it
 
     found = get_close_matches(name, known, n=1)
     return f": did you mean {found[0]!r}?" if found else ""

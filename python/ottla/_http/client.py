@@ -44,7 +44,7 @@ def request(
         ConnectionError: No response arrived, or the URL is invalid.
     """
     if direct and url.startswith("http:"):
-        # Plain HTTP never uses the context. An empty one avoids loading the system's CAs.
+        # Plain HTTP never uses the TLS context. An empty context avoids loading the system's CA certificates.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         proxy = None if direct else _proxy_for(httpx.URL(url))

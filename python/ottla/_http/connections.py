@@ -151,7 +151,8 @@ class Port:
         """Close the connection that has been idle longest, and return whether there was one."""
         idle = [connection for connection in self._connections if not connection.requests]
         unproven = [connection for connection in idle if not connection.has_served]
-        # A few unproven connections are new clients in their handshake. Many are a flood.
+        # If most idle connections have not served a request yet, treat them as a connection flood and evict one of
+        # them. A few such connections are just new clients in their handshake.
         if not (candidates := unproven if 2 * len(unproven) > len(idle) else idle):
             return False
         oldest = min(candidates, key=lambda connection: connection.scope.deadline)
@@ -167,7 +168,7 @@ class Port:
                     context.set_alpn_protocols(self._protocols)
                     connection.stream = trio.SSLStream(connection, context, server_side=True, https_compatible=True)
                 await self._handler(connection)
-        except Exception as error:  # a peer causes these at will, so they must not fill the log
+        except Exception as error:  # any peer can trigger these errors, so log them only at debug level
             log.debug("The connection from %s failed: %r", connection.peer, error)
         finally:
             self._connections.discard(connection)

@@ -74,7 +74,7 @@ class Credentials:
             grant = (values[name] for name in _NEEDS["OAUTHBEARER"])
             self._token = ClientCredentials(*grant, scope=values.get("bearer.auth.scope"))
         elif token := values.get("bearer.auth.token"):
-            if not (token.isascii() and token.isprintable()):  # the HTTP library's error would quote it
+            if not (token.isascii() and token.isprintable()):  # the HTTP library's error would quote the token
                 raise InvalidConfig([ConfigError("bearer.auth.token", "bearer.auth.token must be printable ASCII")])
             self._headers["Authorization"] = f"Bearer {token}"
         elif user_info := values.get(USER_INFO):

@@ -36,7 +36,7 @@ async def origin_problem(headers: Mapping[str, str], allowed: AllowedHosts, loca
     only browsers send, must not name another origin. A server whose `local_address` is on loopback accepts any `Origin`
     on loopback.
     """
-    host = headers.get("host")  # a browser always sends one
+    host = headers.get("host")  # browsers always send a Host header
     if host and "*" not in allowed.names and not is_known_host(host, [*allowed.names, socket.gethostname()]):
         full_name = await trio.to_thread.run_sync(_full_host_name, abandon_on_cancel=True)
         if not is_known_host(host, [full_name]):

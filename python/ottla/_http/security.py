@@ -79,7 +79,8 @@ NAMES: Final = frozenset((*KEYS, *TLS_KEYS))
 def tls_settings(settings: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the `listeners.https.ssl.*` settings without their prefix or, if there is none, all settings (KIP-208)."""
     own = {name.removeprefix(_HTTPS_PREFIX): v for name, v in settings.items() if name.startswith(_HTTPS_PREFIX)}
-    # Kafka ignores a plain `ssl.client.auth` in this case, which leaves the port open.
+    # Always keep an unprefixed `ssl.client.auth`. Kafka ignores it if prefixed settings exist, which leaves the port
+    # open to clients without a certificate.
     return {name: v for name, v in settings.items() if name.startswith("ssl.client.auth")} | own if own else settings
 
 

@@ -64,7 +64,8 @@ async def serve(
         )
 
     host, number = listener.getsockname()[:2]
-    # Hypercorn closes idle connections gracefully. The port's own timeout catches those that it does not see as idle.
+    # Hypercorn closes idle connections gracefully. The longer timeout of `Port` closes the connections that Hypercorn
+    # does not consider idle.
     timeout_s = idle_timeout_s + HANDSHAKE_TIMEOUT_S
     port = Port(listener, security, handle, idle_timeout_s=timeout_s, protocols=("h2", "http/1.1"))
 

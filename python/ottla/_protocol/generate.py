@@ -220,7 +220,7 @@ class Collector:
             wire.append(WireField(own, kind, nullable, f.metadata.get("tag")))
         spec = self.classes.setdefault(name, ClassSpec(name))
         spec.wire[version] = wire
-        # Nested classes come before their users.
+        # Move the class to the end, so that nested classes are defined before the classes that use them.
         del self.classes[name]
         self.classes[name] = spec
 

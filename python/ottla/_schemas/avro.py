@@ -51,7 +51,9 @@ class _Expansion:
         name = schema["name"]
         if name in self._open:
             self.recursive.add(name)
-            return -1  # checked below
+            # Placeholder for a recursive reference. `_check_repeatable` checks the record once all its fields are
+            # summed.
+            return -1
         if name not in self._known:
             self._open.add(name)
             self._known[name] = 1 + sum(self.surplus(field["type"]) for field in schema["fields"])
@@ -84,7 +86,7 @@ def bounded_reader(writer: Any, named: Mapping[str, Any], reader: Any = None) ->
     def read(data: bytes) -> Any:
         if not expansion.recursive or len(data) <= SHALLOW_BYTES_MAX:
             return fastavro.schemaless_reader(io.BytesIO(data), writer, reader)
-        from fastavro import _read_py  # the interpreter limits the depth of this implementation
+        from fastavro import _read_py  # pure Python, so deep nesting raises RecursionError instead of crashing
 
         try:
             return _read_py.schemaless_reader(io.BytesIO(data), writer, reader)

@@ -69,7 +69,7 @@ class MovableClock(trio.abc.Clock):
         """Add time without waking any task, for a broker that is stopped or frozen."""
         if ms:
             self.ahead_ms += ms
-            self.advances.append((time_ns() // 1_000_000 + 1, self.ahead_ms))  # applies from the next ms
+            self.advances.append((time_ns() // 1_000_000 + 1, self.ahead_ms))  # effective from the next millisecond
 
     def notify(self) -> None:
         """Report the current shift to `on_moved`."""

@@ -83,7 +83,8 @@ def settings_of(
         controller_port = None if has_listener else _voter_port(settings)
     if controller_port is not None:
         settings["listeners"] = _with_controller(settings, host, controller_port)
-    if host and "listeners" in settings:  # controller listeners on every address get the host below
+    # Remove wildcard addresses from controller listeners, so that the loop below binds them to `host`.
+    if host and "listeners" in settings:
         names = "|".join(map(re.escape, _controller_names(settings)))
         settings["listeners"] = re.sub(rf"(?i)\b({names})://(0\.0\.0\.0|\[::\]):", r"\1://:", settings["listeners"])
     for key in ("listeners", "ottla.http.listeners"):

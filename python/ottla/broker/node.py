@@ -249,7 +249,8 @@ class BrokerServer:
         self._network.configure(published.config)
 
     def _on_acls_changed(self) -> None:
-        self._groups.coordinator.heartbeat_cache.withdraw_all()  # its responses were authorized under the old ACLs
+        # Invalidate the cached heartbeat responses, which were authorized under the old ACLs.
+        self._groups.coordinator.heartbeat_cache.withdraw_all()
 
     def _on_log_start(self, topic: str, partition: int) -> None:
         self._share.partitions.on_log_start(topic, partition)
@@ -268,11 +269,12 @@ class BrokerServer:
         await in_thread(self._storage.moves.recover)
         services.start_soon(self._network.run)
         services.start_soon(log_recovery_progress, plane)
-        # The coordinators must run before the first publication assigns them partitions.
+        # The coordinators must be running before the first metadata update assigns them partitions.
         for feature in (self._groups, self._transactions, self._share):
             await feature.start(services)
 
-        # Detect strays against the whole metadata log, and rename them before any partition is opened.
+        # Replay the whole metadata log before detecting stray partition directories, and rename those directories
+        # before any partition is opened.
         await services.start(self._controller.follow, publisher)
         had = () if publisher.registration is None else publisher.registration.log_dirs
         added = {str(Path(path)) for path, directory_id in self._dirs.directory_ids.items() if directory_id not in had}
@@ -286,7 +288,7 @@ class BrokerServer:
         await self._metadata.lifecycle.start(previous_broker_epoch=await in_thread(begin))
         last_registration.has_opened_logs = True
 
-        # These need the broker epoch.
+        # The following services need the broker epoch.
         await self._metadata.start(services, disconnect_clients=self.disconnect_clients)
         self._replication.start(services)
         services.start_soon(self._storage.assignments.run)
@@ -447,7 +449,7 @@ class Server:
                 metrics=self._metrics,
                 verify_with=self.add_partitions,
             )
-            # Shutdown unwinds this block: requests, services, connections, logs, and last the quorum.
+            # Shutdown order as this block unwinds: requests, services, connections, logs, and finally the quorum.
             try:
                 async with trio.open_nursery() as services:
                     await broker.start(services)

@@ -28,7 +28,7 @@ def _serve(texts: dict[str, str], found: Any, files: list[Path], *, insecure: bo
     import gc
     import logging
 
-    gc.disable()  # until the imports are done, because they create no garbage
+    gc.disable()  # skip garbage collection during the imports, which create no garbage
     with needs_extra("connect", "Connect", "fastavro"):
         import trio
 
@@ -78,7 +78,7 @@ def _read(files: list[Path]) -> Any:
     import sys
     from dataclasses import replace
 
-    sys.path[:] = filter(None, sys.path)  # `python -c` puts the current folder first
+    sys.path[:] = filter(None, sys.path)  # remove the current directory, which `python -c` puts first
     from ottla.connect.access import set_default
     from ottla.connect.files import read_files
     from ottla.connect.settings import keys_of

@@ -124,7 +124,7 @@ async def _read(
                 write(record)
             sys.stdout.buffer.flush()
         except BrokenPipeError:
-            for record in reversed(records):  # do not commit them, so that they are redelivered
+            for record in reversed(records):  # seek back, so that these records are not committed and are redelivered
                 consumer.seek(TopicPartition(record.topic, record.partition), record.offset)
             raise
         if not records and _is_pipe_closed(sys.stdout.fileno()):

@@ -170,7 +170,7 @@ async def _produce(progress: Progress, servers: str, topic: str, path: Path) -> 
             written: list[int] = []
             while pending and (everything or pending[0].is_done):
                 if (delivery := pending.popleft()).place() is None:
-                    await delivery  # raises its error
+                    await delivery  # raises the error of the failed delivery
                 written.append(delivery.partition)
             for index, count in Counter(written).items():
                 partition = TopicPartition(topic, index)

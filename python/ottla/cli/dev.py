@@ -175,7 +175,7 @@ def dev(
     servers = f"127.0.0.1:{ports[0]}"
     console, registry, worker = (f"http://127.0.0.1:{at}" for at in ports[1:])
     endings = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # under nohup, SIGHUP stays ignored
         endings.append(signal.SIGHUP)
     for number in endings:
         signal.signal(number, signal.default_int_handler)
@@ -184,7 +184,7 @@ def dev(
         parts, settings = _Services(directory), directory / "worker.properties"
         sampler = threading.Thread(target=_run_samples, args=(servers, stop), daemon=True)
         try:
-            # The console's first page needs only these two, so start them first.
+            # The console's first page needs only the broker and the console, so start those first.
             data = str(data_dir or directory / "data")
             parts.start("broker", "serve", "--host", "127.0.0.1", "--port", ports[0], "--data-dir", data)
             options = {"connect worker": f"--connect={worker}", "schema registry": f"--registry={registry}"}

@@ -16,13 +16,13 @@ def main() -> None:
     try:
         if sys.argv[1:2] == ["serve"]:
             _serve_if_plain()
-        gc.disable()  # until the imports are done, because they create no garbage
+        gc.disable()  # skip garbage collection during the imports, which create no garbage
         from ottla.cli.main import main as explain_or_run
 
         gc.enable()
         explain_or_run()
         status: object = 0
-    except KeyboardInterrupt:  # also while modules are imported
+    except KeyboardInterrupt:  # also covers Ctrl-C during the imports
         status = 130
     except SystemExit as ended:
         status = ended.code or 0
@@ -38,7 +38,7 @@ def _serve_if_plain() -> None:
 
     with contextlib.suppress(UsageError):  # Typer then reports the error
         settings = parse(sys.argv[2:])
-        # Imported objects are permanent. The collector would scan them 80 times, for 5% of the startup time.
+        # Imports create no garbage, yet the collector would run 80 times during them and take 5% of the startup time.
         gc.disable()
         from ottla.broker.foreground import run
 

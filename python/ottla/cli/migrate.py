@@ -91,7 +91,8 @@ def migrate(
 
     def stop(number: int, _: object) -> None:
         migration.is_stopping = True
-        signal.signal(number, signal.SIG_DFL)  # the first signal finishes the transaction, the second kills
+        # The first signal lets the current transaction finish. A second signal kills the process.
+        signal.signal(number, signal.SIG_DFL)
 
     async def main() -> None:
         async with AsyncExitStack() as stack:

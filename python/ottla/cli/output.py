@@ -18,8 +18,8 @@ T = TypeVar("T")
 
 def run(main: Callable[[], Awaitable[T]]) -> T:
     """Run a command's coroutine function on asyncio, because importing Trio takes longer than most commands."""
-    # Ctrl-C waits until asyncio handles it. Before that, it would be raised in an import or in the loop's constructor,
-    # where Python can drop it or print a traceback.
+    # Block SIGINT until asyncio has installed its handler. Otherwise KeyboardInterrupt could be raised in an import or
+    # in the event loop's constructor, where Python can drop it or print a traceback.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
 
     async def unblocked() -> T:

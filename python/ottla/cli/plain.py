@@ -69,7 +69,7 @@ class _Parameters:
             self._types[name] = get_args(kind)[0] if self._is_list[name] else kind
             self._infos[name] = info
             if isinstance(info, OptionInfo):
-                # Inside `Annotated`, Typer stores the first spelling as the default.
+                # Inside `Annotated`, Typer stores an option's first flag name in `default`.
                 spellings = [text for text in (info.default, *(info.param_decls or ())) if isinstance(text, str)]
                 if self._types[name] is bool and not spellings:
                     raise UsageError(name)

@@ -227,7 +227,7 @@ async def _reset(
         done.append(f"input {partition.topic}-{partition.partition}: offset {found.offset}")
     done += [f"topic {name}: deleted" for name in own]
     if not dry_run:
-        # Inputs that keep their offsets lose the metadata, which refers to the deleted state.
+        # Recommit the unchanged input offsets without their commit metadata, which refers to the deleted state.
         kept = {p: found.offset for p, found in committed.items() if p.topic in inputs and p.topic in names}
         if new := kept | {partition: found.offset for partition, found in offsets.items()}:
             await admin.groups.set_offsets(application_id, {p: OffsetAndMetadata(at) for p, at in new.items()})

@@ -143,6 +143,8 @@ def run_instance(load: Callable[[str], Topology]) -> None:
         has_started.wait()
         os.kill(os.getpid(), signal.SIGTERM)
 
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # `run` handles it, and a late one must not change the exit status
+    # `run` installs its own SIGTERM handler. A SIGTERM that arrives after `run` returns must not change the exit
+    # status.
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
     threading.Thread(target=stop_at_end_of_input, daemon=True).start()
     Streams(topology, settings, state_listener=on_state).run()

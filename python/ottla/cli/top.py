@@ -42,7 +42,9 @@ def top(
             watcher = Watcher(admin, bootstrap_server, is_thorough=is_single)
             if is_single:
                 await watcher.poll()
-                if not watcher.snapshot.no_controller:  # rates need a second reading, but this cannot wait
+                # Rates need a second sample. Skip it if there is no controller, so that the outage is reported at
+                # once.
+                if not watcher.snapshot.no_controller:
                     await anyio.sleep(interval)
                     await watcher.poll()
                 if as_json:

@@ -139,7 +139,7 @@ class _BlockingProducer(_producer.Producer[Any, Any]):
         return _block(waits.metadata(delivery))
 
 
-_BlockingProducer.__name__ = "Producer"  # errors name the class
+_BlockingProducer.__name__ = "Producer"  # error messages show the class name
 
 
 class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):

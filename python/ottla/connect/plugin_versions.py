@@ -13,7 +13,7 @@ def _key(version: str) -> tuple[list[int], str]:
     numbers = [int(part[:18]) for part in release.split(".") if part]
     while numbers and not numbers[-1]:
         numbers.pop()
-    return numbers, qualifier or "~"  # a release comes after its candidates
+    return numbers, qualifier or "~"  # "~" sorts a release after its release candidates
 
 
 def _includes(bounds: re.Match[str], version: str) -> bool:

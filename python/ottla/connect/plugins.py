@@ -251,7 +251,8 @@ def find(name: str, *kinds: Kind) -> Plugin:
         if name == plugin.name or name in plugin.also:
             return plugin
     if found := [p for p in candidates if name in _short_names(p)]:
-        return next((p for p in found if p.name == f"ottla.{name}"), found[0])  # S3Sink is not S3SinkConnector
+        # Prefer an exact name match, so that S3Sink does not resolve to S3SinkConnector.
+        return next((p for p in found if p.name == f"ottla.{name}"), found[0])
     kind = None if set(kinds) & {"source", "sink"} else (kinds or (None,))[0]
     if ":" in name and (described := _described(name, kind, is_registered=False)) is not None:
         return described

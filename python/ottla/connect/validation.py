@@ -393,7 +393,7 @@ def reject_invalid(config: Mapping[str, str], worker: Mapping[str, str], is_exac
     except UnknownPlugin as error:
         raise bad_request(f"Failed to find any class that implements Connector: {error}") from None
     hints = [message for _, message in typos(config, known_keys(config))]
-    for hint in hints:  # Kafka Connect accepts unknown keys
+    for hint in hints:  # only warn, because Kafka Connect accepts unknown keys
         logging.getLogger("ottla.connect").warning("%s: %s", config.get("name"), hint)
     if errors := errors_of(response):
         lines = [f"Connector configuration is invalid and contains the following {len(errors)} error(s):"]

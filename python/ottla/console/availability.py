@@ -74,7 +74,8 @@ class _Check:
                 self._are_stragglers_known.set()
                 is_majority_up = 2 * len(self.round_trips_ms) > len(self.brokers)
                 describing.cancel_scope.deadline = began_s + (ELECTION_S if is_majority_up else MINORITY_S)
-            # A controller fences dead brokers, so a late one is probably only slow or far away.
+            # An active controller fences dead brokers, so a broker that has not responded yet is probably only slow or
+            # far away. Wait longer in that case.
             tasks.cancel_scope.deadline = began_s + (STRAGGLER_S if self.has_no_controller else TIMEOUT_S)
         for broker_id in sorted(set(self.brokers) - self.round_trips_ms.keys()):
             self.unresponsive.setdefault(broker_id, "it sent no response in time")
@@ -109,8 +110,8 @@ class _Check:
                 if not error.retriable or error.code is ErrorCode.NOT_CONTROLLER:
                     return
             else:
-                # A leader needs a moment to notice that it has lost its majority. So a voter that does not respond
-                # here counts only if it goes on fetching from the leader.
+                # The quorum leader needs a moment to notice that it has lost its majority. So a voter that does not
+                # respond to the console counts as alive only if it keeps fetching from the leader.
                 await self._are_stragglers_known.wait()
                 heard_ms = heard_ms or {voter.node_id: voter.last_fetch_ms for voter in quorum.voters}
                 silent = [

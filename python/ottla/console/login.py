@@ -87,8 +87,8 @@ class Login:
                     session.touch()
                     return await session.site.handle(handler, request)
             except* ClosedClient:
-                session.scope.cancel()  # it ended during the request
-        if "hx-request" in request.headers:  # loading the whole page leads to the login, and then back to that page
+                session.scope.cancel()  # the session ended during the request
+        if "hx-request" in request.headers:  # make htmx reload the page, which redirects to the login and then back
             return Response(status_code=401, headers={"hx-refresh": "true"})
         path = request.scope["path"] + (
             f"?{query}" if (query := request.scope["query_string"].decode("latin-1")) else ""

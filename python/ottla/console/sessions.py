@@ -133,7 +133,7 @@ class Sessions:
                 task_status.started(cookie)
                 with session.scope:
                     await session.poll()
-            except Exception:  # what one user can see must not stop the console for all
+            except Exception:  # a failure in one user's session must not stop the console for all users
                 log.exception("The session of %r failed.", user.name)
             finally:
                 del self._open[_digest(cookie)]

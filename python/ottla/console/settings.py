@@ -94,7 +94,8 @@ def settings_of(
         for name in (CONNECT_URL, REGISTRY_URL)
         if name in values and (own := _below(given, name.removesuffix("url"))).keys() - {"url"}
     }
-    # Any member of a group can name an address, so only the operator's list receives credentials.
+    # Any group member can advertise an arbitrary address, so send credentials only to the Streams instances that the
+    # operator has listed.
     logins |= dict.fromkeys(instances, credentials.Credentials(_below(given, "streams.")))
     options = Options(
         read_only=read_only,
@@ -127,7 +128,7 @@ def _login(
     shared = cast("SecuritySettings", {name: value for name, value in cluster.items() if not name.startswith("sasl_")})
     unused: SecuritySettings = {**shared, "sasl_mechanism": "OAUTHBEARER", "sasl_token": ""}
     Admin("localhost:9092", **unused)  # reports unusable TLS files now, and not at the first login
-    # PLAIN sends the password itself, so without TLS it must be the operator's choice.
+    # PLAIN sends the password in clear text, so without TLS it is offered only if the operator has configured it.
     has_plain = protocol == "SASL_SSL" or cluster.get("sasl_mechanism") == "PLAIN"
     mechanisms = ("SCRAM-SHA-512", "SCRAM-SHA-256", *["PLAIN"] * has_plain) if has_passwords else ()
     provider = None

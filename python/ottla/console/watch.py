@@ -131,7 +131,7 @@ class Watcher:
                 except KafkaError as error:
                     gaps[name] = str(error)
                     if error.retriable:
-                        await self._network.refresh(())  # ends the round if the whole cluster is down
+                        await self._network.refresh(())  # raises if the whole cluster is down, which ends this poll
         snapshot.gaps, snapshot.findings = gaps, health.of_cluster(snapshot, now_ms())
         snapshot.seen_ms = now_ms()
         self._rounds += 1
@@ -244,7 +244,7 @@ class Watcher:
             if partition in known.partitions:
                 since_ms = known.start_timestamp_ms or producer.last_timestamp_ms
                 return OpenTransaction(producer, known, since_ms, end - offset)
-        if await holder() is None:  # it ended during the coordinator requests
+        if await holder() is None:  # the transaction ended during the requests to its coordinator
             return None
         since_ms = await self._timestamp_ms(partition, offset) or -1
         return OpenTransaction(producer, None, since_ms if since_ms > 0 else producer.last_timestamp_ms, end - offset)

@@ -188,7 +188,7 @@ class Scan:
                 if size_bytes > len(data):  # a single batch exceeds READ_BYTES
                     data = os.pread(file.fileno(), size_bytes, position)
                 if len(data) < size_bytes or not size_bytes:
-                    return  # a tail that is being written, or was torn
+                    return  # the last batch is still being written, or was torn by a crash
                 aborted = [(row.producer_id, row.first_offset) for row in indexed if row.last_offset >= offset]
                 fetched = FetchedRecords(*at, data[:size_bytes], offset, sorted(aborted, key=lambda row: row[1]))
                 while not fetched.is_empty:

@@ -47,7 +47,7 @@ class Forwarding:
                 return await self._serve(handler, request)
             writer = self._topic.writer
             if writer not in (None, self._topic.own) and (response := await self._forward(request, writer)):
-                await self._catch_up()  # the caller may read its change here next
+                await self._catch_up()  # read-your-writes: the caller's next request may come to this instance
                 return response
             with contextlib.suppress(NotWriterError):
                 await self._topic.take_over(writer)
@@ -91,7 +91,7 @@ class Forwarding:
         """Return the writer's response, or None if there is none."""
         headers = {name: request.headers[name] for name in FORWARDED_HEADERS if name in request.headers}
         url = writer.url + request.scope["path"] + (f"?{request.url.query}" if request.url.query else "")
-        # Plain HTTP never uses the context. An empty one avoids loading the system's CAs.
+        # Plain HTTP never uses the TLS context. An empty context avoids loading the system's CA certificates.
         context = self._tls() if url.startswith("https:") else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         try:
             with trio.fail_after(FORWARD_TIMEOUT_S):

@@ -163,7 +163,7 @@ class Resources:
     async def register(self, request: Request) -> Response:
         subject, normalize = self._subject(request), flag(request, "normalize")
         wanted = SchemaRequest.from_dict(await _body(request))
-        # Producers send this request at every start. It needs no writer if the schema is already registered.
+        # Producers send this request at every startup. It needs no write if the schema is already registered.
         record = changes.registered(self._state, subject, wanted, normalize=normalize)
         if record is None:
             record = await self._topic.change(lambda s: changes.register(s, subject, wanted, normalize=normalize))

@@ -183,7 +183,7 @@ class SchemasTopic:
                 while self._next_offset <= offsets[-1]:
                     await self._applied.wait()
         except BaseException:
-            # The outcome may be unknown. The next takeover completes or aborts the transaction.
+            # The outcome may be unknown. The transaction is completed or aborted when the next writer starts.
             self._producer = None
             self._release.set()
             raise

@@ -357,7 +357,7 @@ class Streams:
         if kind is None:
             self._raise_unless_clean(ended)
 
-    # ---- while it runs ----
+    # ---- operations on a running application ----
 
     def pause(self) -> None:
         """Suspend processing until `resume`. Kafka's `KafkaStreams.pause` (KIP-834).

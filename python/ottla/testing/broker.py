@@ -123,7 +123,8 @@ class BrokerProcess:
         """
         self._launched.send_signal(number)
         if number == signal.SIGSTOP and self._launched.returncode is None:
-            # One thread receives the signal. Until that one is scheduled, the others still serve requests.
+            # Wait until the process has stopped. Only one thread receives the signal, and the other threads keep
+            # serving requests until that thread is scheduled.
             os.waitid(os.P_PID, self._launched.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def kill(self) -> None:

@@ -25,7 +25,8 @@ def as_lines(
     """Return the expected and the actual lines. An actual record is formatted like the expectation that it matches."""
     lines = [_line(one, None) for one in expected]
     unmatched = Counter(lines)
-    # Match expectations with more fields first, so that a loose one does not take the record of a precise one.
+    # Match expectations with more fields first, so that a less specific expectation does not claim the record that a
+    # more specific one needs.
     forms = sorted({_form(one): one for one in expected}.items(), key=lambda item: -len(item[0]))
     shown = []
     for place, record in enumerate(found):
@@ -74,7 +75,7 @@ def _line(expected: Expected, record: ConsumerRecord | None) -> str:
 def _is_whole_value(expected: Expected, record: ConsumerRecord) -> bool:
     try:
         return _parsed(record.value) == _canonical(expected)
-    except TypeError:  # it holds bytes
+    except TypeError:  # `expected` contains bytes, which JSON cannot represent
         return False
 
 

@@ -85,7 +85,7 @@ def _release_descriptors() -> None:
 def _is_held(holders: Iterable[Callable[[int], bool]], descriptor: int) -> bool:
     try:
         return any(holds(descriptor) for holds in holders)
-    except OSError:  # the descriptor of the listing itself
+    except OSError:  # the descriptor that was used to list the open descriptors is closed by now
         return False
 
 

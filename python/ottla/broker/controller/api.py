@@ -102,7 +102,7 @@ class TopicApi:
             responses=tuple(
                 DeletableTopicResult(name=name, topic_id=topic_id, error_code=code, error_message=message)
                 for name, topic_id, (code, message) in (
-                    # An invalid entry gets INVALID_REQUEST even if the others time out.
+                    # An invalid entry gets INVALID_REQUEST even if the deletion of the other topics times out.
                     (
                         name,
                         topic_id,

@@ -435,7 +435,7 @@ class ClusterNode:
         """
         own_id = self._membership.node_id
         recorded = next((voter.directory_id for voter in welcome.voters if voter.node_id == own_id), None)
-        is_current = welcome.leader_id == welcome.node_id  # a follower's voters may be out of date
+        is_current = welcome.leader_id == welcome.node_id  # a follower's voter set may be out of date
         if recorded is not None and (not has_log or (is_current and recorded != self._directory_id)):
             raise InvalidDataDirectory(
                 f"voter {own_id} had its metadata log in directory {kafka_uuid(recorded)}, and that log is not here. "

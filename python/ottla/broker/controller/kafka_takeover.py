@@ -132,7 +132,7 @@ def inspect_directories(
     except (InconsistentMetadata, MalformedRecord):
         if has_other_voters:
             raise
-        return Inspection()  # a single node reports this when it opens the log
+        return Inspection()  # a single node reports this error later, when it opens the metadata log
     nodes = sorted({*voters, *metadata.brokers, node_id})
     if nodes == [node_id]:
         return Inspection()

@@ -556,7 +556,7 @@ class QuorumRuntime:
                 await trio.lowlevel.checkpoint()
         self._set_snapshot_threshold(records)
         quorum = self._running()
-        if end_offset > quorum.status()[5]:  # no newer snapshot arrived from another voter meanwhile
+        if end_offset > quorum.status()[5]:  # no newer snapshot has arrived from another voter in the meantime
             started = quorum.create_snapshot(end_offset, timestamp_ms, records)
             log.info("metadata_snapshot", end_offset=end_offset, records=len(records), started=started)
             self._pump()

@@ -231,7 +231,7 @@ class ControllerRuntime:
         try:
             controller.replay(records)
         except Exception as fault:
-            # Fail before proposing: a log that contains such a record could never be replayed.
+            # Fail before proposing the records: a log with a record that cannot be replayed could never be loaded.
             self.quorum.fail(fault)
             raise
         base_offset, epoch = self.quorum.propose_nowait(encoded)
@@ -274,9 +274,10 @@ class ControllerRuntime:
                 await trio.sleep(session_ms / 1000)
                 continue
             if (wait_ms := max(deadline_ms, grace_until_ms) - now) > 0:
-                # Approach the deadline in halves, so that a stall is noticed even if it ends just at the deadline.
+                # Sleep for half the remaining time, so that a late wakeup reveals a process stall even if the stall
+                # ends at the deadline.
                 step_ms = min(wait_ms // 2 if wait_ms > 2 * LATE_WAKEUP_MS else wait_ms, session_ms)
-                began_s = monotonic()  # the host's clock: advancing a test's clock is not a stall
+                began_s = monotonic()  # use the real clock, so that advancing a test's clock does not count as a stall
                 await trio.sleep(step_ms / 1000)
                 woken_ms = self._monotonic_ms()
                 if (late_ms := round((monotonic() - began_s) * 1000) - step_ms) > LATE_WAKEUP_MS:
@@ -288,8 +289,8 @@ class ControllerRuntime:
             try:
                 await self._wait_decided()
                 if self._monotonic_ms() - max(deadline_ms, grace_until_ms) > STALL_THRESHOLD_MS:
-                    # The process was suspended, or a stalled disk delayed responses, so missed heartbeats prove
-                    # nothing.
+                    # The process was suspended, or a stalled disk delayed responses, so missed heartbeats do not prove
+                    # that a broker is dead.
                     grace_until_ms = self._monotonic_ms() + session_ms
                     log.info("fencing_postponed", late_ms=self._monotonic_ms() - deadline_ms)
                 elif self._controller is controller:
@@ -412,8 +413,8 @@ class ControllerRuntime:
         )
         controller.features.connected = lambda: {i: h.features for i, h in self.voters.connected.items() if h.endpoints}
         if self._predecessor is not None:
-            # Start the previous leader's broker session at its last message. Otherwise, its clients would wait for the
-            # election and then for a full session timeout.
+            # Count the session timeout of the previous leader's broker from that node's last message. Otherwise, its
+            # clients would wait for the election and then for a full session timeout.
             (node_id, heard_ms), self._predecessor = self._predecessor, None
             left_ms_min = 2 * self._config.integer("broker.heartbeat.interval.ms")
             controller.cluster.sessions.backdate(node_id, heard_ms=heard_ms, left_ms_min=left_ms_min)

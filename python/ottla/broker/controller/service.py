@@ -82,7 +82,7 @@ class ControllerService:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled."""
         async with trio.open_nursery() as self._nursery:
-            self.on_active()  # a sole voter is active before it listens
+            self.on_active()  # a sole voter becomes the active controller before this service starts
             task_status.started()
             await self._listeners.run(self._serve, self._on_closed)
 

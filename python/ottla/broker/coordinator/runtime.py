@@ -210,7 +210,7 @@ class CoordinatorRuntime(Generic[M]):
         """Start a partition's shard. Unless the log is empty, the shard first loads in the background."""
         assert self._nursery is not None, "the runtime is not running"
         self.stop(partition)
-        partition_log.take_lost_tail()  # discard any earlier loss: the log is loaded from scratch
+        partition_log.take_lost_tail()  # discard any pending report of lost records: the log is loaded from scratch
         served = _Served(partition, partition_log, self._new_shard())
         self._served[partition] = served
         start_offset, _, end_offset = partition_log.offsets()
@@ -466,7 +466,7 @@ class CoordinatorRuntime(Generic[M]):
     def _deliver(self, replies: Iterable[Reply]) -> None:
         for reply in replies:
             parked = self._parked.pop(reply.token, None)
-            if parked is not None:  # otherwise its connection has closed
+            if parked is not None:  # otherwise the client's connection has closed
                 parked.complete(partial(_response, reply))
 
     # Log events and timers

@@ -122,7 +122,7 @@ class MetadataApi:
         image = self.metadata.image
 
         def missing() -> tuple[CreatableTopic, ...]:
-            # Check the client again: the topic may have existed when the request was authorized.
+            # Authorize the client again: a topic that is missing now may have existed when the request was authorized.
             return tuple(
                 CreatableTopic(name=name, num_partitions=-1, replication_factor=-1)
                 for name in dict.fromkeys(wanted.name for wanted in requested if wanted.topic_id is None)

@@ -79,5 +79,6 @@ async def may_be_replaced(node_id: int, others: list[BrokerRegistration], peers:
         async with trio.open_nursery() as nursery:
             for broker in others:
                 nursery.start_soon(probe, broker)
-    was_scheduled = trio.current_time() - began_s < 2 * PROBE_TIMEOUT_S  # otherwise, responses may be unread
+    # If the probes took much longer than their timeout, this process was stalled and may have unread responses.
+    was_scheduled = trio.current_time() - began_s < 2 * PROBE_TIMEOUT_S
     return not all(lists_this) if lists_this else bool(silent) and was_scheduled

@@ -49,7 +49,7 @@ class LastRegistration:
         """
         self._incarnation_ids, previous_epoch = [str(incarnation_id)], -1
         if registered is not None and self._is_intact(registered, log_dirs):
-            # Keep the registered incarnation's id too, in case this run ends before it registers.
+            # Also keep the incarnation id of the previous registration, in case this process exits before it registers.
             self._incarnation_ids.append(str(registered.incarnation_id))
             previous_epoch = registered.broker_epoch
         self._write(is_clean=False)
@@ -75,7 +75,7 @@ class LastRegistration:
             found = json.loads(self._path.read_text())
             if not ((found["is_clean"] and were_logs_closed) or (found["boot_id"] and found["boot_id"] == _boot_id())):
                 return False
-            if "broker_epoch" in found:  # from `record_clean_shutdown`
+            if "broker_epoch" in found:  # the file was written by `record_clean_shutdown`
                 return bool(found["broker_epoch"] == registered.broker_epoch)
             return str(registered.incarnation_id) in found["incarnation_ids"]
         except (OSError, ValueError, KeyError, TypeError):

@@ -51,7 +51,7 @@ def needs_fenced_brokers(software_name: str, software_version: str) -> bool:
     """
     if not _LIBRDKAFKA.search(software_name):
         return False
-    # A binding's own version comes first, as in "2.3.0-rdkafka-2.3.0".
+    # A language binding reports its own version before librdkafka's, as in "2.3.0-rdkafka-2.3.0".
     prefix = "rdkafka-" if software_name in _REPORT_LIBRARY_VERSION and software_version[:1].isdigit() else ""
     found = _LIBRARY_VERSION.findall(prefix + software_version)
     return not found or tuple(map(int, found[-1])) >= _DROPS_BROKERS_FROM

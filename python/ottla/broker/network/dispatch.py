@@ -134,7 +134,7 @@ class Dispatcher:
         self._throttle(context, work.take_worked_ns())
         encoded = await offload(partial(self._encode, context, request[3], response))
         if (encoding_ns := work.take_worked_ns()) >= SLICE_NS:
-            self._throttle(context, encoding_ns)  # too late for this response, but not for the next one
+            self._throttle(context, encoding_ns)  # too late to throttle this response, so it affects the next one
         return encoded
 
     async def _authorize(self, work: ClientWork, context: RequestContext, body: bytes) -> tuple[Any, Verdict | None]:
@@ -151,7 +151,8 @@ class Dispatcher:
         async with self._large_requests.setdefault((principal, False), trio.Lock()):
             if not self._charge(context, 0):
                 return await self._authorize_large(work, context, body)
-        # Wait in a second queue, because the principal's other clients may have other quotas.
+        # A throttled request waits on a second lock, so that it does not delay the principal's other clients, which may
+        # have different quotas.
         async with self._large_requests.setdefault((principal, True), trio.Lock()):
             await trio.sleep(self._charge(context, 0) / 1000)
             return await self._authorize_large(work, context, body)

@@ -69,7 +69,7 @@ def _requests(metrics: Metrics, native: DataPlaneMetrics) -> Iterator[Family]:
     durations = Family("ottla_request_duration_seconds", "histogram", "Time from receiving a request to its response.")
     for api, counters in metrics.apis.items():
         labels = {"api": api.name}
-        # A cached response takes less than the first bucket's time.
+        # Responses served from a cache are counted in the lowest latency bucket.
         answered = native["answered"].get(int(api), 0)
         first, *others = counters.latency_counts
         requests.add(counters.requests + answered, labels)

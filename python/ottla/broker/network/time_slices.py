@@ -82,9 +82,10 @@ class _Queue:
         return self.spent_ns >= SLICE_NS or self._next.locked()
 
     async def wait(self) -> None:
-        async with self._next:  # a lock changes hands once per iteration, in order of arrival
+        async with self._next:  # the lock admits one waiter per event loop iteration, in FIFO order
             if self.spent_ns > 4 * SLICE_NS:
-                # An atomic change cannot be divided. After a long one, give nodes time for whole round trips.
+                # An atomic operation cannot be split into time slices. After a long one, pause client work so that
+                # requests between nodes can complete whole round trips.
                 await trio.sleep(min(self.spent_ns / 4e9, RECOVERY_S_MAX))
             self.spent_ns = 0
 
@@ -138,7 +139,7 @@ class ClientWork:
         now_ns = monotonic_ns()
         worked_ns = self.worked_ns + now_ns - (self._slice_ends_ns - SLICE_NS)
         self._is_long |= worked_ns >= SLICE_NS
-        self.worked_ns -= worked_ns  # the end of the step adds its whole time
+        self.worked_ns -= worked_ns  # avoid double counting: the step's whole duration is added when it ends
         return worked_ns
 
 
@@ -172,7 +173,7 @@ async def offload(function: Callable[[], T], *, may_be_slow: bool = False) -> T:
     loop: _LoopActivity | None = None
 
     def timed() -> T:
-        _LOOP.set(loop)  # the thread has a copy of the context
+        _LOOP.set(loop)  # the thread runs in a copy of the context, so the caller is not affected
         began_ns = thread_time_ns()
         try:
             return function()

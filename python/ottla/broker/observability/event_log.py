@@ -26,7 +26,9 @@ class EventLog:
 
     def __init__(self, part: str) -> None:
         self._logger = logging.getLogger(f"ottla.broker.{part}")
-        self._windows: dict[str, list[int]] = {}  # event -> [second, lines in it, lines suppressed since the last one]
+        # Maps each event to [current second, lines logged in that second, lines suppressed since the last logged
+        # line].
+        self._windows: dict[str, list[int]] = {}
 
     def debug(self, event: str, **fields: Any) -> None:
         self._emit(logging.DEBUG, event, fields, None)

@@ -124,7 +124,8 @@ def make_output_nonblocking() -> None:
         try:
             os.fstat(descriptor)
         except OSError:
-            # The parent closed it. Reserve the number, or the next file opened (maybe a log segment) would get it.
+            # The parent process closed this descriptor. Reserve its number, or the next file opened (perhaps a log
+            # segment) would get that number and receive the output.
             os.open(os.devnull, os.O_RDWR)
     for stream in (sys.stdout, sys.stderr):
         if stream is not None:

@@ -20,7 +20,7 @@ def process_families() -> Iterator[Family]:
     try:
         virtual, resident = (int(n) * resource.getpagesize() for n in Path("/proc/self/statm").read_text().split()[:2])
         with os.scandir("/proc/self/fd") as entries:
-            open_files = sum(1 for _ in entries) - 1  # without the one that lists them
+            open_files = sum(1 for _ in entries) - 1  # exclude the descriptor that `scandir` itself uses
     except OSError:
         return
     yield Family("process_resident_memory_bytes", "gauge", "Resident memory of the process.").add(resident)

@@ -70,7 +70,8 @@ class OffsetApi:
             responses = topics.setdefault(topic.name, [])
             for wanted in topic.partitions:
                 await pause()
-                count = counts.pop((topic.name, wanted.partition_index), 0)  # a duplicate gets one error
+                # a partition that is listed repeatedly gets a single error
+                count = counts.pop((topic.name, wanted.partition_index), 0)
                 if count > 1:
                     responses.append(_failed(wanted, ErrorCode.INVALID_REQUEST))
                 elif count:
@@ -137,7 +138,7 @@ async def _look_up(
         current_leader_epoch=wanted.current_leader_epoch,
     )
     if wanted.timestamp >= 0 or wanted.timestamp == MAX_TIMESTAMP:
-        # Reads and perhaps decompresses a batch.
+        # This lookup reads and may decompress a batch, so run it in a thread.
         return await in_thread(look_up, limiter=threads)
     return look_up()
 

@@ -17,7 +17,7 @@ async def connect_fetchers(
     """Connect for the fetcher threads, until cancelled. `requests_fd` comes from `DataPlane.delegate_links`."""
 
     async def connect(leader_id: int, host: str, port: int) -> None:
-        # Imported here because a single broker never connects.
+        # Imported here because a single broker never connects to other brokers.
         from ottla.broker.rpc.connection import ConnectionLost
         from ottla.broker.rpc.dialer import SESSION_SHARE, Identity, dial
         from ottla.broker.rpc.tls import TlsStream

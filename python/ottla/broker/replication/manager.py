@@ -210,7 +210,7 @@ class ReplicaManager:
             opened = [o for o in work.openings if self._is_served(o)]
             wanted = [o for o in opened if self._has_replica(o)]
             unwanted = [(o.topic, o.partition) for o in opened if o not in wanted]
-            # Skip busy partitions: the work in progress on them deletes them.
+            # Skip partitions with an operation in progress: they are deleted when that operation finishes.
             unwanted = [at for at in unwanted if at not in self._busy]
             for opening in wanted:
                 self._catch_up(opening)
@@ -403,7 +403,7 @@ class ReplicaManager:
             while chunk := list(islice(rest, PARTITIONS_PER_CALL)):
                 await in_thread(partial(self._open_chunk, work, chunk), limiter=self._threads)
                 followed += [opening for opening in chunk if not isinstance(opening.role, Leader)]
-            # Add followers together: each addition to a fetcher makes the leader scan all partitions of the fetch.
+            # Start all followers at once: each addition to a fetcher makes the leader scan all partitions of the fetch.
             for opening in filter(self._is_served, followed):
                 self._set_role(opening.topic, opening.partition, opening.role)
 
@@ -429,7 +429,8 @@ class ReplicaManager:
         if not isinstance(opening.role, Leader):
             return  # a new replica, which fetches from its leader
         at: dict[str, Any] = {"topic": opening.topic, "partition": opening.partition}
-        # Every startup bumps the epoch. An epoch above 0 means an earlier leader, so a directory should have existed.
+        # Every startup bumps the leader epoch. An epoch above 0 means that the partition had a leader before, so its
+        # directory should have existed.
         if opening.leader_epoch > 0 or (self._was_clean and not self._is_started):
             reason = "not found in any log directory: any records that it had are lost"
             log.error("partition_recreated_empty", **at, reason=reason)

@@ -115,7 +115,7 @@ class BrokerPeers:
             idle.append(peer)
 
     def _new_peer(self, broker_id: int) -> Peer:
-        from ottla.broker.rpc.peer import Peer  # a single broker never needs it
+        from ottla.broker.rpc.peer import Peer  # imported lazily: a single broker has no peers
 
         if self._nursery is None:
             raise KafkaError(ErrorCode.NETWORK_EXCEPTION, "This broker is not connected to others yet.")

@@ -249,7 +249,8 @@ class SaslAuthenticator:
         self._has_headers = True
         self._asked_versions = False
         self._has_failed = False
-        # Re-authentication happens before the client's next request, so its timeout starts only then.
+        # A client re-authenticates just before its next request, so the re-authentication timeout does not start until
+        # then.
         self._began_ms = None if previous is not None else now_ms()
 
     @property
@@ -348,7 +349,8 @@ class SaslAuthenticator:
     async def _on_token(self, connection: AuthenticatingConnection, token: bytes) -> tuple[bytes, int]:
         """Return the mechanism's response and the session lifetime in ms (0 if unlimited or not yet authenticated)."""
         assert self._server is not None
-        if self.mechanism == OAUTHBEARER:  # clients do not retry a rejection, so wait for the first key fetch
+        # Clients do not retry a rejected login, so wait for the first attempt to fetch the provider's signing keys.
+        if self.mechanism == OAUTHBEARER:
             await self._authentication.providers[self._security.name].has_tried.wait()
         if self.mechanism == GSSAPI:
             answer = await trio.to_thread.run_sync(self._server.respond, token, limiter=self._authentication.threads)

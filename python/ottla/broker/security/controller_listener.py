@@ -237,7 +237,7 @@ class ControllerListeners:
             return None
         session.is_waiting = False
         if session.authenticator is None and self._unauthenticated.pop(caller, None) is not None:
-            self._on_client_active(caller)  # until its first request shows that it is a node
+            self._on_client_active(caller)  # treat the caller as a client until a request shows that it is a node
         return answer
 
     def _reject(self, caller: Caller, request: RequestFrame) -> None:

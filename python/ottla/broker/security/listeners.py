@@ -108,7 +108,7 @@ class SecuredListener:
         return [(action, name, may(action, name)) for action, name in decode_query(query)]
 
     def _charged(self, client: Connection, decided: list[tuple[int, str, bool]]) -> list[tuple[int, str, bool]]:
-        for action, name, _ in decided[:2]:  # only the query for the identity comes before that for the quotas
+        for action, name, _ in decided[:2]:  # the quota query comes first, or second after the identity query
             if action == COUNT:
                 self._quotas.charge(client.session_id, client.principal, name)
         return decided

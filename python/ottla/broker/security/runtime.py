@@ -177,7 +177,8 @@ class AclView:
                 api=authorization.api.name,
                 **logged,
             )
-        # An empty or invalid request passes its rule without any permission, and must not reach the unlimited log.
+        # An empty or invalid request passes authorization without any permission. Keep it out of the audit log, which
+        # is not rate-limited.
         is_allowed = authorization.is_change_allowed and (verdict is None or verdict.request is not None)
         if authorization.api in _AUDITED and is_allowed:
             names = ",".join(dict.fromkeys(_names(request if verdict is None else verdict.request)))[:_NAMES_CHARS_MAX]

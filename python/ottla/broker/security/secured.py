@@ -62,7 +62,8 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
     directory = _prepare([Path(name.strip()) for name in names if name.strip()])
     is_first_start = not (directory / CLIENT_PROPERTIES).exists()
     users = _plain_users(directory)
-    # Only the first startup writes the address before binding. Later, another broker may be using this directory.
+    # Only the first startup writes the address before binding the port. On later startups, another broker may already
+    # be using this directory.
     if is_first_start and listener.port:
         write_address(directory / CLIENT_PROPERTIES, address_of(listener))
     hosts = {listener.host, *(e.host for e in parse_endpoints(settings.get("advertised.listeners", "")))}
@@ -155,7 +156,9 @@ def _prepare(data_dirs: list[Path]) -> Path:
             make_private(path)
         except OSError as error:
             if isinstance(error, PermissionError) and os.access(path, os.W_OK):
-                raise  # any other failure makes the broker take the directory offline
+                # The directory is writable but cannot be made private. Other errors are ignored here, because the
+                # broker takes such a directory offline.
+                raise
     return directory
 
 

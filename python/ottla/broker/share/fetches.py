@@ -355,7 +355,7 @@ class ShareFetches:
         for one in led:
             one.add_waiting(event, needs_min_bytes=wanted.min_bytes > 1)
         try:
-            # Records that arrived before the watch began trigger no wakeup.
+            # Check first: records that arrived before this fetch registered as a waiter trigger no wakeup.
             if self._available([one for one in led if not one.is_being_read], settings) >= max(1, wanted.min_bytes):
                 return
             with trio.move_on_at(deadline):

@@ -43,8 +43,8 @@ async def read_state(
             # The log has no record of that epoch or an earlier one, and none has been appended since.
             end_offset = native.offsets().log_end_offset
         try:
-            # Read with the epoch that wrote the state. This leaves the stored epoch unchanged, so the next leader still
-            # truncates if this one dies.
+            # Read with the leader epoch that wrote the state. This leaves the stored epoch unchanged, so if this broker
+            # dies, the next leader still truncates the state.
             state = await _read(states, key, max(written_by, 0))
         except KafkaError as error:
             if error.code is not ErrorCode.FENCED_LEADER_EPOCH:

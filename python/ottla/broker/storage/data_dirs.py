@@ -170,7 +170,7 @@ def open_data_dirs(
     """
     if len(set(paths)) < len(paths):
         raise InvalidDataDirectory(f"a data directory is named twice: {', '.join(paths)}")
-    # Format the metadata directory first, so that a crash never leaves it as the only unformatted one.
+    # Format the metadata directory first, so that a crash never leaves it as the only unformatted directory.
     wanted = dict.fromkeys(paths if metadata_dir is None else (metadata_dir, *paths))
     read: dict[str, dict[str, str]] = {}
     failed: dict[str, OSError] = {}

@@ -84,7 +84,7 @@ class LogMoves:
             for left in path.glob("*-future"):
                 found = _FUTURE.fullmatch(left.name)
                 at = (found["topic"], int(found["index"])) if found else ("", 0)
-                # A copy without an original stays: it may be all that is left of the partition.
+                # Keep a copy whose original is missing: it may be all that is left of the partition.
                 if any(at in partitions for partitions in held):
                     shutil.rmtree(left)
                     if at not in held[log_dir]:
@@ -141,7 +141,7 @@ class LogMoves:
             step_bytes = int(max(STEP_BYTES_MIN, min(self._rate(), STEP_BYTES_MAX)))
             began_s = trio.current_time()
             copied, future.size_bytes = await in_thread(partial(move.copy, step_bytes))
-            # The rate may change, and the move may be cancelled, during a long pause.
+            # Throttle in short sleeps, because the rate limit may change or the move may be cancelled while waiting.
             while self.futures.get(at) is future:
                 if (left_s := began_s + copied / self._rate() - trio.current_time()) <= 0:
                     break

@@ -106,7 +106,8 @@ class MarkerRouter:
             for topic in result.topics
             for partition in topic.partitions
         }
-        # The partition exists in our metadata, so that broker may not have learned of its leadership yet.
+        # The partition exists in this broker's metadata, so the remote broker may just not know yet that it is the
+        # leader.
         missing = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         return {
             at: ErrorCode.NOT_LEADER_OR_FOLLOWER if found.get(at, missing) is missing else found[at] for at in wanted

@@ -108,7 +108,7 @@ async def cancel(admin: Admin, selects: Selector) -> list[TopicPartition]:
     await throttles.read(topic.name for topic in await admin.topics.list_topics(internal=True))
     await _release(admin, throttles)
     for partition, error in errors.items():
-        if error.code is not ErrorCode.NO_REASSIGNMENT_IN_PROGRESS:  # it completed in the meantime
+        if error.code is not ErrorCode.NO_REASSIGNMENT_IN_PROGRESS:  # that code means the move has already completed
             raise KafkaError(error.code, f"the move of {partition} was not cancelled: {error}")
     return sorted(set(partitions) - errors.keys())
 

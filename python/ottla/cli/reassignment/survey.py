@@ -76,7 +76,7 @@ async def registered_racks(admin: Admin) -> dict[int, str | None]:
 
 
 async def _is_cordoned(admin: Admin, broker: int) -> bool:
-    # A broker that does not know the setting stores it, and hides its value.
+    # A broker that does not support the cordon setting still stores it, but reports its value as null.
     entries = await admin.configs.describe(ResourceType.BROKER, str(broker), keys=[CORDON])
     return any(e.value == "*" or (e.value is None and e.source is ConfigSource.DYNAMIC_BROKER_CONFIG) for e in entries)
 

@@ -49,7 +49,7 @@ class ConsumerBase(Client):
 
     @property
     def _open_reader(self) -> Reader:
-        _ = self.network  # raises outside of the block
+        _ = self.network  # raises if the client is not open
         return self._reader
 
     @property
@@ -265,7 +265,7 @@ class ConsumerBase(Client):
     def _to_commit(
         self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        _ = self.group_id  # raises without one
+        _ = self.group_id  # raises if the consumer has no group id
         if offsets is None:
             return self.positions()
         return {
@@ -295,7 +295,7 @@ class ConsumerBase(Client):
 
     def _enter_transaction(self) -> None:
         """Disable automatic commits, which would include the records of an aborted transaction."""
-        _ = self.group_id  # raises without one
+        _ = self.group_id  # raises if the consumer has no group id
         self._open_reader.auto_commit = False
 
     @locked

@@ -244,7 +244,7 @@ class Consumer(ConsumerBase, Generic[K, V]):
         if decoded := self._decoder.decode([record])[0]:
             return decoded[0]
         with self._lock:
-            subscription.put_back([record])  # `poll` deals with its error
+            subscription.put_back([record])  # `poll` handles the decoding error
         return None
 
     def batches(self, *, max_records: int | None = None) -> Batches[list[ConsumerRecord[K, V]]]:

@@ -105,6 +105,6 @@ async def send_dead_letter(producer: Producer, topic: str, record: ConsumerRecor
         "exception.message": str(error),
         "exception.stacktrace": "".join(traceback.format_exception(error)),
     }
-    # An error may quote the whole value, and the letter must still fit the topic.
+    # Truncate the headers: an error may quote the whole value, and the record must still fit the topic's size limit.
     added = [(f"__connect.errors.{name}", text[:8_000].encode(errors="replace")) for name, text in about.items()]
     await producer.send_and_wait(topic, record.raw_value, key=record.raw_key, headers=[*record.headers, *added])

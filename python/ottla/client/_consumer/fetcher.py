@@ -132,7 +132,8 @@ class Fetcher:
                 self._stale_until_s = time.monotonic() + STALE_METADATA_S
                 self._on_stale_metadata()
             elif state.paused and state.position is not None:
-                self._on_stale_metadata()  # no fetch will confirm the id
+                # a paused partition is not fetched, so only metadata can confirm its topic id
+                self._on_stale_metadata()
 
     def _node(self, partition: TopicPartition, leader: int) -> int:
         """Return the node to fetch from."""

@@ -95,7 +95,7 @@ class Reader:
         self._thread = client_thread()
         self._thread.call_soon(partial(tasks.start_soon, self._run))
 
-    # from the application
+    # Called by the application
 
     def subscribe(self, topics: list[str], pattern: re.Pattern[str] | None = None) -> None:
         if pattern is not None:
@@ -171,7 +171,7 @@ class Reader:
             return self._network.trouble or self.offsets.trouble or self._fetcher.trouble
         return self._network.view.error_of(missing)
 
-    # in the background
+    # Background work
 
     def on_event(self, error: Exception | None) -> None:
         if error is not None:
@@ -252,7 +252,7 @@ class Reader:
             if not (error := view.error_of(topic)).retriable:
                 raise error
 
-    # the group
+    # Group membership
 
     def _must_join(self) -> bool:
         return self._topics is not None and (self._member is None or not self._member.is_settled or self._has_lost())
@@ -291,11 +291,12 @@ class Reader:
 
     async def _on_revoked(self, partitions: Collection[TopicPartition]) -> None:
         await self._scopes.end(partitions)
-        async with self._committing:  # commits in flight come first
+        async with self._committing:  # wait for commits in flight before revoking
             self._subscription.revoke(partitions)
 
     def _idle_ms(self) -> int:
-        self.wants_poll = True  # makes a slowly iterating application poll once per heartbeat
+        # Make an application that iterates slowly over buffered records poll once per heartbeat.
+        self.wants_poll = True
         return now_ms() - self._last_poll_ms
 
     async def shutdown(self, *, has_failed: bool) -> None:
@@ -348,7 +349,7 @@ class Reader:
             try:
                 await self._commit_once(offsets, topic_ids)
             except KafkaError as error:
-                # The epoch has just advanced: a heartbeat fetches the new one.
+                # The member epoch has just advanced. A heartbeat fetches the new epoch.
                 if error.code is not ErrorCode.STALE_MEMBER_EPOCH or self._member is None:
                     raise
                 await self._member.catch_up(epoch)
@@ -377,7 +378,7 @@ class Reader:
         except KafkaError as error:
             if error.code is not ErrorCode.UNKNOWN_TOPIC_ID:
                 raise
-            # Either the topic is gone, and its offsets mean nothing, or the coordinator does not know it yet.
+            # Either the topic was deleted, so its offsets are meaningless, or the coordinator does not know it yet.
             self._on_stale_metadata()
             await self._network.refresh(topic_ids)
             deleted = {topic for topic in topic_ids if self._network.view.topic_id(topic) != topic_ids[topic]}

@@ -175,7 +175,9 @@ class Runner:
                 at = TopicPartition(record.topic, record.partition)
                 if (partition := self._partitions.get(at)) is None:
                     partition = self._partitions[at] = _Partition(at)
-                    await tasks.start(self._serve, partition)  # its scope exists before a poll can revoke it
+                    # Wait for the task to start, so that its cancel scope exists before a poll can revoke the
+                    # partition.
+                    await tasks.start(self._serve, partition)
                 partition.add(record, self._order)
 
     async def _serve(self, partition: _Partition, *, task_status: anyio.abc.TaskStatus[None]) -> None:
@@ -270,7 +272,7 @@ class Runner:
         if not offsets:
             return
         if self._consumer._options.group_id is None:
-            self._consumer.on_committed(offsets)  # a later `run` resumes there
+            self._consumer.on_committed(offsets)  # a later `run` resumes from these offsets
             return
         try:
             await self._consumer.commit(offsets)

@@ -145,7 +145,7 @@ class ShareConsumer(Client, Generic[K, V]):
         member_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
         self._membership = ShareMembership(
             group_id=group_id, member_id=f"m{member_id[1:]}", rack_id=client_rack
-        )  # Kafka's tools would parse a leading dash as an option
+        )  # the id starts with "m", because Kafka's tools would parse a leading dash as an option
         self._leaders: dict[int, _Leader] = {}
         self._buffer: list[_Acquired] = []
         self._unread: deque[_Unread] = deque()
@@ -182,7 +182,7 @@ class ShareConsumer(Client, Generic[K, V]):
         for leader in list(self._leaders.values()):
             with suppress(KafkaError):
                 await self._acknowledge(leader, is_last=True)
-        await self._tasks.aclose()  # a heartbeat would join again
+        await self._tasks.aclose()  # stop the heartbeats first, or they would rejoin the group
         if (request := self._membership.leave_request()) is not None:
             await self.network.send_to_coordinator(
                 self._membership.group_id, ApiKey.SHARE_GROUP_HEARTBEAT, request, timeout_ms=1_000
@@ -191,7 +191,7 @@ class ShareConsumer(Client, Generic[K, V]):
     @on_client_thread
     async def subscribe(self, topics: str | Collection[str]) -> None:
         """Subscribe to one or more topics, replacing the previous subscription."""
-        _ = self.network  # raises outside of the block
+        _ = self.network  # raises if the client is not open
         self._membership.topics = tuple(sorted(set(topic_names(topics))))
         self._membership.interval_ms = 0
         self._subscribed.notify()
@@ -228,7 +228,7 @@ class ShareConsumer(Client, Generic[K, V]):
                     raise error
                 now_s = time.monotonic()
                 while self._buffer and self._buffer[-1].lock_ends_s <= now_s:
-                    self._buffer.pop()  # another member gets it
+                    self._buffer.pop()  # the acquisition lock has expired, so the broker redelivers the record
                 if not self._buffer:
                     self._expanded_bytes = 0
                     self._fill_buffer(now_s)
@@ -360,7 +360,7 @@ class ShareConsumer(Client, Generic[K, V]):
         if rejected is not None:
             raise rejected.with_traceback(None)
 
-    # the leaders
+    # Requests to partition leaders
 
     def _start_fetching(self, network: Network, max_records: int) -> None:
         names = self._names(network)
@@ -434,7 +434,7 @@ class ShareConsumer(Client, Generic[K, V]):
         while self._unread and (self._expanded_bytes < BUFFERED_BYTES_MAX or not (found or self._buffer)):
             leader, place, partition, fetched, counts, lock_ends_s = self._unread[0]
             if lock_ends_s <= now_s:
-                self._unread.popleft()  # another member gets them
+                self._unread.popleft()  # the acquisition lock has expired, so the broker redelivers these records
                 continue
             before_bytes = fetched.expanded_bytes
             records = fetched.take(max(min(fetched.available, self._max_records), 1))
@@ -512,7 +512,7 @@ class ShareConsumer(Client, Generic[K, V]):
         with suppress(KafkaError):
             await network.refresh(self._membership.topics)
 
-    # the group
+    # Group membership
 
     async def _keep_membership(self, network: Network) -> None:
         """Send heartbeats from the first `subscribe` until the consumer closes."""

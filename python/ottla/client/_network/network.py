@@ -200,7 +200,8 @@ class Network:
     async def _connect(self, node_id: int, api: ApiKey | None) -> Connection:
         first = self._connections.get((BOOTSTRAP_NODE, None))
         if node_id == BOOTSTRAP_NODE:
-            # Any broker may respond at a bootstrap address, so that the client can follow a rebuilt cluster.
+            # Expect no particular node id at a bootstrap address, so that the client can reconnect to a rebuilt
+            # cluster.
             ids: dict[tuple[str, int], int | None] = {(b.host, b.port): b.node_id for b in self.view.brokers.values()}
             ids |= dict.fromkeys(self._servers)
             failed_last = sorted(ids, key=lambda address: first is not None and address == first.address)
@@ -208,7 +209,9 @@ class Network:
         broker = self.view.brokers.get(node_id)
         if broker is None:
             raise ConnectionLost(f"broker {node_id} is not known")
-        is_alone = len(self.view.brokers) == 1  # in a cluster, a stuck request must not delay metadata
+        # Reuse the bootstrap connection only if there is a single broker. In a larger cluster, a stuck request on that
+        # connection must not delay metadata requests.
+        is_alone = len(self.view.brokers) == 1
         if (
             is_alone
             and api not in LONG_POLLS
@@ -221,7 +224,8 @@ class Network:
 
     async def _open(self, host: str, port: int, node_id: int | None) -> Connection:
         first, cluster_id = self._connections.get((BOOTSTRAP_NODE, None)), self.view.cluster_id
-        # A cluster that cannot check the identity would cost each connection another round trip.
+        # Send the expected cluster id and node id only if the brokers can check them. Otherwise, each connection would
+        # need an extra round trip.
         can_check = first is not None and first.versions.get(ApiKey.API_VERSIONS, (0, 0))[1] >= IDENTITY_VERSION
         intended = (cluster_id, node_id) if can_check and cluster_id and node_id is not None else None
         timeout_ms = self._lookup_timeout_ms()
@@ -373,7 +377,8 @@ class Network:
     async def _refresh_after_disconnect(self) -> None:
         lost, self._lost_nodes = self._lost_nodes, set()
         topics = self.view.topics.values()
-        self._is_refreshing_after_disconnect = True  # the refresh retries too, and must not nest
+        # the refresh has its own retries, which must not start a nested refresh
+        self._is_refreshing_after_disconnect = True
         try:
             await self.refresh([t.name for t in topics if any(p.leader_id in lost for p in t.partitions.values())])
         finally:

@@ -67,7 +67,8 @@ class DeliveryWaits:
             raise
         self._abandoned.pop(delivery, None)
         if error is not None:
-            raise copy.copy(error)  # a traceback on the original would keep this frame and the delivery for ever
+            # Raise a copy: a traceback on the original error would keep this frame and the delivery alive forever.
+            raise copy.copy(error)
 
     def take_unreported(self) -> tuple[BaseException, int] | None:
         """Return the first error among the settled abandoned deliveries, and the number of failed records."""

@@ -139,7 +139,7 @@ class Producer(Client, Generic[K, V]):
         self._delivery_timeout_ms, self._lingers = delivery_timeout_ms, linger_ms > 0
         self._max_request_size = max_request_size
         self._waits = DeliveryWaits()
-        weak = weakref.proxy(self)  # the garbage collector sees no cycle through a native object
+        weak = weakref.proxy(self)  # the garbage collector cannot detect cycles through a native object
         self._accumulator = RecordAccumulator(
             compression=compression_type,
             level=compression_level,
@@ -209,7 +209,8 @@ class Producer(Client, Generic[K, V]):
     async def _shutdown(self, *, has_failed: bool) -> None:
         with anyio.move_on_after(CLOSE_TIMEOUT_AFTER_ERROR_S):
             if self._transactions is not None:
-                await self._transactions.abort(timeout_ms=ABORT_TIMEOUT_MS)  # an open one blocks consumers
+                # An open transaction would block read_committed consumers.
+                await self._transactions.abort(timeout_ms=ABORT_TIMEOUT_MS)
             await self._sender.flush()
         self._sender.close(
             KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the producer was closed before the record was acknowledged")
@@ -217,7 +218,7 @@ class Producer(Client, Generic[K, V]):
 
     @property
     def _open_sender(self) -> Sender:
-        _ = self.network  # raises outside of the block
+        _ = self.network  # raises if the client is not open
         return self._sender
 
     async def send(
@@ -366,7 +367,7 @@ class Producer(Client, Generic[K, V]):
         return Transaction(self.begin_transaction, self.commit_transaction, self.abort_transaction, consumer)
 
     def _transactional(self) -> ProducerTransactions:
-        _ = self.network  # raises outside of the block
+        _ = self.network  # raises if the client is not open
         if self._transactions is None:
             raise ValueError("transaction needs a producer with a transactional_id")
         return self._transactions
@@ -478,7 +479,7 @@ class Producer(Client, Generic[K, V]):
 
     async def _wait_for_memory(self, sender: Sender) -> None:
         began_s = time.monotonic()
-        sender.wake()  # stop lingering
+        sender.wake()  # send batches without waiting for `linger_ms`
         while True:
             with client_thread().lock:
                 if self._accumulator.buffered_bytes < self._buffer_memory_bytes:

@@ -128,7 +128,7 @@ class Sender:
         self._thread.call_soon(self._on_wake)
 
     def _on_wake(self) -> None:
-        self._reclaim()  # a socket may have taken only a part of a request
+        self._reclaim()  # a direct socket write by `send` may have written only part of its request
         self._pump()
 
     def _reclaim(self) -> None:
@@ -191,7 +191,7 @@ class Sender:
     def abandon_waiting(self, error: KafkaError) -> None:
         """Fail the batches that are not in flight."""
         for batch in self._accumulator.clear():
-            if batch.attempts:  # it has sequence numbers, and the broker may have it
+            if batch.attempts:  # the batch has sequence numbers, and the broker may have written it
                 self._abandon(batch, error)
             else:
                 self._accumulator.fail(batch, error)
@@ -301,7 +301,8 @@ class Sender:
             return
         loan = self._loans.get(batches[0].leader_id)
         if loan is not None and (self.producer_id >= 0 or not self._idempotent):
-            # Lend the connection before the acknowledgement wakes the caller, so that its next `send` can use it.
+            # Enable direct socket writes before the acknowledgement wakes the caller, so that the caller's next `send`
+            # can write to this connection itself.
             loan.connection.lend(loan)
         results = {(t.name, p.index): p for t in response.responses for p in t.partition_responses}
         for batch in batches:
@@ -358,7 +359,8 @@ class Sender:
         if code is ErrorCode.MESSAGE_TOO_LARGE:
             self._on_too_large(batch, text)
         elif code in _LOST_STATE and batch.attempts == 1 and self._transactional_id is None:
-            # Rejected on the first attempt, so it was not written and can be resent under a new id.
+            # The batch was rejected on its first attempt, so it was not written and can be resent under a new producer
+            # id.
             self._accumulator.reset_sequences(batch, is_refused=False)
             self.set_identity(-1, -1)
             self._retry_or_abandon(batch, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, text))

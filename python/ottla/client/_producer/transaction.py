@@ -158,7 +158,7 @@ class ProducerTransactions:
         """Commit a group's offsets with the transaction. Raises KafkaError: the member may have lost its partitions."""
         self._check_open()
         if self._ended is not None:
-            return  # a retried commit already includes them
+            return  # the commit is being retried, and its transaction already includes the offsets
         sender, self._is_known = self._sender, True
         await self._request(
             ApiKey.ADD_OFFSETS_TO_TXN,

@@ -162,7 +162,7 @@ class EmailTask(SinkTask[EmailConfig]):
                         self._deferred.append(_Deferred(records, recipients, time.monotonic() + 1))
                     self._sent_at.append(time.monotonic())
                 except DataError as error:
-                    if len(records) > 1:  # the digest is at fault, and perhaps none of its records
+                    if len(records) > 1:  # retry with a smaller digest: each record may be acceptable on its own
                         count_max = len(records) // 2
                         continue
                     self.context.report(records[0], error)

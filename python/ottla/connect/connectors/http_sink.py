@@ -79,7 +79,7 @@ class HttpTask(SinkTask[C]):
         self._retry_at = 0.0
         lines = (
             re.split(r", (?=[^\s,:]+\s*:)", ", ".join(config.headers)) if config.headers else ()
-        )  # values have commas
+        )  # split only before a header name, because header values may contain commas
         headers = {name.strip(): text.strip() for name, text in (line.split(":", 1) for line in lines)}
         if config.token is not None:
             headers["Authorization"] = f"Bearer {config.token.reveal()}"
@@ -177,7 +177,8 @@ class HttpSinkTask(HttpTask[HttpSinkConfig]):
     """The task of the HTTP sink. `Idempotency-Key` is `TOPIC-PARTITION-OFFSET-TOPIC_ID`, hashed for a list."""
 
     async def probe(self) -> None:
-        # Only arrays have an empty form, and a working server may reject that too.
+        # Probe with an empty JSON array, which is possible only in batch mode. A healthy server may reject an empty
+        # array, so skip the probe once the server has accepted a record.
         if self.config.batch_size > 1 and not self._has_accepted:
             await self.send([])
 

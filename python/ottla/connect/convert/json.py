@@ -137,7 +137,8 @@ class JsonConverter:
         if data is None:
             return None, None
         beginning, schema, decode = self._last
-        if beginning and data.startswith(beginning):  # the schema is most of the bytes, and seldom changes
+        # Fast path: skip the schema if it is the same as in the previous record. It makes up most of the bytes.
+        if beginning and data.startswith(beginning):
             try:
                 payload, end = _scan(text := data[len(beginning) :].decode())
             except (ValueError, RecursionError):

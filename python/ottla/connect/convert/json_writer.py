@@ -45,7 +45,7 @@ def writer(schema: Schema, *, numeric: bool, keep_null: bool, name: str = "") ->
         scope[f"name{at}"], scope[f"label{at}"] = field, f"{',' if at else '{'}{encode_basestring(field)}:"
         scope[f"write{at}"] = writer(part, numeric=numeric, keep_null=keep_null, name=field)
         text = f"text{at} = f'{{label{at}}}{{{_shortcuts(f'v{at}', part)}write{at}(v{at})}}'"
-        # Consecutive records often share the very object of a scalar field, whose text is then reused.
+        # Consecutive records often have the same object in a scalar field. In that case, reuse its JSON text.
         lines.append(text if part.type in _NESTED else f"if v{at} is not last{at}: {text}; last{at} = v{at}")
 
     def each(pattern: str, separator: str = ", ") -> str:

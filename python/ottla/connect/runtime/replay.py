@@ -148,7 +148,7 @@ async def replay(
             no_origin = f"it has no header {PREFIX}topic, so its origin is unknown: produce it to its topic again"
             rejected += [(letter, ConnectError(no_origin)) for letter in own if not letter.has_origin]
             for letter, error in rejected:
-                # Append it to the queue again for the next replay, because this replay commits past it.
+                # Append the rejected record to the dead-letter topic again, because this replay commits past it.
                 read = letter.read
                 await producer.send_and_wait(
                     topic,
@@ -234,7 +234,9 @@ class _Sink:
         queue = sorted({TopicPartition(letter.read.topic, letter.read.partition) for letter in letters})
         kept = await calls(task.open, queue)
         records, rejected, replaced = await self._restore(letters)
-        if kept is not None:  # a target that stores offsets is already past the original ones, so use the queue's
+        # A target that stores offsets is already past the records' original offsets, so use their offsets in the
+        # dead-letter topic instead.
+        if kept is not None:
             records = [
                 r.derive(original_topic=read.topic, original_partition=read.partition, offset=read.offset)
                 for r in records

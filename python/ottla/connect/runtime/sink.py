@@ -244,7 +244,8 @@ class SinkRunner:
             if self._merge is not None and (rest := self._merge.remove(partitions)):
                 await self._call(self._task.put, rest)
             await self._call(self._task.finish, partitions)
-            while (await self._call(self._task.flush) or {}).keys() & partitions:  # these cannot be read again
+            # Wait until the task has written its buffered records: the deleted topic cannot be read again.
+            while (await self._call(self._task.flush) or {}).keys() & partitions:
                 await self._pause_and_poll(POLL_MS / 1000)
                 await self._call(self._task.put, [])
             await self._call(self._task.close, partitions)
@@ -292,7 +293,8 @@ class SinkRunner:
             return
         await self._call(self._task.finish, partitions)
         held = await self._commit()
-        # Seek back to the held records, because the partition may be reassigned to this task immediately.
+        # Seek back to the records that the task still buffers, because the partition may be reassigned to this task
+        # immediately.
         self._seek({p: held[p] for p in partitions if p in held})
         if self._merge is not None:
             self._merge.remove(partitions)
@@ -349,7 +351,8 @@ class SinkRunner:
     async def _merged(self, merge: TimeMerge, records: Sequence[SinkRecord], *, is_idle: bool) -> list[SinkRecord]:
         """Return the records that no unread record precedes in time."""
         merge.add(records)
-        # The consumer's own figures are stale after a pause, and an end that is never reached may have been truncated.
+        # Request the end offsets, because the consumer's cached ones are stale after a pause. Also request them when
+        # idle, because a log truncation may have made an end offset unreachable.
         if merge.needs_ends or (is_idle and merge.held()):
             merge.ends = await self._request(self._consumer.end_offsets)
         return merge.take({p: self._offsets[p].offset if p in self._offsets else 0 for p in self._holds})

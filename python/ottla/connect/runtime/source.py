@@ -297,7 +297,7 @@ class SourceRunner:
         delivery = await self._producer.send(
             topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
         )
-        delivery.event(Event)  # `_wait` handles its error, so a later `send` must not raise it
+        delivery.event(Event)  # mark the delivery as awaited: `_wait` handles its error, not a later `send`
         return delivery
 
     async def _wait(self, sent: _Sent) -> None:

@@ -67,7 +67,8 @@ class WorkerLink:
         await self._request("write_offsets", offsets=offsets)
 
     async def on_topics(self, topics: set[str]) -> None:
-        if trio.current_time() > self._topics_due:  # a user may have reset the worker's list
+        # Report all topics again periodically, because a user may have reset the worker's list of active topics.
+        if trio.current_time() > self._topics_due:
             self._topics, self._topics_due = set(), trio.current_time() + TOPICS_INTERVAL_S
         if new := topics - self._topics:
             self._topics |= new
@@ -206,7 +207,7 @@ if __name__ == "__main__":
     threading.Thread(target=end_with_worker, args=[int(sys.argv[1])], daemon=True).start()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the process group; the worker stops its tasks
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", level=logging.INFO)
-    logging.getLogger("httpx").setLevel(logging.WARNING)  # it logs each request with its address
+    logging.getLogger("httpx").setLevel(logging.WARNING)  # at INFO it logs the URL of every request
     gc.freeze()
     gc.set_threshold(50_000)  # records are allocated in thousands and form no cycles
     trio.run(main, socket.socket(fileno=int(sys.argv[1])))

@@ -38,13 +38,13 @@ class TimeMerge:
         for record in records:
             try:
                 time_ms = self._time_ms_of(record)
-            except DataError:  # the task reports it
+            except DataError:  # the task reports this error later
                 time_ms = 0
             self._queues.setdefault(record.origin, deque()).append((time_ms, record))
 
     def take(self, positions: Mapping[TopicPartition, int]) -> list[SinkRecord]:
         """Return the records that are due, given the next offset to read in each assigned partition."""
-        if not self.ends.keys() >= positions.keys():  # a partition was assigned after the ends were fetched
+        if not self.ends.keys() >= positions.keys():  # A partition was assigned after the end offsets were fetched.
             self._is_blocked = False
             return []
         lagging = {partition for partition, offset in positions.items() if offset < self.ends[partition]}

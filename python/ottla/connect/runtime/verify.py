@@ -97,7 +97,7 @@ class Verification:
                 if record.topic not in tables:
                     tables[record.topic] = self._folded(record.topic, settings)
                 place = record.topic, write_json(record.key)
-                if place in matched:  # it changed during the snapshot
+                if place in matched:  # the row changed during the snapshot
                     continue
                 matched.add(place)
                 self.rows += 1

@@ -269,7 +269,8 @@ class Worker:
             del self._started[name]
             if scope := self._starting.pop(name, None):
                 scope.cancel()
-        for name in filter(configs.connectors.__contains__, list(configs.connectors)):  # may change at each await
+        # The set of connectors may change at each await, so skip names that have been removed.
+        for name in filter(configs.connectors.__contains__, list(configs.connectors)):
             now = configs.revisions[name], configs.target(name)
             if self._owns(name) and self._started.get(name) != now:
                 if now[1] is TargetState.STOPPED and self.storage.statuses.tasks_of(name):
@@ -345,7 +346,8 @@ class Worker:
             texts = await self.resolve(name, configs.connectors[name])
         except ValueError:
             return  # the connector has failed with the same error
-        for number in range(0 if before == len(tasks) == 1 else before):  # a single task fences its predecessor
+        # If there was and still is only one task, its producer fences its predecessor, so no fencing is needed here.
+        for number in range(0 if before == len(tasks) == 1 else before):
             transactional_id = f"{self.settings.config.group_id}-{TaskId(name, number)}"
             try:
                 producer = Producer(self.settings.producer_settings(texts), transactional_id=transactional_id)

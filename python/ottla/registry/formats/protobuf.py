@@ -69,7 +69,7 @@ def _compile_all(references: tuple[tuple[str, str], ...]) -> Sequence[FileDescri
 
 def _to_descriptor(text: str, name: str, references: Sequence[FileDescriptorProto]) -> FileDescriptorProto:
     if (given := _decode(text)) is not None:
-        # The text is what gets stored, so the compiler must accept that.
+        # The schema is stored as text, so convert the descriptor to text and check that the text compiles.
         given.name = name
         files = _imported([*references, given])
         text = to_text(files, _pool(files))
@@ -80,7 +80,8 @@ def _to_descriptor(text: str, name: str, references: Sequence[FileDescriptorProt
     except SchemaError as error:
         if '"(confluent.' not in str(error) or META in text:
             raise
-        file = _compile(f'{text}\nimport "{META}";', imports)  # Confluent's registry knows these options anyway
+        # Confluent's registry accepts its own options without an import, so add the import and retry.
+        file = _compile(f'{text}\nimport "{META}";', imports)
     if not (file.message_type or file.enum_type or file.service or file.extension or file.dependency or file.syntax):
         raise SchemaError("the .proto file is empty")
     file.name = name

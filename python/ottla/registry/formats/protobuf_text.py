@@ -128,7 +128,8 @@ class _Writer:
         yield from self._statements(message.options)
         yield from self._reserved(message, FIELD_NUMBER_MAX, end_offset=1)
         nested = {f"{scope}.{inner.name}": inner for inner in message.nested_type}
-        # A map or a group declares a nested type where it stands, so the types before that one are written first.
+        # A map or group field implicitly declares a nested type at the field's position. To keep the order of nested
+        # types, write the types that precede it first.
         implicit = {name for name, inner in nested.items() if inner.options.map_entry}
         implicit |= {f.type_name for f in [*message.field, *message.extension] if f.type == Field.TYPE_GROUP}
         order = {name: index for index, name in enumerate(nested)}
@@ -192,7 +193,7 @@ class _Writer:
     def _service(self, service: pb.ServiceDescriptorProto) -> Iterator[str]:
         lines = self._statements(service.options)
         for method in service.method:
-            # Unlike a field's type, these can be hidden by a method of the same name, so they keep their full names.
+            # A method with the same name can shadow a request or response type, so write their fully qualified names.
             request = "stream " * method.client_streaming + method.input_type
             response = "stream " * method.server_streaming + method.output_type
             head = f"rpc {method.name} ({request}) returns ({response})"

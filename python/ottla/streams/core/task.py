@@ -195,7 +195,7 @@ class Task:
         if "stream" in context.schedules or self._expiring:
             return False
         if context.dropped or (columns := queue.take_columns(min(limit, node.free_capacity))) is None:
-            return False  # if the input has bad records, most attempts would be wasted
+            return False  # after dropped records, do not try again: the conversion to columns would mostly fail
         self.needs_commit, context.stream_time = True, max(context.stream_time, queue.time)
         try:
             return node.process_columns(columns)
@@ -231,7 +231,8 @@ class Task:
         if not self.needs_commit:
             return
         self.needs_commit = self.context.commit_requested = False
-        # A cache may feed a buffering node, or a store that has already been flushed.
+        # Repeat the flush: flushing a cache may forward records to a buffering node, or to a store that has already
+        # been flushed.
         state = self.state
         for _ in range(len(self._buffering) + 1 + (0 if self.context.config.kafka_exact else len(state.stores))):
             flushes = state.budget.flushes

@@ -70,7 +70,7 @@ def _reducing(reducer: Callable[[Any, Any], Any]) -> _Fold:
 def count(group: Group, materialized: _Options, name: str | None) -> Table:
     flow = group.flow
     if materialized is not None and materialized.name is None and not isinstance(group.windows, SlidingWindows):
-        flow.plan.new_store_name("KSTREAM-AGGREGATE-")  # Kafka consumes a number here
+        flow.plan.new_store_name("KSTREAM-AGGREGATE-")  # Kafka advances its counter for generated names here
     store = choose_store(flow.plan, materialized, "KSTREAM-AGGREGATE-", flow.key_serde, serdes.LONG)
     operator = _operator(
         group.windows, store, Functions(int, _increment, lambda _, one, two: one + two), group.on_close
@@ -243,7 +243,8 @@ def _store_builder(plan: Plan, windows: AnyWindows | None, store: Store, on_clos
             options.value_serde,
             by_time=on_close,
             headers=None,
-            # Windows that are emitted on close gain nothing from a cache. Kafka still has one unless they slide.
+            # Windows that are emitted on close gain nothing from a cache. Kafka still caches them, except for sliding
+            # windows.
             caching=options.caching and (not on_close or (plan.config.kafka_exact and not is_sliding)),
             logging=options.logging,
         )

@@ -320,7 +320,7 @@ class Plan:
         if "reuse.ktable.source.topics" in wanted:
             for node in self._nodes:
                 if isinstance(node, TableSourceStep):
-                    node.reuses_topic = node.store.ttl_ms is None  # only a changelog records what expired
+                    node.reuses_topic = node.store.ttl_ms is None  # an input topic has no tombstones for expired keys
         if "merge.repartition.topics" in wanted:
             self._merge_repartitions()
         if "single.store.self.join" in wanted:
@@ -354,7 +354,7 @@ class Plan:
                 child = _child_towards(changer, replaced)
                 if child is None and self.config.kafka_exact:
                     raise TopologyError(f"Kafka cannot merge the topic of {replaced.name}", node=replaced.name)
-                if child is None:  # an earlier merge has inserted a topic between them
+                if child is None:  # an earlier merge has inserted a topic between `changer` and `replaced`
                     continue
                 merged.add(child)
                 changer.remove(child)

@@ -142,5 +142,5 @@ class Splitter:
             self._operator.predicates.append(predicate)
         if name is None:
             name = "0" if predicate is None else str(len(self._operator.predicates))
-        self._flow.plan.new_name("")  # Kafka consumes a number here
+        self._flow.plan.new_name("")  # Kafka advances its counter for generated names here
         return self._flow.then(Step(self._flow.name + name, PassThrough()))

@@ -81,7 +81,7 @@ def _named_store(table: Table, materialized: Materialized[Any, Any] | None, pref
     if materialized is None:
         return None
     if materialized.name is None:
-        table.flow.plan.new_store_name(prefix)  # Kafka consumes a number here
+        table.flow.plan.new_store_name(prefix)  # Kafka advances its counter for generated names here
         return None
     return Store(materialized.name, True, materialized)
 

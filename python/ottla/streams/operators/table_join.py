@@ -104,7 +104,8 @@ class TableJoin(TableNode):
         else:
             other = found.value
             timestamp = max(timestamp, found.timestamp)
-        # "right": the other side alone has a result. "outer": either side alone has one.
+        # Whether the join has a result without a value on this side. A right join needs only the other side's value,
+        # and an outer join needs a value on either side.
         without = side == "right" or (side == "outer" and found is not None)
         new = join(value.new, other) if value.new is not None or without else None
         old = join(value.old, other) if self.sends_old and (value.old is not None or without) else None

@@ -42,7 +42,10 @@ class MemberState:
 
 @dataclass(slots=True, kw_only=True)
 class Share:
-    """The tasks assigned to one stream thread. After Kafka's `KafkaStreamsAssignment` (KIP-924)."""
+    """The tasks assigned to one stream thread.
+
+    Modelled on Kafka's `KafkaStreamsAssignment` (KIP-924). Despite its name, it is unrelated to share groups.
+    """
 
     active: list[TaskId] = field(default_factory=list)
     """The tasks that it processes."""

@@ -312,7 +312,7 @@ class ThreadClient:
         await self.best_effort(done.wait)
 
     async def _fence(self, departed: Callable[[list[str]], Awaitable[list[str]]]) -> None:
-        # Another application's id may begin with this one's and a hyphen.
+        # Match the whole transactional id, because another application's id may begin with "<this application's id>-".
         own = re.compile(re.escape(self._settings.application_id) + r"-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}-\d+")
         ongoing = await self._transactions.list_transactions(states=["Ongoing"])
         if found := [each.transactional_id for each in ongoing if own.fullmatch(each.transactional_id)]:

@@ -362,7 +362,8 @@ class DiskVersions:
         self.clock = max(self.clock, timestamp)
         self._execute(self._put, (key, timestamp, value))
         valid_to = self._after(key, timestamp)
-        if (oldest := self._before(key, self._expired)) is not None:  # valid at the start of the history
+        # This version is the one valid at the start of the history retention period. Older versions can be deleted.
+        if (oldest := self._before(key, self._expired)) is not None:
             self._execute(f"DELETE FROM {self._table} WHERE key = ? AND time < ?", (key, oldest[0]))
         return LATEST if valid_to is None else valid_to
 

@@ -110,7 +110,7 @@ class RecentRows:
             self._dirty_from = time
         grown = 0 if value is None else _ROW_BYTES + len(key) + len(value)
         if time < self._recent_from:
-            self._database.free_bytes -= grown or _ROW_BYTES  # until the next eviction
+            self._database.free_bytes -= grown or _ROW_BYTES  # count the pending write until the next eviction
             grown = 0
         elif (rows := self._rows.get(key)) is None:
             if value is not None:
@@ -131,7 +131,7 @@ class RecentRows:
         if database.free_bytes < 0:
             database.evict_rows()
         elif value is None and len(self._dirty) * _ROW_BYTES > 2 * self.size_bytes + _TRIM_BYTES_MIN:
-            self.flush()  # the budget does not count pending deletes
+            self.flush()  # the memory budget does not count pending deletes, so limit them here
 
     def flush(self) -> None:
         """Write the pending rows in the order of the table."""

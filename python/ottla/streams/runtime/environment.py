@@ -118,7 +118,7 @@ class Environment:
         layout = plan_layout(self.topology, self.config, counts)
         for name, plan in sorted(layout.internal.items()):
             if name not in counts and name in self.topic_ids:
-                continue  # an empty replacement would hide the loss: `watch_topics` stops the instance
+                continue  # recreating a deleted topic would hide the data loss; `watch_topics` stops the instance
             if name not in counts:
                 configs = {"message.timestamp.type": "CreateTime"} | dict(plan.configs)
                 topic = NewTopic(

@@ -132,7 +132,7 @@ class StreamsGroup:
                     raise KafkaError(ErrorCode.STREAMS_INVALID_TOPOLOGY, status.status_detail)
             if response.active_tasks is not None:
                 self._target = _share(response)
-            elif missed:  # the broker sends an assignment only once, and the lost response may have held it
+            elif missed:  # the broker sends an assignment only once, and the lost response may have contained it
                 for member in await self._members():
                     if member.member_id == self._member_id:
                         self._target = _share(member.assignment)

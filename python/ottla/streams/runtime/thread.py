@@ -389,7 +389,8 @@ class StreamThread:
         """Process buffered records for up to WORK_MS, giving each task a time slice in rotation."""
         until_ms, entries_max = min(now_ms() + WORK_MS, self._commit_at_ms), self._flush_limit.entries
         self._rotation += 1
-        first = self._rotation % max(1, len(running))  # a round may end early, so no task may always come last
+        # Rotate the starting task: an iteration may end early, and the last task must not always be the one skipped.
+        first = self._rotation % max(1, len(running))
         while True:
             for each in (*running[first:], *running[:first]):
                 task = each.task
@@ -443,7 +444,7 @@ class StreamThread:
         for task in due:
             task.prepare_commit()
         self._flush_limit.on_flushed(entries, (time.monotonic() - began_s) * 1000)
-        for task in due:  # only now, because the first send opens the transaction
+        for task in due:  # send only after all tasks have flushed, because the first send opens the transaction
             self._send(task)
         if due:
             positions = self._call(self._client.positions)

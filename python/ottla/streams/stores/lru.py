@@ -28,7 +28,8 @@ class LruStore(KeyValueStore[K, V]):
         return self._engine.get(data)
 
     def _write(self, key: bytes, value: bytes | None, timestamp: int) -> None:
-        # Write the tombstone first: a restore does not see reads, and would evict a different key.
+        # Log the evicted key's tombstone first. A restore does not replay reads, so it would otherwise evict a
+        # different key.
         if (evicted := self._use(key, value)) is not None:
             super()._write(evicted, None, timestamp)
         super()._write(key, value, timestamp)

@@ -273,7 +273,8 @@ class MemoryVersions:
             times.insert(position, timestamp)
             values.insert(position, value)
         valid_to = times[position + 1] if position + 1 < len(times) else LATEST
-        oldest = bisect_right(times, self._latest - self._retention_ms) - 1  # valid at the start of the history
+        # The index of the version that is valid at the start of the history retention period.
+        oldest = bisect_right(times, self._latest - self._retention_ms) - 1
         if oldest > 0:
             del times[:oldest], values[:oldest]
         return valid_to

@@ -221,7 +221,7 @@ class WindowStore(_Windows[K, V]):
             return [(start, found.value) for start, found in self.fetch(key, first, last)]
         found = []
         for start, data in self._engine.fetch(self.key_serde.serialize(key), first, last):
-            found.append((start, self.value_serde.deserialize(data[8:])))  # most results are empty
+            found.append((start, self.value_serde.deserialize(data[8:])))
         return found
 
     def fetch_one(self, key: K, start: int) -> ValueAndTimestamp[V] | None:

@@ -67,7 +67,7 @@ class Balancer:
             is_blocked = partition.leader < 0 or not (down - absent).isdisjoint(replicas)
             is_busy = absent.isdisjoint(replicas) and (at in in_flight or not set(replicas) <= set(partition.isr))
             loads.append(PartitionLoad(partition=at, replicas=replicas, is_pinned=is_blocked or is_busy))
-        # A move that waits for a broker which is down copies nothing, and must not block the others.
+        # A move that waits for an offline broker copies nothing, and must not block other moves.
         copying = sum(load.partition in in_flight and down.isdisjoint(load.replicas) for load in loads)
         moves = plan_moves(
             loads,

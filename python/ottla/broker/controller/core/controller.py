@@ -224,7 +224,8 @@ class Controller:
         if directories is not None:
             records.append(directories)
             records += self.partitions.on_directories_offline(broker_id, request.offline_log_dirs)
-            state = state_of(broker)  # one change at a time: the next heartbeat changes the state
+            # Apply only the directory change now. The next heartbeat changes the broker's state.
+            state = state_of(broker)
         elif state is not state_of(broker):
             records += self._enter(broker, state)
         if state is BrokerState.CONTROLLED_SHUTDOWN:

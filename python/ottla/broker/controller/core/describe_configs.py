@@ -245,7 +245,7 @@ class ConfigDescriber(Struct, frozen=True, kw_only=True):
                 if name in layer
             ]
             rate = SETTABLE_BROKER_KEYS.get(name)
-            if name in AUTHORIZER_KEYS:  # Kafka hides them, but `ottla can` needs them
+            if name in AUTHORIZER_KEYS:  # Kafka hides the authorizer settings, but `ottla can` needs them
                 yield _Entry(name=name, value=self.static.static.get(name), settings=settings, read_only=True)
             elif rate is None:
                 # An unknown key may hold a secret, so it is reported as sensitive, as in Kafka.

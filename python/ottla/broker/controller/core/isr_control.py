@@ -73,7 +73,8 @@ class IsrControl:
                     records.append(change)
                     partition = changed[at] = partition.merge(change)
                     if change.leader not in (NO_LEADER_CHANGE, request.broker_id):
-                        # The new ISR completed a reassignment that removes this leader, or replaces its full disk.
+                        # The ISR change elected a new leader: it completed a reassignment that removes the current
+                        # leader, or the current leader's disk is full.
                         results.append(_error_result(wanted, ErrorCode.NEW_LEADER_ELECTED))
                         continue
                 results.append(_state(wanted.partition_index, partition))
@@ -120,7 +121,8 @@ class IsrControl:
         if not all(map(self._may_be_in_sync, _new_isr(wanted))):
             return ErrorCode.INELIGIBLE_REPLICA
         if any(partition.directory_of(new) in DIRECTORIES_UNWRITABLE for new in without(isr, partition.isr)):
-            # The new replica cannot write. If its log has failed, it may recover shorter than the leader believes.
+            # The joining replica cannot write to its disk. If its log has failed, the recovered log may be shorter than
+            # the leader believes.
             return ErrorCode.INELIGIBLE_REPLICA
         return ErrorCode.NONE
 

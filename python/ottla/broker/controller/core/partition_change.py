@@ -115,7 +115,7 @@ def change_partition(
         isr = (leader,)
         eligible = without(eligible, isr) if context.min_isr > 1 else ()
     elif not isr and not context.has_elr:
-        isr = partition.isr  # keep the last replica in the ISR; the partition waits for its return
+        isr = partition.isr  # keep the last replica in the ISR; the partition is offline until that replica returns
 
     is_moved = replicas != partition.replicas
     has_lost_any = is_moved and not set(partition.replicas) <= set(replicas)
@@ -173,7 +173,8 @@ def _elect(
         if replica in have_all and context.can_lead(replica):
             return replica, True
     if context.has_elr and not have_all and len(partition.last_known_elr) == 1:
-        # All replicas crashed. The last leader has the most records, so waiting for another could only lose more.
+        # All replicas crashed. Elect the last leader: it had the most records, so waiting for another replica could
+        # only lose more data.
         last = partition.last_known_elr[0]
         if last in replicas and context.can_lead(last):
             return last, False

@@ -229,7 +229,7 @@ class PartitionControl:
         election = _ELECTIONS.get(request.election_type)
         everywhere, accepts_loss = request.topic_partitions is None, request.election_type == ELECTION_ACCEPT_LOSS
         if accepts_loss and everywhere:
-            election = None  # each partition must be named
+            election = None  # accepting data loss requires an explicit list of partitions
         wanted = (
             [(topic.name, sorted(topic.partitions)) for topic in self._metadata.topics.values()]
             if request.topic_partitions is None

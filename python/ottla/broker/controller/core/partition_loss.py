@@ -39,7 +39,8 @@ def restart_empty(topic: TopicImage, index: int, live: Mapping[int, BrokerRegist
     def directory_of(replica: int) -> uuid.UUID:
         if replica != leader:
             return partition.directory_of(replica)
-        # Any directory of the broker lets it create the log. It then reports the one that it chose.
+        # Assigning any of the broker's directories lets the broker create the log. The broker then reports the
+        # directory that it actually chose.
         return next(filter(None, live[leader].log_dirs), DIRECTORY_UNASSIGNED)
 
     return PartitionChangeRecord(

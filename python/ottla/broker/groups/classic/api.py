@@ -65,7 +65,7 @@ class ClassicGroupApi:
             partition = self.coordinator.partition_for(request.group_id)
             error = self.coordinator.runtime.read(partition, beat)
         except KafkaError as failure:
-            # Sessions restart when loading finishes, so members need not see an error.
+            # Member sessions restart when the coordinator finishes loading, so members need not see an error.
             is_loading = failure.code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
             error = ErrorCode.NONE if is_loading else failure.code
         return HeartbeatResponse(error_code=error)

@@ -126,7 +126,7 @@ class GroupAdmin:
                 error = ErrorCode.NON_EMPTY_GROUP
             elif modern is not None:
                 error = ErrorCode.NONE
-                if not isinstance(modern, ShareGroup):  # the share coordinator has the offsets of share groups
+                if not isinstance(modern, ShareGroup):  # the share coordinator stores the offsets of share groups
                     tombstones += self._offsets.tombstones_of_group(group_id)
                 tombstones += modern.tombstones()
             elif group is None:

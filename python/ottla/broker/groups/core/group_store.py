@@ -60,7 +60,8 @@ class GroupTable:
         """Switch to new topic metadata, and have the groups that subscribe to changed topics check their hash."""
         changed = topics.changed_since(self.topics)
         self.topics = topics
-        for group in (*self.consumers, *self.shares) if changed else ():  # streams groups check in every heartbeat
+        # Streams groups are left out, because they check their topics on every heartbeat.
+        for group in (*self.consumers, *self.shares) if changed else ():
             if any(group.is_subscribed_to(topic) for topic in changed):
                 group.checked_at_epoch = None
 
@@ -92,7 +93,8 @@ class GroupTable:
             groups = self._modern_by_key[kind]
             groups.replay(key, value, offset=record.offset)
             if self.is_live and value is not None and groups is not self.shares and key.group in self.groups:
-                # The id now belongs to a modern group. The classic group was simple, or an earlier record deleted it.
+                # The id now belongs to a consumer or streams group. The classic group with this id either only stored
+                # offsets (a simple group), or was deleted by an earlier record.
                 self._drop(key.group)
 
     def replay_marker(self, marker: TransactionMarker) -> None:

@@ -101,7 +101,8 @@ class GroupMachine:
             for member in group.members.values():
                 self._rebalancing.renew_session(member, now)
             if len(group.members) > self._rebalancing.config.group_max_size:
-                # The limit was lowered. A rebalance lets all members commit, and keeps those that rejoin first.
+                # The maximum group size was lowered. A rebalance lets all members commit their offsets, and keeps the
+                # members that rejoin first.
                 self._rebalancing.prepare(group, now, out)
         for heartbeats in self._modern.values():
             heartbeats.restore_timers(now)

@@ -132,7 +132,7 @@ class ModernGroup(ABC, Generic[M, T]):
         self.checked_at_epoch: int | None = None
         """The group epoch at which the subscribed topics were last hashed; None if they may have changed since."""
 
-    # What each group type supplies
+    # Implemented by each group type
 
     @abstractmethod
     def is_subscribed_to(self, topic: str) -> bool:
@@ -153,7 +153,7 @@ class ModernGroup(ABC, Generic[M, T]):
     def _update_indexes(self, old: M | None, new: M | None) -> None:
         """Update state derived from the members after one was added, changed or removed."""
 
-    # Reading. Unless its name says "committed", everything reads the latest view.
+    # Queries. They include uncommitted changes, unless their name says "committed".
 
     @property
     def exists(self) -> bool:
@@ -228,7 +228,7 @@ class ModernGroup(ABC, Generic[M, T]):
         if len(self.members) >= limit and member_id not in self.members:
             raise Rejected(ErrorCode.GROUP_MAX_SIZE_REACHED, f"The group has {limit} members, which is the most.")
 
-    # Deciding
+    # Group epoch and target assignment
 
     @property
     def needs_topic_check(self) -> bool:

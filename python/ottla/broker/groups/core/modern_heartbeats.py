@@ -76,7 +76,7 @@ class ModernHeartbeats(ABC, Generic[G, M, R]):
         self.type_name = groups.group_type.type_name
         self.timers = MemberTimers(timers, self.type_name)
 
-    # What each group type supplies
+    # Implemented by each group type
 
     @abstractmethod
     def _validate(self, request: R, caller: Caller) -> None:

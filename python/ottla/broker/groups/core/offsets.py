@@ -104,7 +104,7 @@ class Offsets:
         self, request: OffsetCommitRequest, topics: Sequence[OffsetCommitRequestTopic], caller: Caller
     ) -> ErrorCode:
         if self._table.shares.get(request.group_id) is not None:
-            return ErrorCode.GROUP_ID_NOT_FOUND  # the share coordinator has the offsets of share groups
+            return ErrorCode.GROUP_ID_NOT_FOUND  # the share coordinator stores the offsets of share groups
         generation_id = request.generation_id_or_member_epoch
         if (streams := self._table.streams.get(request.group_id)) is not None:
             return check_member(streams, member_id=request.member_id, epoch=generation_id)

@@ -103,7 +103,7 @@ class TransactionalOffsets:
         if request.generation_id < 0 and group.state is GroupState.EMPTY:
             return ErrorCode.NONE
         if request.generation_id < 0 and not request.member_id and request.group_instance_id is None:
-            return ErrorCode.NONE  # older versions name no member, so only the producer epoch fences them
+            return ErrorCode.NONE  # older request versions have no member id, so only the producer epoch is checked
         error = group.check_member(request.member_id, request.group_instance_id)
         if error is not ErrorCode.NONE:
             return error

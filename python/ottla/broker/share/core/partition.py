@@ -108,7 +108,7 @@ class SharePartition:
                 gap = Run(self._runs.end_offset, batch.first_offset - 1, RecordState.AVAILABLE)
                 self._runs.put(gap)
             size = batch.last_offset - batch.first_offset + 1
-            # The cause is not persisted. A record below the delivery limit must have been rejected.
+            # The reason for archiving is not persisted. A record below the delivery limit must have been rejected.
             is_rejected = batch.state is RecordState.ARCHIVING and batch.delivery_count < settings.delivery_count_limit
             self._runs.put(
                 Run(
@@ -316,7 +316,8 @@ class SharePartition:
     ) -> Iterator[tuple[int, int, AcknowledgeType]]:
         """Yield (first offset, last offset, type) from the start offset on. Errors are as for `acknowledge`."""
         start, end = self.start_offset, self.end_offset
-        # Hold back the last range: a renewed record stays acquired, so the next acknowledgement may include it again.
+        # Yield each range only after seeing the next acknowledgement: a renewed record stays acquired, so the next
+        # acknowledgement may include it again.
         previous: tuple[int, int, AcknowledgeType] | None = None
         for one in acknowledgements:
             if one.last_offset < start:

@@ -65,8 +65,8 @@ def check_end(found: Transaction, producer_id: int, epoch: int, *, commit: bool,
     if client_version >= EPOCH_BUMPS_FROM:
         # A retry with the previous producer id: the response that carried the new id may have been lost.
         is_rotated = found.previous_producer_id == producer_id and epoch >= LAST_EPOCH and found.producer_epoch == 0
-        # After a timeout in the last epoch, the client sends `EPOCH_MAX`. That epoch is reserved for fencing, and is
-        # never bumped.
+        # If a transaction times out in the last usable epoch, the client sends `EPOCH_MAX`. That epoch is reserved for
+        # fencing, and is never bumped.
         is_being_ended = epoch == EPOCH_MAX == found.producer_epoch and found.state in PREPARED
         is_repeated = is_rotated or is_being_ended or found.producer_epoch == epoch + 1
         if found.producer_id != producer_id and not is_rotated:

@@ -197,7 +197,7 @@ class TransactionMachine:
         found = self._transactions.get(transactional_id)
         if found is None:
             if spare is None:
-                raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)  # the id has just expired
+                raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)  # the transactional id has just expired
             found = Transaction(spare, timeout_ms)
         has_producer = request.producer_id != NO_PRODUCER_ID
         expected_epoch = request.producer_epoch if has_producer else None
@@ -206,8 +206,8 @@ class TransactionMachine:
         if found.state is TransactionState.ONGOING:
             error = Reply(token, init_error(ErrorCode.CONCURRENT_TRANSACTIONS))
             return self._fence(Outcome(), transactional_id, found, now, error)
-        # A retry normally gets the current epoch, but `EPOCH_MAX` is reserved for fencing, so it needs a new producer
-        # id.
+        # A retry normally gets the current epoch. If that is `EPOCH_MAX`, which is reserved for fencing, the producer
+        # needs a new producer id instead.
         is_over = found.producer_epoch == EPOCH_MAX and expected_epoch == found.last_producer_epoch
         if found.is_exhausted and (expected_epoch in (None, found.producer_epoch) or is_over):
             if spare is None:
@@ -498,7 +498,7 @@ def _knows_producer(found: Transaction, request: InitProducerIdRequest) -> bool:
 
 
 def _check_producer(found: Transaction | None, producer_id: int, producer_epoch: int) -> ErrorCode:
-    # While a transaction is being completed, its client already continues, possibly with a new producer id.
+    # The client does not wait for its transaction to be completed, and may already be using its next producer id.
     if found is None or found.next_producer[0] != producer_id:
         return ErrorCode.INVALID_PRODUCER_ID_MAPPING
     return ErrorCode.NONE if found.next_producer[1] == producer_epoch else ErrorCode.PRODUCER_FENCED

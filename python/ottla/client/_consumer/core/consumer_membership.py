@@ -114,7 +114,7 @@ class ConsumerMembership:
         if response.assignment is not None:
             target = tuple(sorted((t.topic_id or uuid.UUID(int=0), p) for t in response.assignment.topic_partitions
                                   for p in t.partitions))  # fmt: skip
-            # A repeated target only needs an acknowledgement.
+            # If the member already owns exactly the target assignment, it only has to acknowledge it.
             self.target = target
             if target == self._owned:
                 self._reconciled()

@@ -142,7 +142,7 @@ class Membership:
         """Return the topics of all members if this member leads a consumer group; otherwise none."""
         topics: set[str] = set()
         for member in response.members if self.assignors else ():
-            with suppress(MalformedSubscription):  # `on_join` raises it
+            with suppress(MalformedSubscription):  # `on_join` raises this error later
                 topics.update(decode_subscription(member.metadata).topics)
         return topics
 
@@ -222,7 +222,7 @@ class Membership:
         if response.error_code is ErrorCode.NONE or generation_id != self.generation_id:
             return Outcome.CONTINUE
         if self.state is MemberState.JOINING or (self.state is MemberState.SYNCING and response.error_code in _REJOIN):
-            return Outcome.CONTINUE  # JoinGroup or SyncGroup will report the same
+            return Outcome.CONTINUE  # the JoinGroup or SyncGroup response will report the same error
         return self._on_error(response.error_code)
 
     def on_commit_error(self, code: ErrorCode) -> Outcome:
@@ -262,7 +262,7 @@ class Membership:
                 self.member_id = ""
             self.state, self.generation_id, self.losses = MemberState.UNJOINED, -1, self.losses + 1
             if self.is_cooperative:
-                self.assignment = []  # others may have them already
+                self.assignment = []  # other members may already own these partitions
             return Outcome.CONTINUE
         raise KafkaError(code, f"group {self.group_id!r}: {code.name}")
 

@@ -108,7 +108,8 @@ class Subscription:
             for p, s in self.partitions.items()
             if s.position is not None
         }
-        following = {(record.topic, record.partition): record for record in self.unread}  # the next one comes last
+        # `unread` is in reverse order, so this keeps the earliest unread record of each partition.
+        following = {(record.topic, record.partition): record for record in self.unread}
         return known | {TopicPartition(*at): OffsetAndMetadata(record.offset) for at, record in following.items()}
 
     def seek(self, partition: TopicPartition, offset: int, *, leader_epoch: int = -1) -> None:
@@ -150,7 +151,7 @@ class Subscription:
 
     def read_ahead(self, records_max: int) -> None:
         """Move buffered records to `unread`."""
-        with suppress(KafkaError):  # the next `take` raises it again
+        with suppress(KafkaError):  # the next `take` raises the same error again
             self.put_back(self.take(records_max=records_max))
 
     def on_committed(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:

@@ -49,7 +49,8 @@ class Snapshot:
         """Read the `initial` tables in name order, or those of them that the `offset` of an earlier run leaves."""
         offset, tables = offset or {}, set(initial)
         if offset.get("snapshot"):
-            # The table may have been renamed or dropped since. The log, which is read before its next chunk, tells.
+            # The table that was being read may have been renamed or dropped since. The database's change log shows
+            # that, and is read before the table's next chunk.
             reached = TableId(*json.loads(offset["snapshot"]))
             tables = {reached, *(table for table in tables if str(table) > str(reached))}
         self.scans = [Scan(table=table, is_initial=True) for table in sorted(tables, key=str)]
@@ -128,7 +129,9 @@ class Snapshot:
         if first is None:
             return
         conditions = [scan.condition for scan in self.scans if scan.table == old]
-        if first.is_initial and str(old) > str(first.table):  # also if it was renamed before this run listed the tables
+        # The initial snapshot has not reached the old name yet. Read the table even if it has no scan, because it may
+        # have been renamed before this run listed the tables.
+        if first.is_initial and str(old) > str(first.table):
             conditions = [None]
         if first.table in (old, new):
             self.pending = self.after = None

@@ -14,7 +14,7 @@ from ottla.connect.connectors.changes.envelope import UNAVAILABLE, C, Table, Tab
 from ottla.connect.connectors.changes.types import Modes
 from ottla.connect.connectors.changes.unsupported import UNSUPPORTED
 
-_SEPARATOR = r"(?<!\\),(?!\d*\})"  # not in `{1,3}`
+_SEPARATOR = r"(?<!\\),(?!\d*\})"  # an unescaped comma, except in a regex quantifier such as `{1,3}`
 _MASK = "use column.exclude.list, or the transforms ExtractNewRecordState and MaskField"
 _DROP = "drop the fields with the transforms ExtractNewRecordState (MongoDB: ExtractNewDocumentState) and ReplaceField"
 _FILTER = "exclude the whole table, or drop the records with ottla.SqlTransform or ottla.PythonTransform"

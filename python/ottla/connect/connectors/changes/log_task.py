@@ -151,7 +151,7 @@ class LogTask(TablesTask[L]):
             yield self._finished(records)
 
     def _fill(self, records: list[SourceRecord]) -> None:
-        until, is_busy = time.monotonic() + WAIT_S, True  # a busy log never goes idle
+        until, is_busy = time.monotonic() + WAIT_S, True  # a deadline is needed, because a busy log is never idle
         while len(records) < self.config.max_batch_size:
             if self.chunks.pending is not None:
                 scan, is_first = self.chunks.scans[0], self.chunks.after is None
@@ -183,14 +183,15 @@ class LogTask(TablesTask[L]):
             rows = [] if table is None else database.read(table, after, scan.condition, limit + 1)
         except ConnectError as error:
             del self._described[scan.table]
-            if _shape(self.describe(scan.table)) != _shape(table):  # its DDL statement is still ahead in the log
+            # The table was altered, and the log reader has not reached the DDL statement yet. Retry the chunk later.
+            if _shape(self.describe(scan.table)) != _shape(table):
                 return
             if scan.condition is None:
                 raise
             log.error("the incremental snapshot of %s is abandoned: check its filter: %s", scan.table, error)
             self.chunks.finish_table()
             return
-        # A missing table waits for the log too, which tells whether it was renamed.
+        # A missing table also gets a pending (empty) chunk, because the change log will show whether it was renamed.
         last_key = database.resume_key(table, rows[:limit][-1]) if table is not None and rows else after
         self.chunks.pending = Chunk(
             table=table, rows=rows[:limit], until=database.log_end(), last_key=last_key, is_last=len(rows) <= limit

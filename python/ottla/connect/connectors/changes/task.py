@@ -96,7 +96,8 @@ class ChangesTask(SourceTask[C]):
     def _run(self) -> Batches:
         if self.offset.get("snapshot"):
             held: Sequence[SourceRecord] = ()
-            for records in self.snapshot():  # hold one batch back, so that the last can mark the snapshot as complete
+            # Delay each batch by one, so that the last batch can be marked as completing the snapshot.
+            for records in self.snapshot():
                 if held and records:
                     yield held
                 held = records or held

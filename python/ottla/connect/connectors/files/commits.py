@@ -102,7 +102,8 @@ class Commits:
             for name, path in moves.items():
                 self._store.write(self._path(number, name), files[path])
             self._store.create(self._path(number, COMMIT), json.dumps(commit).encode())
-        # A successful create is not enough: a writer that is far ahead has already deleted its commit with this number.
+        # A successful create does not rule out another writer: one that is many commits ahead has already deleted its
+        # commit file with this number.
         if self._last() != (number, commit):
             raise Fenced(f"another task has written to {self._directory}: this task restarts after those files")
         self._complete(number, commit)

@@ -41,7 +41,8 @@ class LocalStore:
     """A `Store` on the local file system."""
 
     def __init__(self, root: Path) -> None:
-        self._root = Path(os.path.realpath(root))  # so that creating it cannot create a detour such as `a/..`
+        # Resolve the path, so that creating `a/../b` does not also create the directory `a`.
+        self._root = Path(os.path.realpath(root))
 
     @contextmanager
     def _at(self, path: str) -> Iterator[Path]:

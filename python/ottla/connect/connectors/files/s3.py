@@ -83,7 +83,8 @@ class Bucket:
 
     def write(self, path: str, content: bytes) -> None:
         with _explained():
-            self._store.put(path, content, use_multipart=False)  # a killed task would leave billable parts
+            # A task killed during a multipart upload would leave parts behind, which S3 charges for.
+            self._store.put(path, content, use_multipart=False)
 
     def create(self, path: str, content: bytes) -> None:
         with _explained(exceptions.AlreadyExistsError):

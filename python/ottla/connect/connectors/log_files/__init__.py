@@ -177,7 +177,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
         for count in (READ_BYTES, self._line_bytes_max):
             data = file.peek(count)
             is_full = len(data) == count
-            # A writer that does not append leaves a hole after copytruncate.
+            # After a copytruncate rotation, a writer without O_APPEND leaves a run of zero bytes at the start.
             if hole := len(data) - len(data.lstrip(b"\0")):
                 file.consume(hole)
                 return True

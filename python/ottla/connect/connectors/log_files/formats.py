@@ -187,7 +187,7 @@ def regex_format(pattern: str) -> LogFormat:
     def parse(text: str) -> Mapping[str, Any]:
         try:
             found = expression.fullmatch(text)
-        except InvalidExpression:  # a line must not stop the connector
+        except InvalidExpression:  # a single line must not stop the connector
             found = None
         return {"message": text} | (found.groupdict() if found is not None else {})
 

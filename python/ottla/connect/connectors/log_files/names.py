@@ -98,7 +98,8 @@ def _paths(patterns: Sequence[str]) -> dict[str, tuple[bool, int]]:
 def list_files(patterns: Sequence[str]) -> dict[FileId, Listed] | None:
     """List the selected files, each under one name. Return None if a rotation interfered with the listing."""
     paths, found = _paths(patterns), dict[FileId, Listed]()
-    # The current file comes first, so that a rotated one includes all that was written before the current one's lines.
+    # Stat the current file (the shortest name) first, so that the sizes of the rotated files include everything that
+    # was written before the current file's lines.
     for path in sorted(paths, key=len):
         with suppress(FileNotFoundError, PermissionError):  # a dangling link
             if stat.S_ISREG((status := os.stat(path)).st_mode):

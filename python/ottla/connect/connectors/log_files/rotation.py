@@ -192,7 +192,8 @@ class Tracker:
                         log.warning("%s is skipped: %s", found.path, problem)
                     self._skipped.add(found.path)
                     continue
-                # Logback compresses from a temporary name. Only the whole result shows which position belongs to it.
+                # Logback compresses a file from a temporary name. Wait until the compressed file is complete, because
+                # only then can it be matched to a stored read position.
                 if found.path.endswith(COMPRESSED) and is_recent(found) and not is_complete(found):
                     raise Moved
             usable[file_id] = found

@@ -113,7 +113,8 @@ class Clusters:
                 try:
                     await self.target.topics.set_partition_count(remote, last + 1)
                 except KafkaError as error:
-                    if error.code is not ErrorCode.INVALID_PARTITIONS:  # another task already added them
+                    # that code means another task added the partitions
+                    if error.code is not ErrorCode.INVALID_PARTITIONS:
                         raise
             if self.config.sync_topic_configs_enabled:
                 wanted, there = await self._settings(self.source, topic), await self._settings(self.target, remote)
@@ -181,7 +182,7 @@ class Clusters:
             if replaced := sorted(t for t in topics if id_of(view.topics.get(t)) != self._assigned_ids[t]):
                 raise TopicReplaced(f"{', '.join(replaced)} was deleted or re-created in the source during the copy")
         except (KafkaError, TopicReplaced):
-            await self.consumer.assign([])  # its positions are after records that will not be copied
+            await self.consumer.assign([])  # the consumer's positions are past records that will not be copied
             raise
 
     async def read_runs(self) -> None:
@@ -193,7 +194,8 @@ class Clusters:
         end = (await offsets_of(self.target, [partition], LATEST))[partition]
         while (reader.position(partition) or 0) < end:
             for record in await reader.poll(100):
-                if record.key and record.key.startswith(b'"'):  # a topic's name, not a run's key
+                # the key is a topic name, so the value holds saved settings
+                if record.key and record.key.startswith(b'"'):
                     self.saved_settings[json.loads(record.key)] = json.loads(record.value or b"{}")
                 elif record.key and record.value:
                     self.runs.replay(record.key, record.value)

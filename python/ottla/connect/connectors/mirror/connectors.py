@@ -68,7 +68,9 @@ class MirrorSourceConfig(MirrorConfig):
 class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
     async def start(self) -> None:
         await super().start()
-        if self.context.client_settings is not None:  # offset runs bypass the connector's transforms
+        # A separate producer writes the source-to-target offset mappings, so that they bypass the connector's
+        # transforms.
+        if self.context.client_settings is not None:
             self._producer = await self.context.resources.enter_async_context(Producer(self.context.client_settings))
         self._names: dict[tuple[str, int], tuple[str, Json]] = {}
         """The remote topic and the source partition of each partition that is read."""

@@ -90,7 +90,7 @@ def _pipeline(config: MongoDbConfig) -> list[Json]:
 
 def _imported(offset: Json) -> Json:
     """Convert Debezium's offset, whose token is a BSON document in base64, or which has only a time."""
-    if offset.get("initsync") or offset.get("snapshot"):  # its snapshot is not finished
+    if offset.get("initsync") or offset.get("snapshot"):  # Debezium did not finish its snapshot
         return {}
     token = offset.get("resume_token")
     if not token:

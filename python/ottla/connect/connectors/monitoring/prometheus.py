@@ -57,7 +57,8 @@ class PrometheusTask(HttpTask[PrometheusConfig]):
     def time_ms_of(self, record: SinkRecord) -> int:
         # Prometheus rejects samples that are an hour older than the newest one of any series.
         time_ms = time_ms_of(record, self.config.timestamp_field)
-        return 0 if time_ms > time.time() * 1000 + _AHEAD_MAX_MS else time_ms  # it must not hold up its partition
+        # Sort a sample that is too far in the future first, so that it does not block its partition.
+        return 0 if time_ms > time.time() * 1000 + _AHEAD_MAX_MS else time_ms
 
     async def probe(self) -> None:
         """Do nothing, because `_write` recognizes the errors of samples."""
@@ -85,7 +86,7 @@ class PrometheusTask(HttpTask[PrometheusConfig]):
             try:
                 await self.request("POST", self.config.url, content, HEADERS)
             except RetriableError as error:
-                if "too old sample" not in str(error):  # older versions respond to it with 500
+                if "too old sample" not in str(error):  # older Prometheus versions report this error with status 500
                     raise
                 raise Rejected(f"{error}: {_TOO_OLD}") from error
             except Rejected as error:

@@ -42,7 +42,8 @@ def labels_of(record: SinkRecord, config: SampleConfig) -> dict[str, str]:
     """Return the record's `label.fields`, except missing or empty ones."""
     fields = {name: field_of(record.value, name) for name in config.label_fields}
     pairs = [pair for found in fields.values() if isinstance(found, Mapping) for pair in found.items()]
-    pairs += [pair for pair in fields.items() if not isinstance(pair[1], Mapping)]  # a map's key cannot replace these
+    # Scalar fields come last, so that a map entry with the same name cannot override them.
+    pairs += [pair for pair in fields.items() if not isinstance(pair[1], Mapping)]
     return {str(key): text_of(value) for key, value in pairs if value not in (None, "")}
 
 

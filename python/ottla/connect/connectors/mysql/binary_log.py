@@ -150,7 +150,8 @@ class BinaryLog:
             self._number, domain, flags = struct.unpack_from("<QIB", event, 19)
             self._origin, self.gtid = str(domain), f"{domain}-{server_id}-{self._number}"
             self._is_open, self._has_begun = True, not flags & 1  # MariaDB logs no BEGIN
-        elif kind in (_ANONYMOUS_GTID, _TAGGED_GTID):  # the set would lack this one, so use positions from now on
+        # The GTID set cannot represent this transaction, so track binary log positions from now on.
+        elif kind in (_ANONYMOUS_GTID, _TAGGED_GTID):
             self._is_open, self.gtids = True, None
         elif kind == _ROTATE:
             self.end, self.file = int.from_bytes(event[19:27], "little"), event[27:last].decode()

@@ -126,7 +126,7 @@ class Column:
             convert = ZONED[1]
         with suppress(
             ValueError, ArithmeticError, DataError
-        ):  # an expression or a zero date, or the type has changed since
+        ):  # the default is an expression or a zero date, or the column's type has changed since
             value = _parsed(self, self.default)
             value = convert(value) if convert else value
             encoder(schema)(value)
@@ -175,7 +175,7 @@ class Column:
             return (POINT, _point) if kind == "point" else (GEOMETRY, lambda v: _geometry(v) | {"extensions": None})
         if kind == "vector":
             return named(array(FLOAT32), "data.FloatVector"), _vector
-        schema, convert = self.modes.binary_type()  # newer types too
+        schema, convert = self.modes.binary_type()  # binary types, and any type that is not known here
         return schema, lambda value: convert(value if isinstance(value, bytes) else str(value).encode())
 
     def _time(self) -> tuple[Schema, Converter | None]:

@@ -220,7 +220,8 @@ class Database:
             f"FROM information_schema.statistics {where} ORDER BY index_name='PRIMARY' DESC, index_name, seq_in_index",
             table,
         ):
-            if column is None or (kind == "HASH" and not int(is_repeating)):  # an expression, or MariaDB's long key
+            # An index on an expression, or a long unique key in MariaDB, adds a hidden column to the table.
+            if column is None or (kind == "HASH" and not int(is_repeating)):
                 hidden.add((index, column is None and place))
             if not int(is_repeating) and (column != row_end or row_end is None):
                 is_usable = column is not None and nullable != "YES" and (part is None or index == "PRIMARY")
@@ -239,7 +240,7 @@ class Database:
 
     def _column(self, name: str, kind: str, whole: Any, nullable: str, charset: str | None, *more: Any) -> Column:
         default, extra, generation = (None if value is None else _text(value) for value in more)
-        if default is not None and self.is_mariadb:  # MariaDB shows SQL text, and MySQL the value
+        if default is not None and self.is_mariadb:  # MariaDB reports the default as SQL text, MySQL as a plain value
             default = default_of(default)
         elif default is not None and "DEFAULT_GENERATED" in (extra or ""):
             default = NOW if default.startswith("CURRENT_TIMESTAMP") else None
@@ -263,7 +264,8 @@ class Database:
     def charsets(self) -> dict[int, str]:
         """The character set of each collation id."""
         rows = self.query("SELECT id, character_set_name FROM information_schema.collations")
-        if any(number is None for number, _ in rows):  # MariaDB 10.10 has collations for several character sets
+        # Since MariaDB 10.10, a collation that applies to several character sets has no id in this table.
+        if any(number is None for number, _ in rows):
             view = "information_schema.collation_character_set_applicability"
             rows = self.query(f"SELECT id, character_set_name FROM {view}")
         return dict(rows)
@@ -274,7 +276,7 @@ class Database:
         return ["?" if text is None else text for text in self.query("SELECT " + ", ".join(parts))[0]]
 
     def can_chunk(self, table: Table) -> bool:
-        # Servers sort these types by number and compare them as text, so chunks cannot follow such a key.
+        # The server sorts these types by number but compares them as text, so such a key cannot delimit chunks.
         kinds = {table.by_name[name].data_type for name in table.identity}
         return bool(kinds) and kinds.isdisjoint(("enum", "set", "bit"))
 

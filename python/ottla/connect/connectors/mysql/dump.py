@@ -93,7 +93,7 @@ class Dump:
                     parts.clear()
             elif not data[at + 4]:
                 events.append(data[at + 5 : end])
-            elif events:  # return them before the error
+            elif events:  # return the events read so far before raising the error
                 break
             else:
                 raise self._error(data[at + 4 : end])

@@ -75,7 +75,7 @@ def columns_of(data: Reader, *, is_mariadb: bool) -> tuple[list[Logged], list[in
         elif kind == 7:
             for column, shape in zip(of_kind("geometry"), _numbers(part), strict=False):
                 column.shape = _GEOMETRIES[shape]
-        elif kind in (8, 9):  # the second form has the length of a prefix after each index
+        elif kind in (8, 9):  # primary key columns; in kind 9, each column index is followed by a prefix length
             key = list(_numbers(part))[:: kind - 7]
     return columns, key
 

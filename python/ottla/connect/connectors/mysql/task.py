@@ -96,7 +96,7 @@ class MySqlTask(LogTask[MySqlConfig]):
                     records += self.transactions.end(self._log.time_us // 1000)
             elif isinstance(item, Statement):
                 records += self._on_ddl(item) if item.is_ddl else self._reject_statement(item)
-                continue  # the offset covers it after the next item
+                continue  # the source offset moves past this statement with the next item
             else:
                 layout, changes, delivered = item
                 table, source = layout.table, self.source(layout.table.id)
@@ -120,7 +120,7 @@ class MySqlTask(LogTask[MySqlConfig]):
         self._layouts.on_ddl(changes)
         for table_id in [table for table in self._described if _names(statement.text, table)]:
             self.on_altered(table_id)
-            self.describe(table_id)  # now, since the catalog may move further ahead of the log
+            self.describe(table_id)  # describe it now, before later DDL statements change the catalog again
         for change in changes:
             if change.kind == "ALTER" and change.origin is not None and change.origin != change.table:
                 self.chunks.on_renamed(change.origin, change.table if self.config.wants(change.table) else None)

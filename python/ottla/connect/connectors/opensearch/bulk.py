@@ -258,11 +258,13 @@ def outcome(actions: Sequence[Action], response: Mapping[str, Any]) -> Outcome:
 
 
 def _is_document_error(error: Any, reason: str) -> bool:
-    if not isinstance(error, dict) or reason.startswith("Failed to parse mapping"):  # that is an index template's
+    # A mapping that cannot be parsed is an error in an index template, not in the document.
+    if not isinstance(error, dict) or reason.startswith("Failed to parse mapping"):
         return False
     if error.get("type") == "illegal_argument_exception" and _DOCUMENT_REASONS.search(reason):
         return True
-    return error.get("type") in _DOCUMENT_ERRORS or "processor_type" in error.get("header", ())  # an ingest pipeline
+    # The header `processor_type` marks an error from an ingest pipeline.
+    return error.get("type") in _DOCUMENT_ERRORS or "processor_type" in error.get("header", ())
 
 
 def _target_error(index: str, kind: str | None, reason: str) -> Exception:

@@ -60,10 +60,11 @@ class Versions:
         """
         tag, stored_tag, stored_time = version % _RAISED, stored % _RAISED, stored >> _TIME_SHIFT
         if stored_tag == tag:
-            # Offsets order a partition, whatever its timestamps say. Only a later offset can explain a later time.
+            # Within a partition, offsets decide the order, not timestamps. A stored time later than any seen so far can
+            # only come from a record with a higher offset.
             return stored if stored & _RAISED or stored_time <= self._newest[record.origin] else None
         is_consumed = stored_tag >> _PARTITION_BITS in map(_topic_tag, topic_ids.values())
         if is_consumed and not stored & _RAISED and stored_time > version >> _TIME_SHIFT:
             return None
-        # A tie, a deleted topic or another writer.
+        # The times are equal, or the document came from a deleted topic or another writer. Overwrite it.
         return min(_VERSION_MAX, (stored_time + 1) << _TIME_SHIFT | _RAISED | tag)

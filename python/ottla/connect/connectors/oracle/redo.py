@@ -72,7 +72,7 @@ class _Parser:
 
     def _table(self) -> None:
         self._name()
-        self._accept("a")  # LogMiner's alias
+        self._accept("a")  # the table alias that LogMiner adds
 
     def _value(self) -> str | None:
         token = self._tokens.pop()
@@ -81,7 +81,7 @@ class _Parser:
             raise ValueError("a string literal is not terminated")
         if token[0] == "'":
             value = token[1:-1].replace("''", "'")
-        elif token.upper() == "NULL" or self._accept("type"):  # Unsupported Type
+        elif token.upper() == "NULL" or self._accept("type"):  # LogMiner writes "Unsupported Type" for some values
             value = None
         elif self._accept("("):  # TO_DATE, HEXTORAW and the like: the first argument is the value
             value = next(iter(self._values()), None)

@@ -70,7 +70,7 @@ class Publication:
             raise ConfigError("publication.name", f"The publication in publication.name does not exist: {remedy}")
         if mode == "filtered" and not wanted:
             raise ConfigError("table.include.list", "No table matches table.include.list, which takes SCHEMA.TABLE.")
-        # Before version 18, a slot cannot use a publication that is newer than its position.
+        # Before PostgreSQL 18, a replication slot cannot use a publication that was created after the slot's position.
         for name in (name for name, table in wanted.items() if not table.has_identity):
             if mode == "filtered" and len(names) == 1:
                 raise ConfigError(
@@ -117,7 +117,7 @@ class Publication:
                     added += [table_id] * belongs
         if statements:
             self._query(SQL("; ").join(statements))
-        # A new partition of a published table has been published since its creation.
+        # Omit new partitions of tables that were already published: their changes were captured from the start.
         return [table for table in added if earlier.isdisjoint(everything[table].ancestors)]
 
     def tables(self, *, warns: bool = False) -> dict[TableId, int]:

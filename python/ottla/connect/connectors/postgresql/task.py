@@ -92,7 +92,8 @@ class PostgresTask(LogTask[PostgresConfig]):
         database.publication.check()
         database.load_types()
         added: list[TableId] = []
-        if self.context.is_preview or config.snapshot_mode == "initial_only":  # an unread slot fills the server's disk
+        # Use no replication slot in these modes: a slot that is never read fills the server's disk.
+        if self.context.is_preview or config.snapshot_mode == "initial_only":
             self.follows, start = False, {"lsn_commit": 0, **(offset or {"snapshot": True})}
         else:
             database.publication.create()
@@ -100,7 +101,7 @@ class PostgresTask(LogTask[PostgresConfig]):
             start, offset = self._start(offset)
         self._wanted = database.publication.tables(warns=self.follows)
         self._lsn = start["lsn_commit"]
-        if start.get("snapshot"):  # these entries are not those of a chunked snapshot
+        if start.get("snapshot"):  # these offset entries belong to the initial snapshot, not to a chunked snapshot
             offset = {name: value for name, value in offset.items() if name not in ("snapshot", "snapshot_key")}
         return {name: value for name, value in start.items() if name != "lists"} | dict(self.plan(offset, (), added))
 
@@ -117,7 +118,7 @@ class PostgresTask(LogTask[PostgresConfig]):
         lsn = slots[0][0] if slots and not slots[0][1] else None
         if "lsn" in offset and offset.get("snapshot"):  # Debezium did not finish its snapshot
             offset = {}
-        if "lsn" in offset and lsn is not None:  # Debezium moves an idle slot past its offset
+        if "lsn" in offset and lsn is not None:  # Debezium advances an idle replication slot past its stored offset
             return {**offset, "lsn_commit": max(lsn, offset.get("lsn_commit", 0))}, offset
         if offset and lsn is not None and lsn <= offset.get("lsn_commit", lsn):
             return {"lsn_commit": lsn, **offset}, offset
@@ -159,7 +160,7 @@ class PostgresTask(LogTask[PostgresConfig]):
         is_unchanged = past.is_unchanged(name, oid)
         if (table := database.describe(name)) is None:
             raise ConnectError(f"{name} was renamed while the snapshot locked it. The task resumes after a restart.")
-        # Newer rows are safe: the slot replays every change since the snapshot's time.
+        # Reading rows newer than the snapshot is safe: the replication slot replays every change since the snapshot.
         batches: Iterator[Sequence[Row]] = (
             past.fetch(table, after) if is_unchanged else database.read_all(table, None, after)
         )
@@ -171,7 +172,7 @@ class PostgresTask(LogTask[PostgresConfig]):
             mark_table(records, is_first=not (index or after), is_last=not following, is_first_table=is_first_table)
             yield records
 
-    # The slot
+    # The replication slot
 
     def changes(self) -> Batches:
         publication, offset = self.database.publication, self.offset

@@ -86,7 +86,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         if not records:
             return
         writes, rejected = [], []
-        for record in records:  # before BEGIN, since MySQL commits at each CREATE and ALTER
+        for record in records:  # prepare the tables before BEGIN, since MySQL commits at each CREATE and ALTER
             try:
                 if (write := write_of(self.config, record)) and self._prepare(write):
                     writes.append((record, write))
@@ -175,7 +175,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         target, table, may_alter = self._target, write.table, self.config.auto_evolve and cell.has_schema
         if not (would_change(column, cell) or (may_alter and is_outdated(column, cell))):
             return
-        self._columns[table] = target.columns(table) or {}  # it may have been altered since
+        self._columns[table] = target.columns(table) or {}  # the table may have been altered since it was cached
         if self._columns[table].get(target.folded(name)) == column and may_alter:
             target.execute(target.dialect.retype(table, name, cell, is_key=name in write.key))
             self._columns[table] = target.columns(table) or {}

@@ -59,9 +59,9 @@ class Moves:
         old_key = write.move.old_key
         old = self.deleted.pop(_place(write.table, old_key), None) if old_key else None
         omitted = [name for name in write.omitted if target.folded(name) in columns]
-        if not omitted or (old is None and exists):  # a redelivered creation finds its row
+        if not omitted or (old is None and exists):  # if the row already exists, the insert is a redelivery
             return [write]
-        if old is None and old_key:  # its deletion is in another partition, and still to come
+        if old is None and old_key:  # the old key's delete is in another partition and has not arrived yet
             old = target.row(write.table, {name: cell.value for name, cell in old_key.items()}, columns)
         if old is None:
             raise DataError(

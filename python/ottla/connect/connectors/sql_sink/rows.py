@@ -106,7 +106,8 @@ def _cell(name: str, value: Any, schema: Schema | None) -> Cell:
     kind = _INFERRED.get(type(value), "map") if schema is None else schema.type.value
     if kind in ("array", "map", "struct"):
         return Cell("json", None if value is None else json.dumps(value, default=_json_text))
-    if kind == "float" and value is not None and abs(value) < 3.5e38:  # exact, in case the column becomes a double
+    # Round to the exact float32 value, in case the column is later widened to a double.
+    if kind == "float" and value is not None and abs(value) < 3.5e38:
         value = struct.unpack("f", struct.pack("f", value))[0]
     return Cell(kind, value, has_schema=schema is not None)
 
@@ -186,7 +187,7 @@ def write_of(config: JdbcConfig, record: SinkRecord) -> Write | None:
         row, schema, is_truncation = row["after"], schema and schema.field_schemas["after"], row["op"] == "t"
     table = config.table_of(record.topic)
     if "${source." in table:
-        if record.value is None:  # a tombstone has no source, and follows a deletion that has one
+        if record.value is None:  # a tombstone has no `source` field, but the delete event before it does
             return None
         table = re.sub(r"\$\{source\.(\w+)\}", lambda found: str(source.get(found[1])), table)
     if row is None:

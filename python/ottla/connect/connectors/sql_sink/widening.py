@@ -49,7 +49,8 @@ def would_change(column: ColumnType, cell: Cell) -> bool:
 
 def is_outdated(column: ColumnType, cell: Cell) -> bool:
     """Return whether the field has a wider type than the column, so that `auto.evolve` should alter the column."""
-    if column.kind.startswith("int") and cell.kind.startswith("int"):  # only when needed, since that rewrites the table
+    # Widen an integer column only if the value does not fit, because widening rewrites the table.
+    if column.kind.startswith("int") and cell.kind.startswith("int"):
         bound = 1 << int(column.kind[3:]) - 1
         return cell.value is not None and not -bound <= cell.value < bound and int(cell.kind[3:]) > int(column.kind[3:])
     if column.kind.startswith("int") and cell.kind == "string":

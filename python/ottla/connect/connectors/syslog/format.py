@@ -112,7 +112,7 @@ def parse(data: bytes, *, sender: str, year: int) -> Mapping[str, Any]:
 
 def _time(text: str, year: int | None = None) -> datetime | None:
     try:
-        if year is not None and not text[0].isdigit():  # rsyslog may put an ISO time in the old format
+        if year is not None and not text[0].isdigit():  # rsyslog may put an ISO timestamp in an RFC 3164 message
             return datetime.strptime(f"{year} {text}", "%Y %b %d %H:%M:%S").replace(tzinfo=UTC)
         moment = datetime.fromisoformat(text)
         return moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)

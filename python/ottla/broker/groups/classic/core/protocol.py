@@ -123,7 +123,7 @@ class Membership:
                 then=GroupCreated(group.group_id),
             )
         if converted:
-            # Hold the replies until the conversion is committed, so that a later describe request sees the classic
+            # Delay the replies until the conversion is committed, so that a later describe request sees the classic
             # group.
             first = out.writes[0]
             first.records, first.replies = [*converted, *first.records], [*first.replies, *out.replies]
@@ -483,7 +483,7 @@ class Membership:
             for group_instance_id, member_id in list(group.static_members.items()):
                 member = group.members[member_id]
                 stored = self._table.static_member_id(group.group_id, group_instance_id)
-                # A member that still waits for the write is handled by `on_failed`.
+                # `on_failed` handles a member whose JoinGroup request is still waiting for the write.
                 if member.join_token is None and stored not in (None, member_id):
                     ends_ms = member.session.at_ms
                     group.rename_static_member(member_id, stored)
@@ -540,8 +540,8 @@ class Membership:
                 leader=event.old_leader_id or "",
             ),
         )
-        # Use the member id that the log has. That may be an even older id if two writes were lost, or the new id if the
-        # write only timed out.
+        # Restore the member id that is stored in the log. That is normally the previous id, but may be an even older id
+        # if two writes were lost, or the new id if the write only timed out.
         member_id = self._table.static_member_id(event.group_id, event.group_instance_id) or event.old_member_id
         if member_id != event.member_id:
             group.update(

@@ -72,7 +72,7 @@ def changes_nothing(request: ConsumerGroupHeartbeatRequest, caller: Caller, grou
     member = None if group is None else group.members.get(request.member_id)
     if group is None or member is None or request.member_epoch != member.member_epoch:
         return False
-    # A group with regular expressions takes the slow path, because they are refreshed periodically.
+    # A group with regex subscriptions takes the slow path, because their matching topics are refreshed periodically.
     return (
         request.topic_partitions is None
         and describes_nothing(request, caller, member)

@@ -77,7 +77,7 @@ class ConsumerHeartbeats(ModernHeartbeats[ConsumerGroup, ConsumerMember, Consume
         if member is not None and (session := self.timers.get("session", group_id, member_id)) is not None:
             Timers.extend(session, heard_ms + self._session_timeout_ms(group_id, member))
 
-    # Joining and staying
+    # Joining and regular heartbeats
 
     def _heartbeat(self, request: ConsumerGroupHeartbeatRequest, caller: Caller, now: Instant, out: Outcome) -> None:
         if not changes_nothing(request, caller, self._groups.get(request.group_id)):

@@ -152,7 +152,7 @@ def _fill_by_subscription(
     for member_id, spec in members.items():
         for index in topics.indexes(spec):
             subscribers.setdefault(index, []).append(member_id)
-    # Assign topics with few subscribers first, because the others can still fill the remaining capacity.
+    # Assign topics with few subscribers first, because topics with more subscribers can even out the load afterwards.
     free.sort(key=lambda at: (len(subscribers[at[0]]), at))
     for index, partitions in itertools.groupby(free, key=lambda at: at[0]):
         heap = [(len(owned[m]), i, m) for i, m in enumerate(subscribers[index])]

@@ -111,7 +111,7 @@ class StreamsHeartbeats(ModernHeartbeats[StreamsGroup, StreamsMember, StreamsGro
             raise Rejected(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {group_id} {reason}.")
         return self._groups.get_or_blank(group_id)
 
-    # Joining and staying
+    # Joining and regular heartbeats
 
     def _heartbeat(self, request: StreamsGroupHeartbeatRequest, caller: Caller, now: Instant, out: Outcome) -> None:
         joins, config = request.member_epoch == 0, self._rebalancing.config

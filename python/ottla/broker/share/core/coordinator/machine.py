@@ -187,8 +187,8 @@ class ShareCoordinatorMachine:
             self._checked_topic(key)
         except KafkaError as error:
             if error.message == _UNINITIALISED and key.topic_id in self._image.topics:
-                # A deposed coordinator may simply lack the state, and this error is not retriable. So the response
-                # waits for a no-op record, which only the current coordinator can commit.
+                # A coordinator that has lost leadership may simply lack the state, and this error is not retriable. So
+                # the response waits for a no-op record, which only the current coordinator can commit.
                 of_no_group = key._replace(group_id="")
                 return Outcome().write([records.tombstone(of_no_group)], Reply(token, _with_error(result, error)))
             return Outcome().reply(token, _with_error(result, error))
@@ -353,7 +353,7 @@ class ShareCoordinatorMachine:
 
     def _snapshot_cold(self, now: Instant) -> Outcome:
         if all(state.create_timestamp_ms != state.write_timestamp_ms for _, state in self._states.items()):
-            return Outcome()  # nothing has changed since all snapshots were rewritten
+            return Outcome()  # every snapshot has already been rewritten, and no state has changed since
         oldest_ms = now.wall_ms - self.config.cold_partition_snapshot_interval_ms
         cold: list[CoordinatorRecord] = [
             records.snapshot(
