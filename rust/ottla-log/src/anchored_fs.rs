@@ -1,6 +1,7 @@
-//! A file system that fails while a directory's path leads somewhere else than it did at startup.
+//! A file system wrapper that fails all access if a log directory's path no longer refers to the same directory as at
+//! startup.
 //!
-//! Files are opened by path. After a disk is unmounted or swapped, the same path leads to the empty mount point or to
+//! Files are opened by path. After a disk is unmounted or swapped, the same path refers to the empty mount point or to
 //! another disk, and the broker must neither read nor write there.
 
 use std::io;
@@ -10,12 +11,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::fs::{DirEntry, FileId, LogFile, LogFs, OpenMode};
 
-/// A wrapper of any file system that checks one file or directory, the anchor, before each call that takes a path.
+/// Wraps a file system. Before each call that takes a path, it checks that one chosen file or directory (the anchor)
+/// has not disappeared or been replaced.
 #[derive(Debug)]
 pub struct AnchoredFs {
     fs: Arc<dyn LogFs>,
     path: PathBuf,
-    /// The anchor's id. The open file keeps the id from being reused. `None` if the file system has no ids.
+    /// The anchor's device and inode, and an open handle that keeps the inode number from being reused. `None` if the
+    /// file system has no inode numbers.
     anchor: Option<(FileId, Arc<dyn LogFile>)>,
     is_detached: AtomicBool,
 }
@@ -35,9 +38,9 @@ impl AnchoredFs {
         }))
     }
 
-    /// Checks that the anchor is still at its path. Blocking.
+    /// Checks that the anchor's path still refers to the same file or directory. Blocking.
     ///
-    /// The error is never `NotFound`, which callers take for a file that was already removed.
+    /// The error is never `NotFound`, because callers interpret that as a file that was already removed.
     pub fn check(&self) -> io::Result<()> {
         let Some((id, _)) = &self.anchor else { return Ok(()) };
         let is_detached = match self.fs.file_id(&self.path) {

@@ -22,13 +22,14 @@ pub(crate) enum Part {
     TimeIndex,
 }
 
-/// A cached value that can be fetched again.
+/// A cache entry whose value is loaded on demand, and loaded again after an eviction.
 ///
-/// The lock is held during a fetch, which can block on a stalled disk. Non-blocking callers use only `peek`, `clear`
-/// and `evict`.
+/// The lock is held while the value loads, which can block on a stalled disk. Callers that must not block use only
+/// `peek`, `clear` and `evict`.
 #[derive(Debug)]
 pub(crate) struct Slot<T> {
-    /// The value, and the count of `clears` when its fetch began. The value is stale if the count has grown since.
+    /// The value of the `clears` counter when the load began, and the loaded value. The loaded value is stale if the
+    /// counter has increased since.
     value: Mutex<Option<(u64, T)>>,
     clears: AtomicU64,
     used: AtomicBool,
@@ -78,7 +79,7 @@ impl<T: Clone> Slot<T> {
         }
     }
 
-    /// Blocks all gets and fetches until the returned guard is dropped.
+    /// Locks the entry, so that `get_or_fetch` blocks until the returned guard is dropped.
     pub(crate) fn hold(&self) -> impl Sized + '_ {
         lock(&self.value)
     }
@@ -96,7 +97,7 @@ impl<T: Clone> Slot<T> {
         if self.used.swap(false, Ordering::Relaxed) {
             return false;
         }
-        // The lock is held by a fetch, which may itself have triggered this eviction.
+        // Do not wait for the lock: a fetch that holds it may itself have triggered this eviction.
         let Some(mut value) = self.try_lock() else {
             return false;
         };
@@ -105,7 +106,7 @@ impl<T: Clone> Slot<T> {
     }
 }
 
-/// The owner of cached parts: a segment.
+/// A segment, as seen by the cache that evicts its open file and its loaded indexes.
 pub(crate) trait Evict: Send + Sync {
     /// Evicts a part unless it was used recently. Returns whether it was evicted.
     fn evict(&self, part: Part) -> bool;
@@ -117,7 +118,7 @@ struct Clock {
     total: usize,
 }
 
-/// A limit on the total cost of the values cached in the slots of many segments.
+/// Limits the total cost (open files, or bytes of indexes) of the values that many segments have cached.
 #[derive(Debug)]
 pub(crate) struct Cache {
     limit: usize,
@@ -132,7 +133,7 @@ impl Cache {
         }
     }
 
-    /// Records that a slot was filled at `cost`, and evicts other entries to stay within the limit.
+    /// Registers a newly cached value and its `cost`, and evicts other entries to stay within the limit.
     pub(crate) fn admit(&self, segment: Weak<impl Evict + 'static>, part: Part, cost: usize) {
         let mut clock = lock(&self.clock);
         clock.hand.push_back((segment, part, cost));

@@ -13,7 +13,7 @@ pub struct Completion {
     pub outcome: Outcome,
 }
 
-/// The result of write jobs. Jobs belong to a generation of the log; each failure ends the current generation.
+/// The result of write jobs. Each job carries the log's generation, a counter that increases after each failure.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Outcome {
@@ -33,10 +33,10 @@ pub enum Outcome {
     },
     /// A write or sync failed. Jobs of this generation that were not reported as written are lost.
     Failed {
-        /// The generation that ended.
+        /// The generation of the failed jobs.
         generation: u32,
-        /// Out of disk space or file descriptors: the log continues after its last complete write. If false, the log
-        /// goes offline.
+        /// True if the cause is a lack of disk space or file descriptors: the log then continues after its last
+        /// complete write. If false, the log goes offline.
         no_space: bool,
         /// The operating system's error message.
         reason: String,

@@ -34,7 +34,7 @@ pub struct LogConfig {
     pub retention_bytes: i64,
     /// `cleanup.policy`.
     pub cleanup_policy: CleanupPolicy,
-    /// `delete.retention.ms`: how long tombstones and markers outlive their first cleaning.
+    /// `delete.retention.ms`: how long tombstones and transaction markers are retained after they are first compacted.
     pub delete_retention_ms: i64,
     /// `min.compaction.lag.ms`.
     pub min_compaction_lag_ms: i64,

@@ -53,7 +53,8 @@ pub fn classify(
         return Ok(Verdict::Torn);
     };
     if after_power_failure {
-        // The valid batch may start inside the lost sector, because its offset and length have leading zeros.
+        // The valid batch that follows may start inside a lost (zeroed) sector, because its offset and length fields
+        // begin with zeros. So include those zeros in the range that is checked.
         let mut start = [0; LOG_OVERHEAD];
         file.read_exact_at(&mut start, behind)?;
         if has_lost_sector(file, bad_at, behind + zeros_at_start(&start) as u64)? {
@@ -76,8 +77,8 @@ pub fn find_batch(
     let mut from = from;
     while from + (ENTRY_BYTES_MIN as u64) <= end {
         on_reached(from);
-        // Skip holes in the file. A header has a non-zero length field, so it starts fewer than `LOG_OVERHEAD` bytes
-        // before the next data.
+        // Skip holes in a sparse file. A header has a non-zero length field, so it can start at most `LOG_OVERHEAD - 1`
+        // bytes before the end of a hole.
         from = from.max(file.next_data(from)?.saturating_sub(LOG_OVERHEAD as u64 - 1));
         let len = usize::try_from(end.saturating_sub(from))
             .unwrap_or(usize::MAX)
@@ -188,14 +189,16 @@ fn is_near(entry: &[u8], next_offset: i64) -> bool {
     offset >= next_offset && offset - next_offset <= i64::from(i32::MAX)
 }
 
-/// Returns whether `from..end` contains a sector that a power failure lost: a whole sector of zeros, or zeros from
-/// `from` up to the next sector boundary. The latter is a sector that was last written to disk when the file ended at
-/// `from`.
+/// Returns whether `from..end` contains a sector that was lost in a power failure.
+///
+/// A lost sector is either all zeros, or zero from `from` up to the next sector boundary. The second case arises if the
+/// sector last reached the disk when the file was only `from` bytes long.
 fn has_lost_sector(file: &dyn LogFile, from: u64, end: u64) -> io::Result<bool> {
     let sector = SECTOR_BYTES as u64;
     let mut rest = vec![0; (from.next_multiple_of(sector).min(end) - from) as usize];
     file.read_exact_at(&mut rest, from)?;
-    // Fewer zeros are normal: a batch starts with the high bytes of its offset.
+    // Fewer than eight zeros prove nothing: a valid batch starts with the high bytes of its offset, which are usually
+    // zero.
     if rest.len() >= size_of::<i64>() && rest.iter().all(|&byte| byte == 0) {
         return Ok(true);
     }

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use crate::cache::Cache;
 use crate::fs::{DirEntry, LogFile, LogFs, OpenMode};
 
-/// A wrapper of any file system, with the cache of open files to evict from.
+/// Wraps a file system. When file descriptors run out, it closes half of the files cached in `open` and retries once.
 #[derive(Debug)]
 pub(crate) struct DescriptorRetryFs {
     pub fs: Arc<dyn LogFs>,
     pub open: Arc<Cache>,
 }
 
-/// Returns whether the error is a transient lack of file descriptors, or of memory for one.
+/// Returns whether the error is a transient lack of file descriptors or of kernel memory.
 pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
 }

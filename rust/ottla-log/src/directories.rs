@@ -19,7 +19,7 @@ type Opened = (Vec<Arc<LogDir>>, Vec<(String, String)>);
 
 /// Opens the directories that are formatted for this broker, in the given order. Skips a directory with an I/O error.
 ///
-/// If `threads` is false, the caller steps the writers and readers, as simulations do.
+/// If `threads` is false, no threads are started: the caller runs the write and read jobs itself, as simulations do.
 ///
 /// # Errors
 /// As `LogDir::open`; `Storage` only if no directory can be opened.

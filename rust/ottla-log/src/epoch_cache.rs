@@ -13,7 +13,7 @@ const VERSION: &str = "0";
 pub struct EpochEntry {
     /// The leader epoch.
     pub epoch: i32,
-    /// The first offset written in it.
+    /// The first offset written in this epoch.
     pub start_offset: i64,
 }
 
@@ -63,9 +63,9 @@ impl EpochCache {
         if epoch < 0 {
             return false;
         }
-        // A broker that was leader but appended nothing has a higher epoch that also starts here. Drop that entry, so
-        // that the previous epoch keeps its start offset. Otherwise a replica that diverged within the previous epoch
-        // would appear to have the same log.
+        // A broker that was leader but appended nothing has an entry for a higher epoch at or after `start_offset`.
+        // Drop that entry first, so that an existing entry for `epoch` keeps its start offset. Otherwise a replica that
+        // diverged within `epoch` would appear to have the same log.
         let count = self.entries.len();
         while self
             .entries
@@ -138,8 +138,8 @@ impl EpochCache {
         self.entries.len() != len
     }
 
-    /// Removes the epochs that end at or before `start_offset`, and moves the start of the epoch that contains it
-    /// there. Returns whether the cache changed.
+    /// Removes the epochs that end at or before `start_offset`. The epoch that contains `start_offset` then starts at
+    /// that offset. Returns whether the cache changed.
     pub fn truncate_from_start(&mut self, start_offset: i64) -> bool {
         let after = self.entries.partition_point(|entry| entry.start_offset <= start_offset);
         let Some(floor) = after.checked_sub(1) else {

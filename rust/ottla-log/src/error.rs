@@ -71,7 +71,7 @@ pub enum Error {
         /// The id in `partition.metadata`.
         found: String,
     },
-    /// Another process holds the log directory.
+    /// Another process holds the lock on the log directory.
     #[error("log directory {dir} is in use by another process")]
     DirectoryLocked {
         /// The directory.

@@ -53,7 +53,7 @@ pub trait LogFile: Send + Sync + Debug {
     fn truncate(&self, size_bytes: u64) -> io::Result<()>;
     /// Makes the data (and the length) durable.
     fn sync_data(&self) -> io::Result<()>;
-    /// Returns the descriptor for `platform::send_file`, where there is one.
+    /// Returns the file descriptor for `platform::send_file`, or `None` if the file is simulated.
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 
     /// Reads exactly `buffer.len()` bytes at `position`. Fails with `UnexpectedEof` if the file is too short.

@@ -133,7 +133,7 @@ impl<E> Default for IndexTail<E> {
     }
 }
 
-/// A position to rewind to when an append is rolled back.
+/// A saved index length and last entry, which `rewind` restores when an append is rolled back.
 #[derive(Clone, Copy, Debug)]
 pub struct IndexMark<E> {
     len: usize,
@@ -220,7 +220,8 @@ impl<E: IndexEntry> IndexTail<E> {
         self.flushed < self.len()
     }
 
-    /// Confirms that the first `len` entries are in the file, so that all but the newest can be evicted from memory.
+    /// Records that the first `len` entries have been written to the file. Older written entries may then be evicted
+    /// from memory.
     pub fn confirm(&mut self, len: usize) {
         self.confirmed = self.confirmed.max(len.min(self.flushed));
         let droppable = self.confirmed.saturating_sub(self.dropped);
@@ -232,7 +233,8 @@ impl<E: IndexEntry> IndexTail<E> {
         }
     }
 
-    /// Returns the number of entries queued so far. Pass it to `confirm` once a later write of the same log completes.
+    /// Returns the number of entries queued for writing so far. Pass this number to `confirm` once a later write to the
+    /// same log has completed.
     pub fn flushed_len(&self) -> usize {
         self.flushed
     }

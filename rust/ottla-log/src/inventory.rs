@@ -24,27 +24,30 @@ pub struct Inventory {
     pub(crate) fs: Arc<dyn LogFs>,
     pub(crate) path: PathBuf,
     pub(crate) state: Mutex<DirState>,
-    /// Held from computing the content of one of the directory's small files until it is written, so that one thread
-    /// cannot overwrite another's newer content with stale content.
+    /// Held while a thread computes and writes one of the directory's small files, such as a checkpoint. This keeps one
+    /// thread from overwriting another's newer content with stale content.
     pub(crate) replacing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct DirState {
     pub(crate) found: BTreeSet<TopicPartition>,
-    /// Logs found but not opened yet. Once this is empty, the whole directory has been checked in this boot.
+    /// Logs that were found at startup but are not open yet. Once this set is empty, every log of the directory has
+    /// been checked since the host booted.
     pub(crate) unopened: BTreeSet<TopicPartition>,
-    /// Logs that failed, or failed to open, in this boot. Every startup scans them fully until they open.
+    /// Logs that failed, or failed to open, since the host booted. Each startup scans such a log fully, until it opens
+    /// successfully.
     pub(crate) refused: BTreeSet<TopicPartition>,
-    /// Closed logs whose unsynced data the kernel may have dropped, each with whether that data has been rewritten
-    /// since.
+    /// Closed logs whose unsynced data the kernel may have dropped. The value is true once that data has been
+    /// rewritten.
     pub(crate) suspect: BTreeMap<TopicPartition, bool>,
     pub(crate) cells: BTreeMap<TopicPartition, Arc<CheckpointCell>>,
     /// The content of the checkpoint files, by file name.
     pub(crate) checkpoints: BTreeMap<&'static str, OffsetCheckpoint>,
     /// Logs that another program wrote and that this broker has not opened yet.
     pub(crate) foreign: BTreeSet<TopicPartition>,
-    /// The foreign logs as recorded on disk; `None` means all logs.
+    /// The `foreign` set as last recorded on disk. `None` if nothing is recorded, in which case all logs count as
+    /// written by another program.
     pub(crate) noted_foreign: Option<BTreeSet<TopicPartition>>,
     /// Whether the host has not rebooted since the last run.
     pub(crate) is_same_boot: bool,
@@ -52,7 +55,7 @@ pub(crate) struct DirState {
 }
 
 impl DirState {
-    /// Returns whether the disk still records a log as foreign that this broker has since opened.
+    /// Returns whether the `foreign` set on disk is out of date, because this broker has since opened one of its logs.
     pub(crate) fn has_taken_over(&self) -> bool {
         self.noted_foreign.as_ref() != Some(&self.foreign)
     }

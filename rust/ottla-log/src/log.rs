@@ -31,7 +31,8 @@ use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 use crate::writer::{Job, LogIo, Work, WriteQueue};
 
-/// Marker file of a replica that has replicated offset gaps: its topic was once compacted, whatever its current policy.
+/// Marker file that is created when a follower replicates a log with offset gaps. It shows that the topic was compacted
+/// at some time, whatever its current `cleanup.policy`.
 pub const GAPS_FILE: &str = ".has-gaps";
 /// Index entries are flushed after this many appended bytes, and on roll and close. This bounds the scan at startup
 /// after a process crash.
@@ -42,14 +43,14 @@ const SNAPSHOT_INTERVAL_BYTES: u32 = 32 << 20;
 /// Number of recent batches whose positions are cached, for readers at the end of the log.
 const RECENT_MAX: usize = 64;
 
-/// An append that is not yet visible, with its undo information.
+/// An append that is not yet visible to readers, with the information needed to roll it back.
 #[derive(Debug)]
 struct Pending {
     base_offset: i64,
     end: LogPosition,
     mark: Mark,
     producer: Option<Undo>,
-    /// The segment that was active before, if this append rolled.
+    /// The previous active segment, if this append caused a segment roll.
     rolled: Option<Box<ActiveSegment>>,
     /// The previous epoch cache, if this append started an epoch.
     epochs: Option<Box<EpochCache>>,
@@ -68,7 +69,7 @@ pub struct Assigned {
 pub struct Incoming {
     /// The batch, already stamped with its base offset and leader epoch.
     pub bytes: Bytes,
-    /// The log end offset, or a higher offset if the leader's log was compacted.
+    /// Offset of the first record. It equals the log end offset, or is higher if the leader's log was compacted.
     pub base_offset: i64,
     /// Offset of the last record.
     pub last_offset: i64,
@@ -124,14 +125,15 @@ pub struct Log {
     pub producers: ProducerState,
     /// The first offset of each leader epoch.
     pub epochs: EpochCache,
-    /// Increases when queued appends are discarded, so that their completions are ignored.
+    /// A counter that increases whenever queued appends are discarded. Completions that carry an older value are
+    /// ignored.
     pub generation: u32,
     /// The state that is shared with the writer.
     pub io: Arc<LogIo>,
     queue: Arc<WriteQueue>,
     pending: VecDeque<Pending>,
     recent: VecDeque<(i64, u32)>,
-    /// Ended generations, and the offset to which each was rolled back.
+    /// Recent failed generations, each with the offset to which the log was rolled back.
     rollbacks: VecDeque<(u32, i64)>,
     /// Rolled segments that are not durable yet, with their end offsets. Each is synced once it is fully written.
     to_sync: VecDeque<(Arc<Segment>, i64)>,
@@ -139,9 +141,11 @@ pub struct Log {
     last_snapshot: Option<i64>,
     /// An epoch has started that is not in the checkpoint file yet. The file is written with the epoch's first append.
     epochs_changed: bool,
-    /// The last index entries of rolled segments must be queued again: a failed generation may have dropped them.
+    /// Whether the last index entries of rolled segments must be queued again, because their write jobs may have been
+    /// dropped after a failed write.
     requeues_indexes: bool,
-    /// The generation in which `GAPS_FILE` was last queued. Jobs of an ended generation are dropped.
+    /// The generation in which the creation of `GAPS_FILE` was last queued. It is queued again in a new generation,
+    /// because a failed write may have dropped the job.
     gaps_noted_in: Option<u32>,
     /// The cleaner is swapping segments, so no segment may be removed.
     pub is_swapping: bool,
@@ -209,7 +213,7 @@ impl Log {
         });
     }
 
-    /// Appends a stamped batch. Nothing changes on error.
+    /// Appends a batch whose base offset and leader epoch are already set. Nothing changes on error.
     pub fn append(&mut self, batch: Incoming, wall_ms: i64) -> Result<Assigned> {
         let size_bytes = batch.bytes.len() as u32;
         let base_offset = self.next_offset;
@@ -315,7 +319,7 @@ impl Log {
         // A jitter above the limit would roll a segment for every batch.
         let jitter_ms = config.segment_jitter_ms.min(limit_ms);
         if jitter_ms > 0 {
-            // Any distribution over partitions works, as long as the value is stable for a segment.
+            // Derive the jitter from a hash, so that it differs between partitions but is constant for a segment.
             let mut hasher = DefaultHasher::new();
             (&self.topic_partition, self.active.base_offset()).hash(&mut hasher);
             limit_ms -= (hasher.finish() % jitter_ms.unsigned_abs()) as i64;
@@ -404,7 +408,8 @@ impl Log {
         let mut paths = Vec::new();
         let removed: Vec<ClosedSegment> = self.closed.drain(..count).collect();
         for closed in removed {
-            // A removed segment's indexes are never read again, so queue its sync without waiting for them.
+            // A pending sync normally waits for the segment's indexes to be written. A removed segment's indexes are
+            // never read again, so queue its sync now.
             if let Some(place) = self
                 .to_sync
                 .iter()
@@ -430,13 +435,13 @@ impl Log {
 
     /// Removes the segments that end at or below the log start offset.
     pub fn remove_segments_below_start(&mut self) {
-        // An empty active segment has no file yet. Keep the older segments until it has one.
+        // An empty active segment has no file yet. Keep the older segments until that file exists.
         if self.is_swapping || self.active.size_bytes == 0 {
             return; // the next retention check retries
         }
         let ends = self.closed.iter().skip(1).map(|closed| closed.segment.base_offset());
         let ends = ends.chain([self.active.base_offset()]);
-        // Unwritten appends may still create files, so keep their segments.
+        // A queued append could recreate a removed segment's file, so keep the segments with unwritten appends.
         let limit = self.log_start_offset.min(self.visible.segment);
         let count = ends.take(self.closed.len()).take_while(|end| *end <= limit).count();
         self.remove_segments(count);

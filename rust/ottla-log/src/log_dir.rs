@@ -1,7 +1,7 @@
 //! One log directory: its identity and lock, file system, write queue, writer thread and checkpoints.
 //!
 //! Appends are queued as jobs and reported as completions. Only the directory's writer writes to its logs, so a stalled
-//! or failing disk blocks only the partitions on it. Simulations have no thread: the caller steps the writer.
+//! or failing disk blocks only the partitions on it. Simulations have no writer thread and call `step_writer` instead.
 
 mod moves;
 
@@ -29,7 +29,7 @@ use crate::segment::Files;
 use crate::writer::{BackgroundJob, Gate, Job, LogIo, PROBE_FILE, Work, WriteQueue};
 
 const LOCK_FILE: &str = ".lock";
-/// The quorum owns and recovers this topic's directory; it is never opened as a partition.
+/// The metadata log's topic. The Raft quorum manages and recovers its directory, which is never opened as a partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The content of the clean-shutdown marker, as Kafka writes it. The broker epoch is not known here.
 const CLEAN_SHUTDOWN: &[u8] = br#"{"version":0,"brokerEpoch":-1}"#;
@@ -50,11 +50,12 @@ pub struct LogDirOptions {
     /// Runs the writer and the background worker on dedicated threads. If false, call `step_writer` and
     /// `step_background`.
     pub threads: bool,
-    /// File descriptors that segments may hold open between uses.
+    /// Maximum number of segment files that are kept open between uses.
     pub open_files_max: usize,
     /// Bytes of indexes of closed segments kept in memory.
     pub index_cache_bytes: usize,
-    /// Ordinary appends are rejected while less than this is free, so that deletes, commits and checkpoints still work.
+    /// Ordinary appends are rejected while fewer than this many bytes are free, so that deletions, commits and
+    /// checkpoints can still be written.
     pub reserved_bytes: u64,
 }
 
@@ -111,7 +112,7 @@ fn take_lock(fs: &dyn LogFs, path: &Path) -> Result<Box<dyn Send + Sync>> {
     })
 }
 
-/// Schedules the creation of the reserve file, and warns if it had to be released.
+/// Schedules the creation of the reserve file. Warns if this startup had to delete that file because the disk was full.
 fn reserve_space(queue: &WriteQueue, path: &Path, reserved_bytes: u64, is_released: bool) {
     if is_released {
         let (dir, file) = (path.display(), reserve_file::RESERVE_FILE);
@@ -328,12 +329,13 @@ impl LogDir {
         self.queue.is_full()
     }
 
-    /// Queues the release of the space that is reserved for a startup, if the disk is completely full. Non-blocking.
+    /// Queues a job that deletes the reserve file if the disk is completely full, to free its space. Non-blocking.
     pub fn release_reserve(&self) {
         self.queue.background_job(BackgroundJob::ReleaseReserveFile);
     }
 
-    /// Queues a check of the `anchor`. Appends to open files would not notice that the disk is gone. Non-blocking.
+    /// Queues a check that the disk is still mounted at the directory's path. Appends to files that are already open
+    /// would not detect an unmounted disk. Non-blocking.
     pub fn queue_anchor_check(&self) {
         if self.has_threads {
             self.queue
@@ -414,7 +416,8 @@ impl LogDir {
         self.inventory.record_opened(topic_partition)
     }
 
-    /// Renames a partition that the metadata does not know to a stray directory, and returns the new path. Blocking.
+    /// Renames the directory of a partition that is not in the cluster metadata by adding the suffix `-stray`. Returns
+    /// the new path. Blocking.
     ///
     /// # Errors
     /// `Storage`.
@@ -538,7 +541,7 @@ impl Drop for LogDir {
 }
 
 const DELETED_SUFFIX: &str = "-delete";
-/// Suffix of directories that the metadata does not know (KIP-858).
+/// Suffix for the directories of partitions that are not in the cluster metadata (KIP-858).
 const STRAY_SUFFIX: &str = "-stray";
 
 /// Returns whether a name is `<topic>-<partition>.<32 hex digits>-delete` (with a long prefix truncated), as left by a

@@ -15,9 +15,9 @@ use crate::verification::{Guard, Verifications, Verified, shrink_if_sparse};
 
 /// Number of batches retained per producer.
 const BATCHES_MAX: usize = 5;
-/// No epoch of a producer is known.
+/// The epoch of a producer whose epoch is not known.
 const NO_EPOCH: i16 = -1;
-/// No sequence.
+/// The sequence number of a producer that has no known batch.
 const NO_SEQUENCE: i32 = -1;
 
 /// A batch that a producer appended.
@@ -47,7 +47,7 @@ impl ProducerBatch {
     }
 }
 
-/// One producer.
+/// The state of one producer in a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProducerEntry {
     /// Its epoch; -1 if none was seen.
@@ -145,16 +145,16 @@ pub struct BatchInfo {
 /// The origin of an append, which determines its checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Checks {
-    /// A client: transaction, epoch and sequence.
+    /// An append from a client. Its transaction, epoch and sequence are checked.
     Client(Verified),
-    /// A coordinator on behalf of a client: transaction and epoch (there are no sequences).
+    /// An append by a coordinator on behalf of a client. Its transaction and epoch are checked; it has no sequence.
     Coordinator(Verified),
-    /// A marker from the transaction coordinator: epochs, by the rules of the transaction version.
+    /// A marker from the transaction coordinator. Its producer and coordinator epochs are checked.
     Marker {
-        /// From version 2 on, a marker has a higher epoch than the records (KIP-890).
+        /// The `transaction.version`. From version 2 on, a marker has a higher epoch than its records (KIP-890).
         transaction_version: i16,
     },
-    /// A follower: no checks, because the leader has run them.
+    /// An append on a follower. Nothing is checked, because the leader has already checked the batch.
     Follower,
 }
 
@@ -169,7 +169,7 @@ pub struct CompletedTxn {
     pub last_offset: i64,
     /// Whether it was aborted.
     pub aborted: bool,
-    /// The last stable offset without this transaction.
+    /// The last stable offset after this transaction has ended.
     pub last_stable_offset: i64,
 }
 
@@ -186,10 +186,10 @@ pub struct Undo {
 #[derive(Clone, Debug, Default)]
 pub struct ProducerState {
     producers: HashMap<i64, ProducerEntry>,
-    /// Open transactions: first offset to producer.
+    /// The open transactions, as a map from first offset to producer id.
     ongoing: BTreeMap<i64, i64>,
-    /// Completed transactions whose marker is not below the high watermark yet: first offset to (producer id, marker
-    /// offset). They still hold back the last stable offset.
+    /// Completed transactions whose marker is not below the high watermark yet, as a map from first offset to (producer
+    /// id, marker offset). The last stable offset cannot advance past them yet.
     unreplicated: BTreeMap<i64, (i64, i64)>,
     /// Pending verifications with the transaction coordinator.
     verifications: Verifications,
@@ -211,10 +211,10 @@ impl ProducerState {
         self.producers.len()
     }
 
-    /// Returns the memory used by the producers, in bytes.
+    /// Returns the memory used by the producer entries, in bytes.
     ///
-    /// As in Kafka, only `producer.id.expiration.ms` bounds their number. Each id takes one slot of the table, whose
-    /// load factor is between 7/16 and 7/8 while it grows.
+    /// As in Kafka, only `producer.id.expiration.ms` bounds the number of producers. The result includes the hash
+    /// table's unused capacity; a growing table is between 7/16 and 7/8 full.
     pub fn size_bytes(&self) -> usize {
         self.producers.capacity() * size_of::<(i64, ProducerEntry)>()
     }
@@ -304,7 +304,7 @@ impl ProducerState {
         )))
     }
 
-    /// Checks a batch against its producer.
+    /// Checks a batch against the stored state of its producer.
     ///
     /// # Errors
     /// `InvalidProducerEpoch`, `OutOfOrderSequence`, `InvalidTxnState`, `TransactionCoordinatorFenced`.
@@ -455,7 +455,7 @@ impl ProducerState {
         ongoing.into_iter().chain(unreplicated).min().copied()
     }
 
-    /// Releases the completed transactions whose markers are below the new high watermark.
+    /// Stops tracking the completed transactions whose markers are below the new high watermark.
     pub fn on_high_watermark(&mut self, high_watermark: i64) {
         if !self.unreplicated.is_empty() {
             self.unreplicated
@@ -463,20 +463,21 @@ impl ProducerState {
         }
     }
 
-    /// Releases the completed transactions whose markers are below the new log start offset.
+    /// Stops tracking the completed transactions whose markers are below the new log start offset.
     pub fn on_log_start_offset(&mut self, log_start_offset: i64) {
         self.unreplicated
             .retain(|_, &mut (_, last_offset)| last_offset >= log_start_offset);
     }
 
-    /// Returns the last timestamp of the producer of the oldest open transaction, in Unix ms (Kafka:
-    /// `oldestTxnLastTimestamp`).
+    /// Finds the producer with the oldest open transaction and returns the timestamp of its last batch, in Unix ms
+    /// (Kafka: `oldestTxnLastTimestamp`).
     pub fn oldest_transaction_ms(&self) -> Option<i64> {
         let producer_id = self.ongoing.values().next()?;
         self.producers.get(producer_id).map(|entry| entry.last_timestamp)
     }
 
-    /// Expires producers that were idle for `expiration_ms` and have no open transaction, and stale verifications.
+    /// Expires producers that were idle for `expiration_ms` and have no open transaction. Also expires transaction
+    /// verifications that have been pending for that long.
     pub fn expire(&mut self, now_ms: i64, wall_ms: i64, expiration_ms: i64) {
         self.verifications.expire(now_ms, expiration_ms);
         self.producers

@@ -1,7 +1,7 @@
 //! A thread pool for reads that may block on a disk.
 //!
 //! Each log directory has dedicated reader threads, so that a stalled disk blocks only its own readers. They are
-//! started on demand. Simulations have no threads: the caller steps the pool.
+//! started on demand. Simulations have no threads and call `Readers::step` instead.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -14,8 +14,8 @@ use crate::cache::lock;
 /// A read job. It performs the read and notifies its requester.
 pub type Reading = Box<dyn FnOnce() + Send>;
 
-/// Maximum threads per directory. The kernel's queue provides the parallelism; a second thread keeps a small read from
-/// waiting for a large one.
+/// Maximum reader threads per directory. The kernel's I/O queue already parallelizes disk access; the second thread
+/// only keeps a small read from waiting for a large one.
 const THREADS_MAX: usize = 2;
 
 #[derive(Default)]
@@ -97,8 +97,8 @@ impl Readers {
                 continue;
             };
             drop(queue);
-            // The panic was already printed. To this job's requester it looks like a stalled disk; the thread survives
-            // for other jobs.
+            // Catch a panic, so that the thread can run other jobs. The panic message has already been printed. The
+            // job's requester gets no result, as if the disk had stalled.
             drop(catch_unwind(AssertUnwindSafe(reading)));
             queue = lock(&self.queue);
         }

@@ -61,7 +61,7 @@ pub struct LoadContext<'a> {
     pub may_have_gaps: bool,
     /// The current time, in Unix ms.
     pub wall_ms: i64,
-    /// The registry in which the recovery publishes its progress.
+    /// The list of running recoveries, where this recovery reports its progress.
     pub recoveries: &'a Recoveries,
 }
 
@@ -162,11 +162,11 @@ struct Loader<'a> {
     report: RecoveryReport,
     /// Files were removed since the directory was listed.
     has_removed: bool,
-    /// The directory has `GAPS_FILE`.
+    /// Whether the directory contains `GAPS_FILE`, which means that offset gaps in the log are valid.
     has_copied_gaps: bool,
     /// Unsynced data may be missing, so everything from the recovery point on was checked.
     is_after_power_failure: bool,
-    /// The published progress, once there is something to scan.
+    /// The progress counters of this recovery; `None` until a scan starts.
     progress: Option<Arc<Progress>>,
 }
 
@@ -190,8 +190,9 @@ impl Loader<'_> {
         let mut is_unsure = self.context.last_shutdown != LastShutdown::Clean;
         let mut tail = None;
         if self.context.last_shutdown == LastShutdown::CleanEarlierBoot {
-            // A clean shutdown syncs everything and sets the recovery point to the log end offset. If the log ends
-            // there, the reboot makes no difference. A longer log was not synced; a shorter one has lost data.
+            // A clean shutdown syncs everything and sets the recovery point to the log end offset. If the log still
+            // ends at the recovery point, it needs no scan despite the reboot. If it is longer, it has unsynced data;
+            // if it is shorter, it has lost data.
             tail = self
                 .open_last(&segments, false)?
                 .filter(|tail| tail.next_offset == self.context.recovery_point);
@@ -306,8 +307,8 @@ impl Loader<'_> {
         let checked_from = segments[first].0.base_offset();
         let mut kept = first;
         let mut next_offset = checked_from;
-        // Segments above the recovery point are contiguous, because this broker compacts only durable ones. A gap means
-        // that the previous segment lost its tail.
+        // Segments above the recovery point have no offset gaps, because this broker compacts only durable segments. A
+        // gap means that the previous segment lost its last records.
         let may_have_gaps = self.context.may_have_gaps;
         while let Some((segment, size_bytes)) = segments
             .get(kept)
@@ -346,7 +347,7 @@ impl Loader<'_> {
         Ok(checked_from)
     }
 
-    /// Adds `bytes` to the total of the published progress.
+    /// Adds `bytes` to the total that the progress report expects to be scanned.
     fn expect(&mut self, bytes: u64) {
         let context = self.context;
         let begin = || context.recoveries.begin(context.topic_partition);
@@ -430,20 +431,20 @@ impl Loader<'_> {
             });
         }
         if !self.is_after_power_failure {
-            // Overwrite the torn batch's header first. If this startup is interrupted before the truncation is durable,
-            // the next one finds nothing to truncate. The torn batch may lack only trailing zeros, and a power failure
-            // can extend a file with zeros, which must not make the batch valid.
+            // Invalidate the torn batch's header before truncating. If this startup is interrupted before the
+            // truncation is durable, the next startup finds nothing to truncate. A power failure could then restore the
+            // torn bytes and pad them with zeros, which would make the batch valid if it lacked only trailing zeros.
             let spoilt = [0xff; BATCH_OVERHEAD];
             let spoilt = &spoilt[..spoilt.len().min((size_bytes - bad_at) as usize)];
             let written = file.write_all_at(&[io::IoSlice::new(spoilt)], bad_at);
             match written.and_then(|()| file.sync_data()) {
-                // On some file systems overwriting needs free space. The truncation frees some.
+                // On some file systems even overwriting needs free space. Continue, because the truncation frees space.
                 Err(error) if is_no_space(&error) => {}
                 written => written.map_err(Error::storage("invalidating a torn write"))?,
             }
         }
-        // Sync the truncation. Otherwise complete batches from the torn write could reappear after newer appends and be
-        // mistaken for their continuation.
+        // Sync the truncation. Otherwise complete batches from the torn write could reappear after a power failure, at
+        // the end of newly appended records, and be mistaken for part of the log.
         file.truncate(bad_at)
             .and_then(|()| file.sync_data())
             .map_err(Error::storage("truncating a torn write"))?;
@@ -480,8 +481,8 @@ fn reading(source: io::Error) -> Error {
 
 /// Returns why a batch with a valid checksum cannot be at this position, or `None` if it can.
 ///
-/// The checksum does not cover offsets, but they are consecutive unless the topic is compacted. Below the recovery
-/// point, it may have been compacted in the past.
+/// The checksum does not cover the base offset, but offsets must be consecutive unless the topic is compacted. Gaps are
+/// also allowed below the recovery point, because the topic may have been compacted in the past.
 fn misplaced(batch: BatchHeader<'_>, base_offset: i64, next_offset: i64, may_have_gaps: bool) -> Option<String> {
     let found = batch.base_offset();
     // The header of a compressed v0 or v1 message holds only the last offset.

@@ -101,7 +101,8 @@ pub fn truncate_at(files: &Files, dir: &Arc<Path>, offset: i64) -> Result<()> {
         if let Some(position) = find_offset(Reach::Disk, &*file, from, size_bytes, offset)? {
             file.truncate(position)?;
         }
-        // Truncated data that reappeared after a power failure would be mistaken for the continuation of new appends.
+        // Sync the truncation. Otherwise the truncated batches could reappear after a power failure, at the end of
+        // newly appended records, and be mistaken for part of the log.
         file.sync_data()?;
         files.fs.sync_dir(dir)
     };

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
     use crate::config::CleanupPolicy;
 
-    /// Ten offsets and 100 bytes each, one second apart; the last is the active one.
+    /// Builds `count` segments of ten offsets and 100 bytes each, one second apart. The last is the active segment.
     fn segments(count: i64) -> Vec<RetentionSegment> {
         (1..=count)
             .map(|number| RetentionSegment {
@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(kept_for(5_000, 6_000), 0);
         assert_eq!(kept_for(5_000, 6_001), 1);
         assert_eq!(kept_for(5_000, 8_001), 3);
-        assert_eq!(kept_for(5_000, 9_001), 4); // the active one, too
+        assert_eq!(kept_for(5_000, 9_001), 4); // includes the active segment
         assert_eq!(kept_for(-1, i64::MAX), 0);
     }
 

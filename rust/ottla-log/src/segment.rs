@@ -38,7 +38,7 @@ pub struct Files {
 pub struct MaxTimestamp {
     /// The timestamp in Unix ms; -1 if there is none.
     pub timestamp: i64,
-    /// The last offset of the batch that holds it.
+    /// The last offset of the batch that has this timestamp.
     pub offset: i64,
 }
 
@@ -61,7 +61,8 @@ pub struct Segment {
     max_timestamp: OnceLock<MaxTimestamp>,
     /// Bit set (see `suffix_bit`) of the files that still have `.swap` names while the cleaner swaps the segment in.
     swap_names: AtomicU8,
-    /// The cleaner has replaced this segment. Any file with one of its names belongs to the replacement.
+    /// Whether the cleaner has replaced this segment. Files with this segment's names may then belong to the new
+    /// segment.
     is_retired: AtomicBool,
 }
 
@@ -75,7 +76,7 @@ fn suffix_bit(suffix: &str) -> u8 {
     }
 }
 
-/// `<20 digits>.<suffix>`.
+/// Returns the name of a segment file: `<base offset in 20 digits>.<suffix>`.
 pub fn file_name(base_offset: i64, suffix: &str) -> String {
     format!("{base_offset:020}.{suffix}")
 }
@@ -105,7 +106,8 @@ impl Segment {
         })
     }
 
-    /// Creates a segment whose files with these suffixes have `.swap` names until `take_final_names`.
+    /// Creates the handle of a cleaned segment. Its files with the given `suffixes` have `.swap` names until
+    /// `take_final_names` is called.
     pub(crate) fn new_swap(dir: Arc<Path>, base_offset: i64, suffixes: &[&str]) -> Arc<Self> {
         let segment = Self::new(dir, base_offset);
         let names = suffixes
@@ -116,7 +118,8 @@ impl Segment {
         segment
     }
 
-    /// Renames the `.swap` files, the log first, and blocks opens meanwhile. Can be retried after an error.
+    /// Gives the `.swap` files their final names, starting with the log file. Other threads cannot open the files in
+    /// the meantime. Can be retried after an error.
     pub(crate) fn take_final_names(&self, fs: &dyn LogFs) -> io::Result<()> {
         let _held = self.hold();
         for suffix in ["log", AbortedTxnRow::SUFFIX, TimeEntry::SUFFIX, OffsetEntry::SUFFIX] {
@@ -142,7 +145,8 @@ impl Segment {
         self.is_retired.store(true, Ordering::Release);
     }
 
-    /// Blocks opens of the segment's files. The log is locked last, because an index rebuild opens it.
+    /// Keeps other threads from opening the segment's files until the guard is dropped. The log file is locked last,
+    /// because an index rebuild takes the locks in that order.
     fn hold(&self) -> impl Sized {
         (self.offset_index.hold(), self.time_index.hold(), self.log.hold())
     }
@@ -295,7 +299,8 @@ impl Segment {
         Ok(index)
     }
 
-    /// Reads one of the segment's files. A missing file, as left by a failed final write, reads as empty.
+    /// Reads one of the segment's files. A missing file reads as empty; the writer removes an index file if writing its
+    /// last entries fails.
     fn read_if_there(&self, files: &Files, suffix: &str) -> io::Result<Vec<u8>> {
         match files.fs.read(&self.path(suffix)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -341,7 +346,8 @@ impl Segment {
 
     /// Caches the greatest timestamp when the segment is rolled or closed.
     pub(crate) fn set_max_timestamp(&self, found: MaxTimestamp) {
-        // Only the first value is kept. A segment whose roll is rolled back gets a new handle; see `fresh_handle`.
+        // Only the first value is kept. If a segment roll is undone, the segment becomes active again with a new handle
+        // that has no cached value; see `fresh_handle`.
         let _ = self.max_timestamp.set(found);
     }
 
@@ -406,8 +412,8 @@ pub(crate) struct Indexes {
 }
 
 impl Indexes {
-    /// Replaces both files. The time index is first: startup resumes at the last offset entry and needs every earlier
-    /// time entry.
+    /// Replaces both index files, the time index first. Startup resumes scanning at the last offset index entry, so all
+    /// time index entries before that point must already be in their file.
     pub fn write(&self, fs: &dyn LogFs, segment: &Segment) -> io::Result<()> {
         write_whole(fs, &segment.path(TimeEntry::SUFFIX), self.times.bytes_from(0))?;
         write_whole(fs, &segment.path(OffsetEntry::SUFFIX), self.offsets.bytes_from(0))
@@ -523,7 +529,8 @@ impl IndexBuilder {
     }
 }
 
-/// Returns the entry to append to a time index, if the greatest timestamp grew since its last one.
+/// Returns the entry to append to a time index, or `None` if the greatest timestamp has not increased since the `last`
+/// entry.
 pub(crate) fn time_entry(last: Option<TimeEntry>, max: MaxTimestamp, base_offset: i64) -> Option<TimeEntry> {
     let last_timestamp = last.map_or(-1, |last| last.timestamp);
     (max.timestamp > last_timestamp).then(|| TimeEntry {

@@ -33,7 +33,8 @@ struct Disk {
 }
 
 impl SimFs {
-    /// Creates an empty disk. The seed decides what survives crashes and how much of a failing write is applied.
+    /// Creates an empty disk. The seed determines which data survives a crash and how much of a failing write is
+    /// applied.
     pub fn new(seed: u64) -> Self {
         let state = State {
             rng: seed,
@@ -81,7 +82,7 @@ impl SimFs {
         self.state().changes
     }
 
-    /// Schedules a crash during the mutation that follows the first `changes`. All later calls fail.
+    /// Schedules a crash during mutation number `changes + 1`. All later calls fail until `restart`.
     pub fn crash_after(&self, changes: u64) {
         self.state().crash_at = Some(changes);
     }
@@ -207,7 +208,8 @@ impl SimFs {
         }
     }
 
-    /// Renames or removes a path after the common checks. The change is atomic in a crash.
+    /// Renames or removes a path, unless the host is down or an injected fault applies. A crash either applies the
+    /// whole change or none of it.
     fn rename_or_remove(&self, path: &Path, operation: Operation, change: NameChange) -> io::Result<()> {
         let state = self.state();
         let run = state.run;
@@ -435,8 +437,8 @@ impl LogFs for SimFs {
         let crashes = state.change();
         if !crashes || state.random(2) == 0 {
             let changes = std::mem::take(&mut state.unsynced_names);
-            // Entries are keyed by path, so first apply the removal of an earlier directory with this name. Applied
-            // later, it would remove these files too.
+            // Entries are keyed by path. If an earlier directory with this path was removed or renamed, make that
+            // change durable first. If it were applied later, it would also remove the current directory's files.
             let replaced = changes.iter().rposition(
                 |(_, change)| matches!(change, NameChange::Rename(gone, _) | NameChange::Unlink(gone) if gone == path),
             );

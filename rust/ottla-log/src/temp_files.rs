@@ -26,7 +26,8 @@ pub(crate) fn clear(files: &Files, dir: &Arc<Path>, notes: &mut Vec<String>) -> 
         let is_temporary = [CLEANED, DELETED, TEMPORARY]
             .iter()
             .any(|suffix| name.ends_with(suffix));
-        // A segment split was interrupted, so all of its parts are discarded (KAFKA-6264).
+        // A `.swap` file at or after the first `.cleaned` file belongs to an interrupted segment split, so it is
+        // discarded too (KAFKA-6264).
         let is_partial = base_of(&name, SWAP)
             .zip(first_cleaned)
             .is_some_and(|(base, first)| base >= first);

@@ -8,9 +8,9 @@ use crate::index::{IndexEntries, IndexEntry};
 /// An entry of a time index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimeEntry {
-    /// Greatest timestamp up to here, in Unix ms.
+    /// The greatest timestamp in the segment when the entry was added, in Unix ms.
     pub timestamp: i64,
-    /// The last offset of the batch that holds it, minus the segment's base offset.
+    /// The last offset of the batch that has this timestamp, minus the segment's base offset.
     pub relative_offset: u32,
 }
 

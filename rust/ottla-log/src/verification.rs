@@ -35,7 +35,7 @@ pub enum Verified {
     By(Guard),
 }
 
-/// A verification that no append has completed yet.
+/// A pending verification: it has started, and the transaction's first batch has not been appended yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Verification {
     guard: Guard,
@@ -95,10 +95,12 @@ impl Verifications {
         found.guard
     }
 
-    /// Clears the producer's verification after a transactional batch, or after a marker with `marker_epoch`.
+    /// Clears the producer's pending verification after a transactional batch or a marker is appended. `marker_epoch`
+    /// is the marker's producer epoch, or `None` for a data batch.
     ///
-    /// Later batches need a new verification unless the transaction is open. With epoch bumps, a marker has the epoch
-    /// of the next transaction, and a verification of that one is kept (Kafka: `UnifiedLog.updateProducers`).
+    /// Later batches need a new verification unless the transaction is open. If the producer bumps its epoch with each
+    /// transaction, a marker carries the epoch of the next transaction, and a pending verification for that epoch is
+    /// kept (Kafka: `UnifiedLog.updateProducers`).
     pub fn settle(&mut self, producer_id: i64, marker_epoch: Option<i16>) {
         if self.by_producer.is_empty() {
             return;

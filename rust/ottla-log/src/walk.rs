@@ -7,7 +7,7 @@ use ottla_record::legacy::{HeaderBuffer, StoredBatch, header_of};
 
 use crate::fs::LogFile;
 
-/// The error that ends a walk.
+/// An error that ends the iteration over a segment's batches.
 #[derive(Debug)]
 pub enum WalkError {
     /// The file could not be read.
@@ -48,9 +48,10 @@ impl From<WalkError> for io::Error {
     }
 }
 
-/// Headers are read through a buffer of one page: a walk between two index entries takes one or two reads.
+/// Size of the buffer for reading batch headers. With one page, scanning from one index entry to the next takes one or
+/// two reads.
 const HEADER_BUFFER_BYTES: usize = 4096;
-/// Whole batches are read through a buffer of this size, or of a batch if that is larger.
+/// Size of the buffer for reading whole batches. The buffer grows if a single batch is larger.
 const BATCH_BUFFER_BYTES: usize = 1 << 20;
 
 /// Whether a read may block on the disk.
@@ -76,12 +77,13 @@ pub struct Walk<'f> {
 }
 
 impl<'f> Walk<'f> {
-    /// Creates a walk from `position`, which must be the start of a batch, to `end`. Both are in bytes.
+    /// Creates a cursor over the bytes from `position`, which must be the start of a batch, to `end`.
     pub fn new(file: &'f dyn LogFile, position: u64, end: u64) -> Self {
         Self::within(Reach::Disk, file, position, end)
     }
 
-    /// Like `new`, with a `Reach`. With `Reach::Memory`, the walk fails with `WouldBlock` at uncached data.
+    /// Like `new`, but `reach` selects whether reads may block. With `Reach::Memory`, reading data that is not in the
+    /// page cache fails with `WouldBlock`.
     pub fn within(reach: Reach, file: &'f dyn LogFile, position: u64, end: u64) -> Self {
         Self {
             reach,
@@ -157,7 +159,7 @@ impl<'f> Walk<'f> {
             Reach::Disk => self.file.read_at(&mut self.buffer, self.position)?,
             Reach::Memory => {
                 let read = self.file.read_cached_at(&mut self.buffer, self.position);
-                // An error leaves the buffer invalid, which is harmless because a failed walk is not resumed.
+                // An error leaves the buffer invalid. That is harmless, because the cursor is not used after an error.
                 read?.ok_or(io::ErrorKind::WouldBlock)?
             }
         };

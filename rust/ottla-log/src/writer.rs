@@ -47,10 +47,11 @@ pub struct WriteQueue {
     reserved_bytes: u64,
     /// Bytes that may be written before the free space is checked again.
     unchecked_bytes: AtomicU64,
-    /// There was no free space for the reserve file.
+    /// Whether the reserve file is missing for lack of disk space. It is created again once there is enough space.
     pub(crate) lacks_reserve_file: AtomicBool,
     waker: Arc<dyn Fn() + Send + Sync>,
-    /// Called instead of the waker when the writer holds no lock, so it may process the completions directly.
+    /// If set, the writer calls this instead of the waker after running the queued jobs. The writer holds no lock at
+    /// that point, so the handler may process the completions directly.
     pub(crate) completion_handler: OnceLock<Box<dyn Fn() + Send + Sync>>,
     queue: Mutex<Queue>,
     queued: Condvar,
@@ -104,7 +105,7 @@ impl WriteQueue {
         })
     }
 
-    /// Calls the waker.
+    /// Calls the waker, which notifies the code that processes completions.
     pub(crate) fn wake_owner(&self) {
         (self.waker)();
     }
@@ -117,7 +118,7 @@ impl WriteQueue {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Posts a completion that does not come from the writer, and wakes the owner.
+    /// Queues a completion that does not come from the writer, and calls the waker.
     pub fn post_completion(&self, completion: Completion) {
         lock(&self.completions).push(completion);
         self.wake_owner();
@@ -214,7 +215,7 @@ impl WriteQueue {
                     self.tail_bytes.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
                     Ok(())
                 }
-                // Retiring files needs no free space and does not depend on the failed jobs.
+                // Remove files even after a failed write: that needs no free space and does not depend on earlier jobs.
                 Work::Retire(paths) => {
                     self.retire(paths);
                     Ok(())
@@ -357,7 +358,7 @@ impl WriteQueue {
             let file = self.files.fs.open(&path, OpenMode::Create)?;
             file.write_all_at(&[IoSlice::new(bytes)], position)?;
             if closing {
-                // The file may still hold a longer index from an ended generation.
+                // The file may still hold entries for appends that were rolled back.
                 file.truncate(position + bytes.len() as u64)?;
             }
             Ok(())
@@ -417,8 +418,8 @@ impl WriteQueue {
         }
     }
 
-    /// Notifies the owner first, because the disk may hang. Then persists the failure, in case the broker restarts
-    /// before the owner handles it.
+    /// Handles a failed sync. Publishes the failure first, because further disk access may hang. Then records the
+    /// failure on disk, in case the broker restarts before the partition has handled it.
     fn on_sync_failed(&self, log: &LogIo, generation: u32, error: &io::Error, batch: &mut Batch) {
         log.cell.has_sync_failed.store(true, Ordering::Release);
         lock(&log.state).failed = Some(generation);
@@ -439,13 +440,13 @@ impl WriteQueue {
         } else {
             self.warn(&format!("writing a log in {} failed: {error}", self.dir.display()));
         }
-        // Without a descriptor nothing was written, so the failure is transient, like a full disk.
+        // If no file descriptor was available, nothing was written. Treat that as transient, like a full disk.
         let no_space = is_no_space(error) || is_out_of_files(error);
         state.failed = Some(generation);
         batch.completions.push(failure(log, generation, no_space, error));
     }
 
-    /// Publishes the batch's completions and wakes the owner.
+    /// Publishes the completions collected in `batch` and calls the waker.
     fn post(&self, batch: &mut Batch) {
         if self.publish_completions(batch) {
             self.wake_owner();

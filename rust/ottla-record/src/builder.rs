@@ -186,7 +186,7 @@ pub fn build_batch<'a>(
     builder.finish()
 }
 
-/// Appends one record: length and body.
+/// Appends one encoded record to `out`: its length, then its fields.
 pub fn write_record(offset_delta: i32, timestamp_delta: i64, record: &NewRecord<'_>, out: &mut Vec<u8>) {
     let body_bytes = 1
         + varint::size_bytes(timestamp_delta)

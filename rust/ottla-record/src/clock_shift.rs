@@ -16,7 +16,7 @@ use crate::validate::{ProduceRejection, ValidateContext, ValidatedBatch, rebuild
 /// unchanged. The limit exceeds the time that producers buffer records.
 const READING_AGE_MS_MAX: i64 = 10_000;
 /// A record timestamp up to this far in the future is also translated, because the broker reads its clock only once per
-/// iteration.
+/// event loop iteration.
 const READING_LEAD_MS_MAX: i64 = 500;
 
 /// The times at which a test advanced the broker's clock, oldest first. Each entry is the host time of the change, in
@@ -25,7 +25,8 @@ const READING_LEAD_MS_MAX: i64 = 500;
 pub struct ClockShift(pub Arc<[(i64, i64)]>);
 
 impl ClockShift {
-    /// Returns how far the broker's clock was ahead at host time `machine_ms`. Pass `i64::MAX` for the current lead.
+    /// Returns how far the broker's clock was ahead of the host's at host time `machine_ms`. Pass `i64::MAX` for the
+    /// current difference.
     pub fn ahead_ms(&self, machine_ms: i64) -> i64 {
         let advances = &self.0[..self.0.partition_point(|(since_ms, _)| *since_ms <= machine_ms)];
         advances.last().map_or(0, |(_, ahead_ms)| *ahead_ms)

@@ -28,11 +28,11 @@ pub enum ControlType {
     SnapshotHeader,
     /// The last record of a metadata snapshot.
     SnapshotFooter,
-    /// The quorum's version.
+    /// The version of the Raft protocol that the metadata quorum uses (`kraft.version`).
     KraftVersion,
-    /// The quorum's voters.
+    /// The set of voters in the metadata quorum.
     KraftVoters,
-    /// A type from a later version, which readers skip.
+    /// A type from a newer Kafka version. Readers skip such records.
     Unknown(i16),
 }
 
@@ -138,7 +138,7 @@ impl TransactionMarker {
     }
 }
 
-/// Control records are small; more than this in one batch is corruption.
+/// Maximum decompressed size of a control batch. Control records are small, so a larger batch is corrupt.
 const CONTROL_BYTES_MAX: usize = 1 << 20;
 
 /// A new leader of the metadata log and the votes that elected it (Kafka: `LeaderChangeMessage`, version 0).

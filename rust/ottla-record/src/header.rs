@@ -19,17 +19,18 @@ use crate::compression::Codec;
 pub const LOG_OVERHEAD: usize = 12;
 /// Bytes of a batch's header; the records follow.
 pub const BATCH_OVERHEAD: usize = 61;
-/// The only format that is written since Kafka 4.0; see `legacy` for those that logs may still hold.
+/// The magic byte of format v2, the only format written since Kafka 4.0. See `legacy` for the older formats that logs
+/// may still hold.
 pub const MAGIC: i8 = 2;
-/// "No producer id" in a header.
+/// The producer id of a batch from a producer that is not idempotent.
 pub const NO_PRODUCER_ID: i64 = -1;
-/// "No producer epoch" in a header.
+/// The producer epoch of a batch that has no producer id.
 pub const NO_PRODUCER_EPOCH: i16 = -1;
-/// "No sequence" in a header.
+/// The base sequence of a batch that has no sequence numbers.
 pub const NO_SEQUENCE: i32 = -1;
-/// "No timestamp" of a record or a batch.
+/// The value for a missing timestamp in a record or a batch.
 pub const NO_TIMESTAMP: i64 = -1;
-/// "No leader epoch": what producers send.
+/// The value for a missing leader epoch. Producers send this value.
 pub const NO_LEADER_EPOCH: i32 = -1;
 
 pub(crate) const LENGTH_AT: usize = 8;
@@ -54,10 +55,10 @@ const DELETE_HORIZON_FLAG: i16 = 0x40;
 /// The source of a batch's timestamps (Kafka: `TimestampType`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum TimestampType {
-    /// The producer.
+    /// The producer sets the timestamps.
     #[default]
     CreateTime,
-    /// The broker, at the append: every record's timestamp is the batch's max timestamp.
+    /// The broker sets the timestamp when it appends the batch. Every record has the batch's max timestamp.
     LogAppendTime,
 }
 

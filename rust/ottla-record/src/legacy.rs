@@ -75,7 +75,7 @@ pub fn header_of<'a>(entry: &'a [u8], buffer: &'a mut HeaderBuffer) -> Result<Ba
     fields.write(buffer);
     buffer[LENGTH_AT..LOG_OVERHEAD].copy_from_slice(&((size_bytes - LOG_OVERHEAD) as i32).to_be_bytes());
     buffer[MAGIC_AT] = magic as u8;
-    // These bits have the same meaning in v2. The others were never used.
+    // The codec and timestamp type bits have the same meaning in v2. The other bits were never used.
     buffer[V2_ATTRIBUTES_AT + 1] = attributes & (CODEC_MASK | LOG_APPEND_TIME);
     buffer[CRC_AT..CRC_AT + 4].copy_from_slice(&entry[MESSAGE_CRC_AT..MESSAGE_CRC_AT + 4]);
     Ok(BatchHeader::of_legacy(buffer))
@@ -171,8 +171,8 @@ pub fn all_to_v2(bytes: &[u8], limit_bytes: usize) -> (Cow<'_, [u8]>, Option<Rec
     (Cow::Owned(made), failed)
 }
 
-/// Returns the size of the legacy message at the start of `bytes`, or `None` if its header is implausible. This rejects
-/// nearly all other data that starts with zeros.
+/// Returns the size of the legacy message at the start of `bytes`, or `None` if its header is implausible. The checks
+/// reject nearly all data that merely has a zero where the magic byte would be.
 pub fn possible_size(bytes: &[u8]) -> Option<usize> {
     let frame = Frame::parse(bytes).ok()?;
     let key_at = key_at(frame.magic);
@@ -192,7 +192,7 @@ struct Frame {
     offset: i64,
     magic: i8,
     attributes: u8,
-    /// -1 in v0.
+    /// The timestamp; -1 in format v0, which has none.
     timestamp: i64,
     size_bytes: usize,
 }
@@ -208,7 +208,7 @@ impl Frame {
             .ok_or_else(|| truncated(TIMESTAMP_AT))?;
         let magic = head[MAGIC_AT] as i8;
         let length = i32::from_be_bytes([head[8], head[9], head[10], head[11]]);
-        // Both lengths, of key and value, are always there.
+        // A message always has a key length and a value length, of four bytes each.
         let length_min = key_at(magic) + 8 - LOG_OVERHEAD;
         let size_bytes = usize::try_from(length)
             .ok()
@@ -317,7 +317,8 @@ fn convert(entry: &[u8], limit_bytes: usize) -> Result<Vec<u8>, RecordsError> {
     };
     let last = messages.last().map(|message| message.frame.offset);
     let last = last.ok_or(malformed(0, "no messages"))?;
-    // The last relative offset maps to the wrapper's offset, which some producers left at 0 (Kafka:
+    // In v1, inner offsets are relative, and the wrapper message has the absolute offset of the last inner message.
+    // Some producers left the wrapper's offset at 0, in which case the inner offsets are used unchanged (Kafka:
     // `DeepRecordsIterator`).
     let shift = if codec != Codec::None && is_v1 && outer_offset != 0 {
         outer_offset.wrapping_sub(last)

@@ -60,7 +60,7 @@ pub enum Kind<C> {
     Uuid,
     /// UTF-8.
     String,
-    /// Bytes, also records.
+    /// A byte string. Also used for record batches.
     Bytes,
     /// A nested struct.
     Struct(Shape<C>),

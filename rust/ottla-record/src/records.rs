@@ -161,8 +161,8 @@ pub(crate) fn read_body(body: &[u8]) -> Result<Record<'_>, &'static str> {
     })
 }
 
-/// Iterates over the records of a decompressed payload; ends after the first error. A payload that holds more than
-/// `count` records is an error after the last.
+/// Iterates over the records of a decompressed payload, and stops after the first error. If bytes remain after `count`
+/// records, the last item is a `TrailingBytes` error.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     payload: &'a [u8],
@@ -237,7 +237,7 @@ impl<'a> BatchView<'a> {
     pub fn decompressed(&self, limit_bytes: usize) -> Result<Cow<'a, [u8]>, RecordsError> {
         match self.codec()? {
             Codec::None => Ok(Cow::Borrowed(self.payload())),
-            _ if self.record_count() == 0 => Ok(Cow::Borrowed(&[])), // a batch emptied by compaction has no stream
+            _ if self.record_count() == 0 => Ok(Cow::Borrowed(&[])), // a batch emptied by compaction has no payload
             codec => Ok(Cow::Owned(compression::decompress(codec, self.payload(), limit_bytes)?)),
         }
     }

@@ -15,7 +15,7 @@ const VARINT_BYTES_MAX: usize = 5;
 /// The result of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scan {
-    /// Largest timestamp, -1 if none is larger (timestamps below -1 do not count, as in Kafka).
+    /// The largest timestamp, but at least -1 (as in Kafka, timestamps below -1 are ignored).
     pub max_timestamp: i64,
     /// Smallest timestamp, `i64::MAX` without records.
     pub min_timestamp: i64,
@@ -23,7 +23,7 @@ pub struct Scan {
     pub null_key: bool,
     /// Whether the offset deltas are 0, 1, 2, ...
     pub offsets_in_order: bool,
-    /// Size of the largest record in bytes, without the length before it.
+    /// Size of the largest record in bytes, excluding its length prefix.
     pub largest_bytes: i32,
 }
 
@@ -127,7 +127,7 @@ impl Scanner {
         }
     }
 
-    /// Returns the result, once everything was fed.
+    /// Returns the result of the scan. Call it after the whole payload has been passed to `feed`.
     ///
     /// # Errors
     /// `Malformed`, if records are missing.
@@ -152,7 +152,7 @@ impl Scanner {
         while index < self.count {
             let mut body_at = at;
             let Some(length) = varint::read_i32(bytes, &mut body_at) else {
-                break; // truncated or overlong: the caller handles both
+                break; // the length varint is truncated or too long; the caller handles both cases
             };
             let Some(body) = usize::try_from(length)
                 .ok()

@@ -83,7 +83,7 @@ pub struct ValidateContext {
     pub expansion_limit_bytes: usize,
 }
 
-/// A batch that passed every check, owning its bytes. Offsets and leader epoch are still to be stamped.
+/// An owned batch that has passed validation. Its base offset and leader epoch are not set yet.
 #[derive(Clone, Debug)]
 pub struct ValidatedBatch {
     bytes: BytesMut,
@@ -385,8 +385,8 @@ fn max_timestamp(batch: &BatchView<'_>, scan: &Scan) -> i64 {
     }
 }
 
-/// Checks keys and timestamps. The scan result decides nearly every batch; records are decoded only to list the invalid
-/// ones.
+/// Checks keys and timestamps. For nearly every batch the summary in `scan` is enough; the records are decoded only if
+/// some may be invalid, to list those.
 fn check_records(batch: &BatchView<'_>, scan: &Scan, context: &ValidateContext) -> Result<(), ProduceRejection> {
     let keys_fine = !(context.compacted && scan.null_key);
     let timestamps_fine = match (batch.timestamp_type(), context.timestamp_type) {
@@ -431,7 +431,7 @@ fn check_records(batch: &BatchView<'_>, scan: &Scan, context: &ValidateContext) 
 }
 
 impl ValidateContext {
-    /// Returns whether a producer may set this timestamp. The arithmetic overflows as in Java.
+    /// Returns whether a producer may set this timestamp. The arithmetic wraps on overflow, as in Kafka's Java code.
     fn allows(&self, timestamp: i64) -> bool {
         let age_ms = self.wall_ms.wrapping_sub(timestamp);
         timestamp == NO_TIMESTAMP

@@ -1,4 +1,6 @@
-//! Zigzag varints (Kafka: `ByteUtils.readVarint`, `readVarlong`): at most 5 and 10 bytes, bits beyond the type dropped.
+//! Zigzag varints (Kafka: `ByteUtils.readVarint`, `readVarlong`).
+//!
+//! An `int` takes at most 5 bytes and a `long` at most 10. Bits that do not fit the type are dropped.
 
 /// Reads an `int` at `*at` and advances `at`. Returns `None` if it is truncated or longer than 5 bytes.
 #[inline]

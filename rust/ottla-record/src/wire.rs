@@ -105,13 +105,13 @@ impl<'a> Reader<'a> {
         self
     }
 
-    /// Returns the bytes read so far.
+    /// Returns the number of bytes read so far.
     #[inline]
     pub fn position(&self) -> usize {
         self.position
     }
 
-    /// Returns the bytes not read yet.
+    /// Returns the number of bytes not read yet.
     #[inline]
     pub fn left(&self) -> usize {
         self.bytes.len() - self.position
@@ -349,7 +349,7 @@ impl Writer {
         }
     }
 
-    /// Returns the bytes written so far.
+    /// Returns the number of bytes written so far.
     #[inline]
     pub fn len(&self) -> usize {
         self.bytes.len()

@@ -100,7 +100,7 @@ fn our_code(row: &Row) -> &'static str {
     let name = row.name;
     let compressed = !name.ends_with("(none)") && name.ends_with(')');
     match row.code {
-        // Kafka sends no response, which is not worth imitating.
+        // Kafka sends no response at all. Ottla responds with INVALID_RECORD.
         "silent" => "87",
         // Kafka does not check a compressed record's length against its fields, and stores an unreadable batch.
         "0" if compressed && name.starts_with("record length ") && !name.contains("one more") => "87",
@@ -109,9 +109,10 @@ fn our_code(row: &Row) -> &'static str {
         "-1" if compressed && name.starts_with("offset delta") => "0",
         // An overlong varint is malformed, with or without compression.
         "-1" if name.starts_with("varint of six bytes") => "87",
-        // In Kafka, length plus overhead overflows. Ottla treats the batch as truncated.
+        // In Kafka, adding the header size to the length field overflows. Ottla treats the batch as truncated.
         "-1" if name == "length field huge" => "87",
-        // Both the codec and the records show this corruption. Ottla checks the codec first.
+        // Both decompression and record parsing can detect this corruption. Ottla reports the decompression error,
+        // whereas Kafka reports an invalid record.
         "87" if name == "gzip: a flipped bit" || name == "zstd: empty payload" => "-1",
         code => code,
     }

@@ -30,7 +30,8 @@ pub(crate) struct Filter<'a> {
     pub(crate) map: &'a OffsetMap,
     /// The offset map covers all offsets up to and including this one.
     pub(crate) latest_offset: i64,
-    /// End offset of the round. The batch that ends there is retained, at least as a header, to preserve the offset.
+    /// End offset of this cleaning round. The batch that ends at this offset is retained, at least as an empty batch,
+    /// so that the cleaned segments still end at the same offset.
     pub(crate) end_offset: i64,
     /// See `CleanPlan::compacted_by_all`.
     pub(crate) compacted_by_all: i64,
@@ -47,7 +48,7 @@ pub(crate) enum Cleaned<'a> {
     Kept(Cow<'a, [u8]>),
 }
 
-/// A cleaned batch, and the transaction index row that its marker needs.
+/// A cleaned batch and, if it is an abort marker that is still needed, its row for the transaction index.
 #[derive(Debug)]
 pub(crate) struct Outcome<'a> {
     pub(crate) batch: Cleaned<'a>,

@@ -129,7 +129,7 @@ enum Phase {
     Finished,
 }
 
-/// The new segment of a group, and the read position in its source segments.
+/// The new segment being written for a group of source segments, and the current read position in those sources.
 #[derive(Debug)]
 struct Output {
     source: usize,
@@ -144,7 +144,8 @@ struct Output {
 impl CleanJob {
     /// Creates a round for `plan` whose offset map uses about `map_bytes` of memory.
     pub fn new(plan: CleanPlan, map_bytes: usize) -> Self {
-        // The first pass starts in the middle of the log, so transactions that ended earlier must not count as ongoing.
+        // The first pass starts at the first dirty offset. Ignore aborted transactions that ended before that offset:
+        // the pass never sees their markers, so it would treat them as ongoing.
         let ongoing = plan
             .aborted
             .iter()
@@ -265,7 +266,7 @@ impl CleanJob {
         }
         let position = walk.position();
         self.phase = if position >= size_bytes {
-            // The map also covers the offset gap between the last batch and the next segment.
+            // The segment is fully read, so the offset map also covers any unused offsets up to the next segment.
             self.latest_offset = self.latest_offset.max(self.end_of(number) - 1);
             Phase::Map {
                 segment: number + 1,
@@ -335,7 +336,8 @@ impl CleanJob {
             Some(output) => output,
             None => Box::new(self.create_output(files, range.start)?),
         };
-        // Every path below stores the output in `phase` or completes it, so that `abandon` finds its files.
+        // Every branch below either finishes the output or stores it in `phase`, where `abandon` can find it and remove
+        // its files.
         let result = self.copy(files, &mut output, &range, budget_bytes);
         let is_read = output.source >= range.end;
         let finished = match result {

@@ -12,7 +12,7 @@ use twox_hash::XxHash3_128;
 /// Bytes per entry, including the table's spare capacity.
 const ENTRY_BYTES: usize = 32;
 
-/// A hasher that passes part of the key's hash through unchanged.
+/// A hasher that does no further hashing, because the map's keys are already hashes.
 #[derive(Clone, Default)]
 struct Identity(u64);
 

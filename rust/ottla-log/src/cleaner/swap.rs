@@ -19,7 +19,8 @@ use crate::segment::{CLEANED, Files, SWAP, Segment, file_name};
 use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 
-/// The log file comes last: renaming it commits the step from `.cleaned` to `.swap`.
+/// The suffixes of a segment's files, in renaming order. The log file comes last, because renaming it from `.cleaned`
+/// to `.swap` commits the swap.
 const SUFFIXES: [&str; 4] = [OffsetEntry::SUFFIX, TimeEntry::SUFFIX, AbortedTxnRow::SUFFIX, "log"];
 
 /// A complete and durable new segment, under `.cleaned` names.
@@ -34,7 +35,8 @@ pub struct CleanedGroup {
     pub size_bytes: u64,
     /// Whether it has a transaction index.
     pub has_aborted: bool,
-    /// Step 4 is complete: any file that has a source's name now belongs to the new segment.
+    /// Whether the source segments' files have been removed. From then on, any file with a source's name belongs to the
+    /// new segment.
     pub(crate) sources_are_removed: bool,
 }
 
@@ -57,7 +59,8 @@ pub(crate) fn remove_files(files: &Files, dir: &Path, base_offset: i64, end: &st
 }
 
 impl CleanedGroup {
-    /// Runs step 2. The returned segment reads the `.swap` files.
+    /// Renames the `.cleaned` files to `.swap` (step 2 in the module documentation). The returned segment reads the
+    /// `.swap` files.
     pub fn begin(&self, files: &Files) -> io::Result<Arc<Segment>> {
         let mut suffixes = SUFFIXES.to_vec();
         suffixes.retain(|suffix| *suffix != AbortedTxnRow::SUFFIX || self.has_aborted);
@@ -71,9 +74,10 @@ impl CleanedGroup {
         Ok(Segment::new_swap(Arc::clone(&self.dir), self.base_offset, &suffixes))
     }
 
-    /// Reverts step 2, for when the source segments have changed.
+    /// Reverts `begin` by removing the new segment's files. Used if the source segments have changed in the meantime.
     ///
-    /// The indexes are removed first, and durably: otherwise the next startup could attach them to the old log file.
+    /// The indexes are removed first, and the removal is synced. Otherwise the next startup could use them as the
+    /// indexes of the old log file.
     pub fn undo(&self, files: &Files) -> io::Result<()> {
         for suffix in &SUFFIXES[..3] {
             remove(files, &path(&self.dir, self.base_offset, suffix, SWAP))?;
@@ -83,11 +87,13 @@ impl CleanedGroup {
         remove_files(files, &self.dir, self.base_offset, CLEANED)
     }
 
-    /// Runs steps 4 and 5, after step 3. Can be retried after an error.
+    /// Removes the source segments' files and gives the new files their final names (steps 4 and 5 in the module
+    /// documentation). Call it after the new segment has replaced the old ones in memory. Can be retried after an
+    /// error.
     pub fn finish(&mut self, files: &Files, new: &Segment) -> io::Result<()> {
         if !self.sources_are_removed {
             for source in &self.sources {
-                // From now on, opening one of its files fails with `NotFound`.
+                // From now on, opening any file of this source segment fails with `NotFound`.
                 source.retire();
                 remove_files(files, &self.dir, source.base_offset(), "")?;
                 if source.base_offset() != self.base_offset {

@@ -17,7 +17,8 @@ pub(crate) struct CleanedTransactions {
     aborted: Vec<AbortedTxnRow>,
     /// Number of aborted transactions that the pass has reached.
     begun: usize,
-    /// Producers within an aborted transaction, and whether a batch of it was seen.
+    /// The aborted transactions that span the current offset, by producer id. The flag is set once a batch of the
+    /// transaction has been seen.
     ongoing_aborted: HashMap<i64, (AbortedTxnRow, bool)>,
     /// Producers that have a batch after their last marker.
     ongoing_committed: HashSet<i64>,
@@ -26,7 +27,7 @@ pub(crate) struct CleanedTransactions {
 /// Whether a marker is still needed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Marker {
-    /// Batches of its transaction are, or just were, in the log.
+    /// The marker must be kept, for example because its transaction still had batches at the start of this pass.
     Needed,
     /// The marker ends an aborted transaction that still had batches, so its row stays in the transaction index.
     NeededWithRow(AbortedTxnRow),
@@ -76,7 +77,7 @@ impl CleanedTransactions {
         self.begin_up_to(batch.last_offset());
         let payload = batch.decompressed(EXPANSION_LIMIT_BYTES)?;
         let Some(record) = Records::new(&payload, batch.record_count()).next() else {
-            return Ok(Marker::Discardable); // emptied by an earlier round
+            return Ok(Marker::Discardable); // an earlier cleaning round removed the control record
         };
         let producer_id = batch.producer_id();
         Ok(match record?.key.and_then(ControlType::parse) {

@@ -18,7 +18,7 @@ const NAMES: [&str; 4] = [RECOVERY_POINT, LOG_START_OFFSET, HIGH_WATERMARK, CLEA
 /// The checkpointed offsets of one log.
 #[derive(Debug)]
 pub struct CheckpointCell {
-    /// -1 until a checkpoint names the log, or the log is opened.
+    /// The offset below which the log is durable; -1 until it is read from a checkpoint or the log is opened.
     recovery_point: AtomicI64,
     /// The value for `log-start-offset-checkpoint`.
     pub log_start_offset: AtomicI64,
@@ -26,11 +26,12 @@ pub struct CheckpointCell {
     pub high_watermark: AtomicI64,
     /// The offset below which the log is compacted; -1 if it was never compacted.
     clean_offset: AtomicI64,
-    /// Rolled segments whose files are not known to be durable.
+    /// The number of rolled segments whose files are not yet known to be durable.
     pub(crate) rolls_outstanding: AtomicU32,
     /// The log end offset at a clean close; -1 while the log is open.
     pub closed_at: AtomicI64,
-    /// A sync failed, and the log has not been recovered since. Later syncs succeed without writing the dropped pages.
+    /// Whether a sync has failed since the log was last recovered. Later syncs then prove nothing: they succeed without
+    /// writing the pages that the kernel dropped.
     pub has_sync_failed: AtomicBool,
 }
 
@@ -126,10 +127,10 @@ impl Inventory {
         self.write_changed()
     }
 
-    /// Records on disk that this broker wrote the log, by checkpointing its recovery point. One call covers all open
-    /// logs.
+    /// Records on disk that this broker wrote the log, by checkpointing its recovery point. One call does this for all
+    /// open logs.
     ///
-    /// Startup treats a gap between segments as data loss only in a log that was claimed.
+    /// Startup treats an offset gap between segments as data loss only in a log that is recorded in this way.
     pub(crate) fn claim(&self, topic_partition: &TopicPartition) -> io::Result<()> {
         let state = lock(&self.state);
         let has_taken_over = state.has_taken_over();
@@ -177,8 +178,8 @@ impl Inventory {
         let is_known = {
             let mut state = lock(&self.state);
             state.found.insert(topic_partition.clone());
-            // Set the recovery point immediately. Otherwise `claim` could rely on an existing row of 0 that the next
-            // checkpoint removes.
+            // Set the recovery point immediately. Otherwise the next checkpoint would omit this partition, although
+            // `claim` may already have relied on an old checkpoint row with offset 0.
             let cell = CheckpointCell::default();
             cell.set_recovery_point(0);
             state.cells.insert(topic_partition.clone(), Arc::new(cell));

@@ -20,8 +20,8 @@ pub(crate) const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
 /// Holds the id of the boot in which all logs of the directory were last known to be intact. Further lines list the
 /// exceptions: logs that failed or could not be opened. Apache Kafka writes no such file.
 const BOOT_ID_FILE: &str = ".boot-id";
-/// Prefix of a line in that file for a log that another program wrote and this broker has not opened yet. Such a line
-/// stays valid across reboots.
+/// Prefix of a line in `BOOT_ID_FILE` that names a log which another program wrote and this broker has not opened yet.
+/// Such a line stays valid across reboots.
 const FOREIGN: &str = "foreign ";
 
 /// How the last run ended, which determines what startup must check.
@@ -55,7 +55,7 @@ impl Inventory {
         let boot_id = fs.boot_id().map_err(storage("reading the boot id"))?;
         let file = self.path.join(BOOT_ID_FILE);
         let is_ours = fs.file_size_bytes(&file).is_ok();
-        // An unreadable or partial file counts as another boot, which only costs a longer scan.
+        // An unreadable or partial file is treated as if the host had rebooted, which only costs a longer scan.
         let noted = fs.read(&file).unwrap_or_default();
         let noted = String::from_utf8_lossy(&noted);
         let is_same_boot = noted.lines().next() == Some(&boot_id);
@@ -81,14 +81,14 @@ impl Inventory {
         Ok((last_shutdown, !failed.is_empty()))
     }
 
-    /// Returns whether the log needs a full scan: an earlier run in this boot rejected it, or opening it hit a disk
-    /// error.
+    /// Returns whether the log needs a full scan: either an earlier run since the host booted rejected it, or opening
+    /// it hit a disk error.
     pub fn is_suspect(&self, topic_partition: &TopicPartition) -> bool {
         lock(&self.state).suspect.contains_key(topic_partition)
     }
 
-    /// Returns whether a suspect log's tail still has to be rewritten. Opening a corrupt log is retried every few
-    /// seconds, but one rewrite is enough.
+    /// Returns whether the log's unsynced data may have been dropped by the kernel and has not been rewritten yet.
+    /// Opening a corrupt log is retried every few seconds, but one rewrite is enough.
     pub fn needs_rewrite(&self, topic_partition: &TopicPartition) -> bool {
         lock(&self.state).suspect.get(topic_partition) == Some(&false)
     }
@@ -109,7 +109,7 @@ impl Inventory {
             state.foreign.remove(topic_partition);
             state.suspect.remove(topic_partition);
             let was_refused = state.refused.remove(topic_partition);
-            // Write the file only after the last log has opened: there may be thousands.
+            // Write `BOOT_ID_FILE` only after the last log has opened, because there may be thousands of logs.
             (state.unopened.remove(topic_partition) || was_refused) && state.unopened.is_empty()
         };
         if is_due { self.note() } else { Ok(()) }
@@ -126,7 +126,8 @@ impl Inventory {
         let _ = self.note();
     }
 
-    /// Records that the kernel may have dropped the unsynced data of these logs. Best effort, like `record_rejected`.
+    /// Records that the kernel may have dropped unsynced data of the logs for which `has_failed` returns true. Best
+    /// effort, like `record_rejected`.
     pub(crate) fn record_failed(&self, has_failed: impl Fn(&CheckpointCell) -> bool) {
         {
             let state = &mut *lock(&self.state);
@@ -159,7 +160,8 @@ impl Inventory {
         let (foreign, has_taken_over) = (state.foreign.clone(), state.has_taken_over());
         drop(state);
         if has_taken_over {
-            // Before a log stops being foreign, persist its recovery point, which lies after its offset gaps.
+            // Persist the recovery points first. Once a log is no longer marked as written by another program, recovery
+            // accepts offset gaps between its segments only below the recovery point.
             self.write_if_changed(RECOVERY_POINT)?;
         }
         let is_durable = has_taken_over || !foreign.is_empty();

@@ -28,11 +28,11 @@ pub struct ClosedSegment {
     pub size_bytes: u64,
     /// Whether it has a transaction index.
     pub has_aborted: bool,
-    /// Its indexes, until they are confirmed to be in their files.
+    /// The segment's indexes, kept in memory until they are known to be written to their files.
     pub unsettled: Option<Arc<UnsettledIndexes>>,
 }
 
-/// The indexes of a segment whose last entries are still to be written, or were just queued.
+/// The in-memory indexes of a rolled segment whose last index entries may not be written yet.
 #[derive(Clone, Debug)]
 pub struct UnsettledIndexes {
     pub(crate) offsets: IndexTail<OffsetEntry>,
@@ -55,17 +55,18 @@ pub struct ActiveSegment {
     pub aborted: IndexTail<AbortedTxnRow>,
     /// The greatest timestamp so far, and its offset.
     pub max_timestamp: MaxTimestamp,
-    /// The first batch's greatest timestamp, from which `segment.ms` is measured.
+    /// The greatest timestamp of the first batch. The segment's age for `segment.ms` is measured from this time.
     pub(crate) first_timestamp: Option<i64>,
     pub(crate) bytes_since_entry: u32,
     /// Creation time in Unix ms, from which `segment.ms` is measured if the first batch has no timestamp.
     pub(crate) created_ms: i64,
     pub(crate) index_flushed_at: u32,
     pub(crate) snapshot_at: u32,
-    /// Offset of the snapshot taken within this segment. The next snapshot replaces it.
+    /// Offset of the latest producer snapshot taken in the middle of this segment. The next snapshot replaces it.
     pub(crate) inner_snapshot: Option<i64>,
-    /// The index flush in progress: an offset, and the lengths of the three indexes. The index entries are known to be
-    /// in their files once the written offset exceeds that offset.
+    /// The index flush in progress: the log end offset when the flush was queued, then the entry counts of the offset,
+    /// time and transaction indexes. Those entries are known to be in their files once records beyond that log end
+    /// offset have been written.
     pub(super) flush_in_flight: Option<(i64, usize, usize, usize)>,
 }
 

@@ -7,7 +7,7 @@ use super::{Log, LogParts, LogPosition};
 use crate::segment::Segment;
 use crate::writer::{BackgroundJob, LogIo, Work};
 
-/// Number of ended generations to remember, because callers may still query the outcome of their appends.
+/// Number of past rollbacks to remember, because callers may still query whether their appends survived.
 const ROLLBACKS_MAX: usize = 16;
 /// Maximum number of end positions in `Log::ends`.
 const ENDS_MAX: usize = 4096;
@@ -36,7 +36,8 @@ impl Log {
                 active.segment.invalidate_indexes();
             }
         }
-        // The segment's last index entries are written after its last records and before the next segment's first ones.
+        // Sync a rolled segment once the next segment has written records. Jobs run in order, so the rolled segment's
+        // last index entries have been written by then.
         while self
             .to_sync
             .front()
@@ -76,8 +77,8 @@ impl Log {
             }
         }
         if let Some(ends) = self.ends.as_mut().filter(|ends| ends.len() > ENDS_MAX) {
-            // Drop every second position, but keep the last. With a follower that lags this far, the high watermark
-            // then advances in larger steps.
+            // Drop every second position, but keep the last. For a follower that lags by this many appends, the high
+            // watermark then advances in larger steps.
             let len = ends.len();
             let mut place = 0;
             ends.retain(|_| {
@@ -157,14 +158,14 @@ impl Log {
         self.io.generation.store(self.generation, Ordering::Relaxed);
     }
 
-    /// Returns the offset to which `generation` was rolled back, or `None` for the current generation.
+    /// Returns the offset to which the appends of `generation` were rolled back, or `None` for the current generation.
     ///
-    /// Returns 0 for a generation that is too old to be retained.
+    /// Returns 0 for a generation so old that its rollback is no longer remembered.
     pub fn rollback_offset_of(&self, generation: u32) -> Option<i64> {
         if generation == self.generation {
             return None;
         }
-        // Records that survived one generation may have been lost in a later one.
+        // Records that survived one rollback may have been lost in a later one, so take the minimum.
         Some(
             self.rollbacks
                 .iter()
@@ -177,7 +178,7 @@ impl Log {
         .or(Some(0))
     }
 
-    /// Replaces the state with the result of a recovery, as a new generation.
+    /// Replaces the log's state with the result of a recovery, and starts a new generation.
     pub fn reload(&mut self, mut parts: LogParts, io: Arc<LogIo>) {
         parts.producers.recall(&self.producers);
         self.written_offset = self.written_offset.min(parts.next_offset);

@@ -80,7 +80,8 @@ impl Log {
         let offsets = active.offsets.take_unflushed();
         let times = active.times.take_unflushed();
         let aborted = active.aborted.take_unflushed();
-        // Write the time index first: startup resumes at the last offset entry and needs every earlier time entry.
+        // Write the time index first. Startup resumes scanning at the last offset index entry, so all time index
+        // entries before that point must already be in their file.
         flush(TimeEntry::SUFFIX, times, active.times.len(), TimeEntry::SIZE_BYTES);
         flush(
             OffsetEntry::SUFFIX,
@@ -106,10 +107,11 @@ impl Log {
         }
     }
 
-    /// Queues the last index entries of rolled segments again, after a failed generation may have dropped them.
+    /// Queues the last index entries of rolled segments again, because a failed write may have dropped their jobs.
     ///
-    /// They must precede the next records and the next producer snapshot, which imply that they are written. This is
-    /// deferred until the next append, when disk space may be available again.
+    /// These entries must be written before the next records and the next producer snapshot, because recovery takes
+    /// those as proof that the indexes are complete. The call is deferred until the next append, when disk space may be
+    /// available again.
     pub(super) fn requeue_indexes(&mut self) {
         if !std::mem::take(&mut self.requeues_indexes) {
             return;
@@ -136,8 +138,9 @@ impl Log {
         }
     }
 
-    /// Queues a rewrite of a whole index, because a failed final write removes the file. If part of the index is no
-    /// longer in memory, removes the file instead, so that it is rebuilt from the records on first use.
+    /// Queues a rewrite of a whole index, because the writer removes an index file if writing its last entries fails.
+    /// If part of the index is no longer in memory, removes the file instead, so that it is rebuilt from the records on
+    /// first use.
     fn requeue_index<E: IndexEntry>(&self, segment: &Arc<Segment>, index: &IndexTail<E>) {
         let work = if index.dropped_len() > 0 {
             let path = segment.path(E::SUFFIX);

@@ -12,7 +12,8 @@ use crate::error::{Error, Result};
 use crate::writer::BackgroundJob;
 
 impl LogDir {
-    /// Checkpoints a complete, synced copy that ends at `end_offset`, and renames it to the partition's directory.
+    /// Moves a partition into this log directory. `copy` is a complete, synced copy of its log that ends at
+    /// `end_offset`. Writes the checkpoints, then renames `copy` to the partition's directory name.
     pub fn move_in(
         &self,
         topic_partition: &TopicPartition,
@@ -36,8 +37,8 @@ impl LogDir {
         Ok(cell)
     }
 
-    /// Renames the original directory durably, then queues its removal. After an error, the partition is still in this
-    /// directory unless `contains` returns `false`.
+    /// Moves a partition out of this log directory: renames its directory durably, then queues the removal. After an
+    /// error, the partition is still in this log directory unless `contains` returns `false`.
     pub fn move_out(&self, topic_partition: &TopicPartition) -> Result<()> {
         let cell = self.inventory.cell(topic_partition);
         let renamed = self.move_away(topic_partition, DELETED_SUFFIX).inspect_err(|_| {

@@ -1,7 +1,7 @@
 //! Tuning of how the C library's allocator returns freed memory.
 
-/// Free memory at the top of the heap above which it is returned to the system. It exceeds what the receive and write
-/// paths allocate and free many times per second.
+/// The allocator returns free memory at the top of the heap to the system once there is more than this much. The limit
+/// exceeds the amount that the receive and write paths allocate and free many times per second.
 #[cfg(target_env = "gnu")]
 const KEPT_BYTES_MAX: libc::c_int = 16 << 20;
 /// Allocations of at least this size use `mmap` and are unmapped when freed, so that they do not keep the heap large.
@@ -10,8 +10,8 @@ const MAPPED_BYTES_MIN: libc::c_int = 4 << 20;
 
 /// Makes glibc retain freed memory. Returns whether the settings were applied.
 ///
-/// By default glibc trims the heap once its free top exceeds twice the largest buffer freed so far. The kernel then has
-/// to zero the pages of nearly every receive buffer again.
+/// By default glibc shrinks the heap once the free memory at its top exceeds twice the largest buffer freed so far. The
+/// kernel then has to supply newly zeroed pages for nearly every receive buffer.
 pub fn keep_freed_memory() -> bool {
     #[cfg(target_env = "gnu")]
     // SAFETY: both calls only set parameters, under the allocator's own lock.

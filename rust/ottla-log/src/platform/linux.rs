@@ -9,7 +9,8 @@ const PIECE_BYTES: u64 = 1024 * 1024;
 const PAGE_BYTES_MIN: u64 = 4096;
 /// Maximum number of pages in a chunk, which may start and end inside a page.
 const PIECE_PAGES_MAX: usize = (PIECE_BYTES / PAGE_BYTES_MIN) as usize + 2;
-/// `cachestat(2)`, since Linux 6.5: the number is the same on every architecture that has wheels.
+/// The system call number of `cachestat(2)` (Linux 6.5). It is the same on every architecture that wheels are built
+/// for.
 const SYS_CACHESTAT: libc::c_long = 451;
 
 #[repr(C)]
@@ -50,8 +51,8 @@ pub fn has_pages(file: RawFd, position: u64, len: usize) -> Option<bool> {
         let result = unsafe { libc::syscall(SYS_CACHESTAT, file, &raw const range, &raw mut stat, 0) };
         (result == 0).then_some(stat.nr_cache)
     };
-    // Linux 6.18 was observed to undercount pages when the call is preempted, so retry once before taking the slow
-    // path.
+    // Linux 6.18 was observed to undercount pages when the call is preempted, so retry once before reporting the range
+    // as uncached.
     Some(count()? >= pages || count()? >= pages)
 }
 

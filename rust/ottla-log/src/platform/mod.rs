@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 
 pub use allocator::keep_freed_memory;
 
-/// The environment variable that enables `is_plain`.
+/// The environment variable that selects the portable fallbacks on Linux.
 pub const PLAIN_VARIABLE: &str = "PLAIN_SYSTEM_CALLS";
 
 /// Returns whether the portable fallbacks are used instead of Linux-specific calls.

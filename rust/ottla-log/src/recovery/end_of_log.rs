@@ -17,8 +17,10 @@ use crate::time_index::TimeEntry;
 use crate::walk::{Walk, WalkError};
 
 impl Loader<'_> {
-    /// Finds the end of the last segment by scanning from its last index entry. Reads only headers, or whole batches
-    /// with `check`. Returns `None` if the headers alone do not lead to the end of the file.
+    /// Finds the end of the last segment by scanning from its last index entry.
+    ///
+    /// With `check`, reads whole batches and verifies their checksums. Otherwise reads only the batch headers, and
+    /// returns `None` if they are invalid or do not end exactly at the end of the file.
     pub(super) fn open_last(&mut self, segments: &[(Arc<Segment>, u64)], check: bool) -> Result<Option<Tail>> {
         let LoadContext { files, config, .. } = *self.context;
         let Some((segment, size_bytes)) = segments.last().cloned() else {
@@ -44,7 +46,7 @@ impl Loader<'_> {
         let times = last_entry::<TimeEntry>(files, &segment).map_err(reading)?;
         let (mut start, mut start_offset, mut from_scratch) = (0, base_offset, false);
         match offsets {
-            // If the last entry does not point at its batch, the whole index is untrusted.
+            // If the last index entry does not point at the expected batch, rebuild the whole index.
             Some((count, Some(entry))) => {
                 match batch_of_entry(&*file, size_bytes, base_offset, entry, check).map_err(reading)? {
                     Some(batch_offset) => {
@@ -55,8 +57,8 @@ impl Loader<'_> {
                 }
             }
             Some((_, None)) => {}
-            // A small segment has no index files until it is closed. A time index without an offset index is a
-            // leftover.
+            // A missing offset index is normal: a small segment has no index files until it is closed. But if a time
+            // index exists without it, that file is stale, so rebuild both.
             None => from_scratch = times.is_some(),
         }
         if let Some((count, Some(entry))) = times.filter(|_| !from_scratch) {

@@ -233,8 +233,8 @@ impl Loader<'_> {
             }
         }
         if in_file < rows.len() {
-            // Append rather than rewrite. The existing rows lie below the snapshot, so a later startup could not
-            // rebuild them after a crash during a rewrite.
+            // Append to the file rather than rewrite it. The existing rows precede the producer snapshot, where replay
+            // starts, so a later startup could not rebuild them after a crash during a rewrite.
             let file = files.fs.open(&path, OpenMode::Create)?;
             file.write_all_at(
                 &[IoSlice::new(rows.bytes_from(in_file))],
@@ -271,8 +271,10 @@ impl Loader<'_> {
         }
     }
 
-    /// Loads the newest valid snapshot within `limits` and returns it with its offset. Removes snapshots that are above
-    /// the log end offset, invalid, or within a segment and superseded.
+    /// Loads the newest valid snapshot whose offset is within `limits`, and returns it with its offset.
+    ///
+    /// Removes snapshots that are invalid or above the log end offset, and older snapshots that are not at a segment's
+    /// base offset.
     fn read_snapshot(
         &mut self,
         names: &[String],

@@ -33,7 +33,7 @@ pub enum Operation {
 pub enum Effect {
     /// The call fails with this `errno`. For a write, any prefix may have been written.
     Fails(i32),
-    /// A sync fails with `EIO`, and the system drops the pages: the file is as after a power failure.
+    /// A sync fails with `EIO`, and the kernel drops the unsynced pages. The file loses data as in a power failure.
     Forgets,
     /// A sync reports success without syncing.
     IsLost,

@@ -62,8 +62,8 @@ impl WriteQueue {
                     is_done
                 }
                 None if background_jobs.stopping => return,
-                // Probe here, not in the writer: coordinators keep writing to a full disk, so the writer may never be
-                // idle.
+                // Check for free space on this thread, not in the writer. Coordinators keep writing to the reserved
+                // space of a full disk, so the writer may never be idle.
                 None if self.is_full() => {
                     let waited = self
                         .background_jobs_changed
@@ -147,7 +147,8 @@ impl WriteQueue {
                 Ok(false) => {}
                 Err(error) => self.warn(&format!("could not free space in {}: {error}", self.dir.display())),
             },
-            // The anchor keeps the result, and other errors surface with the next write.
+            // Ignore the result: `AnchoredFs` remembers a missing directory, and the next write reports any other
+            // error.
             BackgroundJob::CheckAnchor(anchor) => drop(anchor.check()),
         }
         true
@@ -164,8 +165,8 @@ impl WriteQueue {
         self.sync_indexes(segment)
     }
 
-    /// Syncs the files that startup trusts below the recovery point: the indexes (which have no checksum), the producer
-    /// snapshot at the segment's base offset, and the leader epochs up to its end.
+    /// Syncs the files that startup does not verify below the recovery point: the segment's indexes (which have no
+    /// checksum), the producer snapshot at its base offset, and the leader epoch checkpoint.
     pub(super) fn sync_indexes(&self, segment: &Segment) -> io::Result<()> {
         let dir = segment.dir();
         let beside = [

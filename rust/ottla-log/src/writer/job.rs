@@ -17,7 +17,7 @@ use crate::segment::Segment;
 #[derive(Debug)]
 pub struct LogIo {
     pub(crate) partition: PartitionId,
-    /// May use the reserved space.
+    /// Whether appends to this log may use the disk space that is reserved for critical writes.
     pub(crate) critical: bool,
     pub(crate) generation: AtomicU32,
     /// The log's checkpointed offsets.
@@ -27,14 +27,15 @@ pub struct LogIo {
 
 #[derive(Debug, Default)]
 pub(super) struct IoState {
-    /// Jobs of this generation and of older ones are dropped.
+    /// The newest generation in which a job failed. Jobs of that generation and of older ones are dropped.
     pub(crate) failed: Option<u32>,
     /// Segments written since the last sync.
     pub(crate) unsynced: Vec<Arc<Segment>>,
     /// A file was created since the last sync.
     pub(crate) new_names: bool,
     pub(crate) written_offset: i64,
-    /// The log is being truncated, or was: the offsets in its queued syncs may now refer to other records.
+    /// Whether a truncation of the log has started. The offsets in syncs that were queued earlier may then refer to
+    /// different records.
     is_truncated: bool,
 }
 
@@ -63,7 +64,8 @@ impl LogIo {
     /// Drops the reference to the segment, which would otherwise keep its file open, and its disk space allocated, long
     /// after retention removes it.
     pub(super) fn on_roll_synced(&self, segment: &Segment, next_offset: i64) {
-        // Compare by base offset: a segment whose roll was rolled back has two handles here.
+        // Compare by base offset, not by pointer: if a segment roll was undone, `unsynced` can hold two handles for the
+        // same segment.
         let is_other = |known: &Arc<Segment>| known.base_offset() != segment.base_offset();
         let mut state = lock(&self.state);
         state.unsynced.retain(is_other);
@@ -73,12 +75,14 @@ impl LogIo {
         self.cell.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
     }
 
-    /// Stops queued syncs from advancing the recovery point, before a truncation. The reload queues new syncs.
+    /// Stops queued syncs from advancing the recovery point. Call it before a truncation; reloading the log afterwards
+    /// queues new syncs.
     pub fn on_truncate(&self) {
         lock(&self.state).is_truncated = true;
     }
 
-    /// Returns the written offset of a generation and whether it is synced, or `None` if the generation failed.
+    /// Returns the offset up to which the log is written and whether all of that is synced, or `None` if a job of
+    /// `generation` has failed.
     pub fn progress(&self, generation: u32) -> Option<(i64, bool)> {
         let state = lock(&self.state);
         let is_alive = state.failed.is_none_or(|failed| generation > failed);
@@ -94,7 +98,7 @@ impl LogIo {
 /// A unit of work for the writer.
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// Write records at a position; they end at `next_offset`.
+    /// Write records at byte `position` of the segment. `next_offset` is the offset after the last record.
     Append {
         segment: Arc<Segment>,
         position: u32,
@@ -124,7 +128,7 @@ pub(crate) enum Work {
     Settle(TopicPartition, Arc<Segment>),
     /// Sync everything written so far.
     Sync,
-    /// Open the gate once all earlier jobs are done.
+    /// Release the thread that waits on this latch, once all earlier jobs are done.
     Barrier(Arc<Gate>),
 }
 
@@ -148,11 +152,11 @@ pub(crate) enum BackgroundJob {
     RemoveFiles(Vec<PathBuf>),
     /// Remove a directory recursively.
     RemoveDir(PathBuf),
-    /// Reserve space for a startup on a full disk.
+    /// Create the reserve file, which sets disk space aside for a startup on a full disk.
     CreateReserveFile,
-    /// Release that space if the disk is completely full.
+    /// Delete the reserve file if the disk is completely full.
     ReleaseReserveFile,
-    /// Check that the directory is still at its path.
+    /// Check that the log directory's disk has not been unmounted or replaced.
     CheckAnchor(Arc<AnchoredFs>),
 }
 

@@ -21,7 +21,7 @@ const STORED: u32 = 0x8000_0000;
 /// Block size id 4 (64 KiB), which Kafka's clients write.
 const BLOCK_64_KIB: u8 = 0x40;
 const BLOCK_BYTES: usize = 64 << 10;
-/// One byte of input gives at most 255 of output.
+/// The maximum expansion ratio: one compressed byte yields at most 255 bytes of output.
 const EXPANSION_MAX: usize = 255;
 
 fn checksum(bytes: &[u8]) -> u32 {

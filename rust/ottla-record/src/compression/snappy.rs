@@ -1,7 +1,8 @@
-//! snappy, alone or in the framing of xerial's snappy-java, which all Kafka clients write.
+//! The snappy codec, either raw or in the framing of xerial's snappy-java, which all Kafka clients write.
 //!
-//! Framing: 8 bytes of magic, version and compatible version (i32 each, big-endian), then blocks: length (i32) and that
-//! many bytes of plain snappy. Streams may be concatenated. Without the magic the payload is one block of plain snappy.
+//! The framing starts with 8 magic bytes, a version and a minimum compatible version (i32 each, big-endian). Each block
+//! that follows is a length (i32) and that many bytes of raw snappy. Streams may be concatenated. A payload without the
+//! magic bytes is one block of raw snappy.
 
 use super::{Decode, Encode};
 

@@ -33,14 +33,14 @@ pub enum Atom<'a> {
 pub trait Build {
     /// Identifies the caller's type for a struct.
     type Class;
-    /// A struct, an array or an atom.
+    /// The caller's value type, which represents a struct, an array or a primitive value.
     type Value;
     /// The error type.
     type Error: From<MessageError>;
 
     /// Creates a struct with default values in all fields.
     fn begin(&self, class: &Self::Class) -> Result<Self::Value, Self::Error>;
-    /// Sets the field at index `place` of the shape.
+    /// Sets a field of the struct `of`. `place` is the field's index in the schema.
     fn set(&self, of: &Self::Value, class: &Self::Class, place: usize, value: Self::Value) -> Result<(), Self::Error>;
     /// Creates a primitive value.
     fn atom(&self, atom: Atom<'_>) -> Result<Self::Value, Self::Error>;
@@ -109,7 +109,8 @@ fn read_field<B: Build>(
     };
     if !field.is_array {
         if let (Kind::Struct(_), true) = (&field.kind, field.is_nullable) {
-            // KIP-893: a leading byte marks whether the struct is present. In a tagged field, 0 also means null.
+            // KIP-893: a leading byte marks whether the struct is present. A negative byte means null; in a tagged
+            // field, so does 0.
             let mark = reader.i8().map_err(malformed)?;
             if mark < i8::from(field.tag.is_some()) {
                 return null();

@@ -23,7 +23,7 @@ enum Value {
     Struct(RefCell<Vec<Value>>),
 }
 
-/// Builds and inspects `Value`s. A class is the list of a struct's default values.
+/// Builds and inspects `Value`s. Its `Class` type is the list of a struct's default field values.
 struct Values;
 
 impl Build for Values {

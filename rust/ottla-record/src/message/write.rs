@@ -9,12 +9,12 @@ use crate::wire::Writer;
 pub trait Inspect {
     /// Identifies the caller's type for a struct.
     type Class;
-    /// A struct, an array or an atom.
+    /// The caller's value type, which represents a struct, an array or a primitive value.
     type Value;
     /// The error type, for example for a value of the wrong type.
     type Error: From<MessageError>;
 
-    /// Returns the field at index `place` of the shape.
+    /// Returns a field of the struct `of`. `place` is the field's index in the schema.
     fn field(&self, of: &Self::Value, class: &Self::Class, place: usize) -> Result<Self::Value, Self::Error>;
     /// Returns whether `value` is the default of the field at index `place`.
     fn is_default(&self, value: &Self::Value, class: &Self::Class, place: usize) -> Result<bool, Self::Error>;
@@ -102,7 +102,7 @@ fn write_field<I: Inspect>(
     match &field.kind {
         Kind::String | Kind::Bytes if is_null => write_null(field, is_flexible, writer),
         Kind::Struct(_) if field.is_nullable => {
-            // KIP-893, as in `read`.
+            // KIP-893: a leading byte marks whether the struct is present. Null is -1, or 0 in a tagged field.
             let absent = if field.tag.is_none() { -1 } else { 0 };
             writer.i8(if is_null { absent } else { 1 });
             if !is_null {
