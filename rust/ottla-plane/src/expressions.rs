@@ -1,11 +1,11 @@
-//! Client regular expressions, in the RE2/J syntax that Kafka uses, run on the `regex` crate.
+//! Runs the regular expressions of clients, which use Kafka's RE2/J syntax, on the `regex` crate.
 //!
-//! Both engines match in time linear in the text, for any expression. Their syntaxes differ in edge cases: `\d` is ten
-//! digits in RE2/J and every Unicode digit in `regex`, and `[a&&b]` is three characters or none. Each expression is
-//! therefore parsed and translated character by character. Only full matches are needed, so group names and greediness
-//! do not matter.
+//! Both engines match in time linear in the text, for any expression. Their syntaxes differ in edge cases: `\d` matches
+//! only ASCII digits in RE2/J but every Unicode digit in `regex`, and `[a&&b]` matches one of three characters in RE2/J
+//! but nothing in `regex`. Each expression is therefore parsed and translated character by character. Only full matches
+//! are needed, so group names and greediness do not matter.
 //!
-//! Source: RE2/J 1.8, `Parser`; its results are in `tests/golden/expressions`.
+//! Source: RE2/J 1.8, `Parser`. The results of RE2/J are recorded in `tests/golden/expressions`.
 
 use std::fmt::Write as _;
 use std::iter::Peekable;

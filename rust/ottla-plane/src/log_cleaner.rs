@@ -21,9 +21,9 @@ pub const DEDUPE_BUFFER_BYTES: usize = 128 << 20;
 /// The result of a step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CleanProgress {
-    /// No log is being cleaned: `pick` one.
+    /// No log is being cleaned. Call `pick` to choose one.
     Idle,
-    /// There is more to do.
+    /// The current round of cleaning has more work to do.
     Working {
         /// Bytes read and written in this step.
         moved_bytes: u64,
@@ -104,7 +104,8 @@ impl LogCleaner {
         Ok(Some(partition.topic_partition().clone()))
     }
 
-    /// Returns `None` if the partition was interrupted, and otherwise records it as the cause of an error.
+    /// Converts an error to `Ok(None)` if the partition is offline, closed or being truncated. For any other error,
+    /// records the partition in `last_failed`.
     fn unless_interrupted<T>(&mut self, partition: &Partition, result: Result<T>) -> Result<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),

@@ -70,7 +70,7 @@ pub struct Partition {
     topic_id: TopicId,
     dir: Replaceable<Arc<LogDir>>,
     path: Replaceable<Arc<Path>>,
-    /// An internal topic (offset commits, metadata), which may use the reserved space on a full disk.
+    /// Whether the topic is internal (offset commits, metadata), and so may use the reserved space on a full disk.
     is_internal: bool,
     state: Mutex<State>,
     /// Held while the log's files are replaced. Acquired before `state`.
@@ -87,22 +87,22 @@ struct State {
     followers: Option<Followers>,
     /// On a follower, the leader's last known high watermark.
     leader_high_watermark: i64,
-    /// On a follower, the leader's last known `compacted_by_all`.
+    /// On a follower, the last known value of the leader's `compacted_by_all`.
     leader_compacted_by_all: i64,
     high_watermark: LogPosition,
     /// The high watermark that `on_completion` last reported.
     reported_high_watermark: i64,
-    /// The end offset visible to followers that `on_completion` last reported.
+    /// The log end offset that followers can read up to, as last reported by `on_completion`.
     reported_visible: i64,
-    /// The target of a truncation in progress. Recovery does not treat the records after it as lost.
+    /// The target offset of a truncation in progress. Recovery does not treat the records after it as lost.
     truncating_at: Option<i64>,
-    /// A generation has failed, and `on_completion` has not reported it yet.
+    /// Appends were lost, and `on_completion` has not reported the loss yet.
     unreported_failure: bool,
-    /// The tail lost since the last `take_lost_tail`.
+    /// The records that were lost from the end of the log since the last call of `take_lost_tail`.
     cut: Option<LostTail>,
     /// When unsynced records were first seen, in monotonic ms, for `flush.ms`.
     unsynced_since_ms: Option<i64>,
-    /// The segment's base offset and the position of the last reported corruption.
+    /// (segment base offset, byte position) of the last reported corruption.
     reported_corruption: Option<(i64, u64)>,
     /// When idle producers were last checked for expiration, in monotonic ms.
     producers_checked_ms: Option<i64>,
@@ -138,7 +138,8 @@ impl State {
         }
     }
 
-    /// Returns the last stable offset. An open transaction holds it back, but not below the log start offset.
+    /// Returns the last stable offset: the first offset of the oldest open transaction, or else the high watermark. It
+    /// is never below the log start offset.
     fn last_stable_offset(&self) -> i64 {
         let (high_watermark, log_start_offset) = (self.high_watermark.offset, self.log.log_start_offset);
         self.log
@@ -282,12 +283,12 @@ impl Partition {
         Ok(())
     }
 
-    /// Assigns offsets, validates the producer state, rolls the segment if needed, adds the batch to the tail and
-    /// queues its write. Non-blocking: never accesses the disk.
+    /// Assigns offsets, validates the producer state, rolls the segment if needed, adds the batch to the write buffer
+    /// and queues its write. Non-blocking: never accesses the disk.
     ///
     /// `expected` is for a coordinator, which is the partition's only writer and derives its state from the log. The
-    /// append is rejected unless the log ends at that offset in that epoch and any loss was fetched with
-    /// `take_lost_tail`.
+    /// append is rejected unless the log's end offset and leader epoch equal `expected`, and the coordinator has
+    /// learned of any lost records by calling `take_lost_tail`.
     ///
     /// # Errors
     /// `OffsetOutOfRange` if the log does not end at the expected offset, `NotLeader`, `FencedLeaderEpoch`,
@@ -468,14 +469,14 @@ impl Partition {
                     ..state.told()
                 };
             }
-            // A completion from an earlier generation, which was already reported.
+            // A stale completion from before the log was rolled back or reloaded. That loss was already reported.
             _ => {}
         }
         state.told()
     }
 
-    /// Returns the tail lost to failed writes since the last call. Until it is called, appends with an `expected` log
-    /// end are rejected, because they may depend on the lost records. Non-blocking.
+    /// Returns where failed writes have lost records since the last call. Until this is called, appends with an
+    /// `expected` log end are rejected, because they may depend on the lost records. Non-blocking.
     pub fn take_lost_tail(&self) -> Option<LostTail> {
         lock(&self.state).cut.take()
     }
@@ -509,7 +510,7 @@ impl Partition {
         Arc::clone(&lock(&self.state).log.config)
     }
 
-    /// Returns the size of all segments in bytes, including the unwritten tail. Non-blocking.
+    /// Returns the size of all segments in bytes, including appends that are not written yet. Non-blocking.
     pub fn size_bytes(&self) -> u64 {
         lock(&self.state).log.size_bytes()
     }

@@ -70,7 +70,7 @@ impl<T> Default for PartitionTable<T> {
 }
 
 impl<T> PartitionTable<T> {
-    /// Allocates a partition id. It is used up even if `insert` is never called.
+    /// Allocates a partition id. The id is never reused, even if `insert` is never called with it.
     pub fn next_id(&mut self) -> PartitionId {
         self.entries.push(None);
         PartitionId(self.entries.len() as u64 - 1)
@@ -171,7 +171,7 @@ impl<T> PartitionTable<T> {
         }
     }
 
-    /// Returns the key for a topic name. Known topics share their name, which avoids an allocation.
+    /// Returns the key for a topic name. For a known topic, the key shares the stored string to avoid an allocation.
     pub fn key_by_name(&self, name: &str) -> TopicKey {
         let known = self.topics.get_key_value(name).map(|(known, _)| Arc::clone(known));
         TopicKey::Name(known.unwrap_or_else(|| Arc::from(name)))

@@ -9,9 +9,9 @@ use ottla_log::log_dir::{LogDir, PartitionId};
 
 use crate::partition::{Partition, PartitionOptions};
 
-/// A log directory in which an open has been running for longer than this (ms) is ranked last until the open finishes.
+/// If opening a partition takes longer than this (ms), its log directory is chosen last until the opening finishes.
 const STALLED_AFTER_MS: i64 = 1000;
-/// How long (ms) a log directory is ranked last after it failed to create a partition.
+/// How long (ms) a log directory is chosen last after it failed to create a partition.
 const FAILURE_BACKOFF_MS: i64 = 10_000;
 
 /// Decides where partitions are opened.
@@ -66,7 +66,7 @@ impl Placement {
                 Err(error) => error,
             };
             lock(&self.failed_ms).insert(log_dir, wall_ms);
-            // If files are left here, trying another directory would leave two copies at the next startup.
+            // If the failed attempt left files behind, using another directory would give the next startup two copies.
             if left.is_empty() || holds(dir) || !matches!(error, Error::Storage { .. }) {
                 return Err(error);
             }
@@ -106,7 +106,7 @@ impl Placement {
         (is_held_up || is_shunned, partition_count + here.count())
     }
 
-    /// Registers an open as in progress until the returned guard is dropped.
+    /// Records that a partition is being opened, until the returned guard is dropped.
     fn begin(&self, id: PartitionId, log_dir: usize, wall_ms: i64) -> impl Drop {
         lock(&self.in_flight).push(Opening {
             id,

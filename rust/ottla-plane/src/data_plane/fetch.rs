@@ -77,11 +77,12 @@ impl DataPlane {
             .fetch_sessions
             .begin(session_request, wanted, &forgotten, now.now_ms)
         {
-            // As in Kafka, an invalid isolation level fails the whole request, but only if a partition exists.
+            // As in Kafka, an invalid isolation level fails the whole request, but only if at least one of the
+            // requested partitions exists.
             Ok(_) if decoded.isolation.is_none() && self.reads_any(&decoded) => {
                 let mut response = self.reject_fetch(&decoded, UNKNOWN_SERVER_ERROR);
                 if uses_topic_ids(version) {
-                    response.partitions.clear(); // these versions need only the top-level error
+                    response.partitions.clear(); // versions with topic ids need only the top-level error
                 }
                 self.respond_to_fetch(session_id, slot_id, call, response, now);
             }
@@ -164,7 +165,7 @@ impl DataPlane {
         }
     }
 
-    #[allow(clippy::too_many_arguments)] // the parts of one request
+    #[allow(clippy::too_many_arguments)] // each argument is a part of the same request
     fn start_fetch(
         &mut self,
         session_id: SessionId,
@@ -199,10 +200,10 @@ impl DataPlane {
         self.park(session_id, slot_id, parked, &look.cold, now);
     }
 
-    /// Reads all partitions in order, within the limits. The first one with records returns a whole batch, however
-    /// large (KIP-74).
+    /// Reads all partitions in order, within the limits. The first partition that has records returns at least one
+    /// whole batch, even if that exceeds the limits (KIP-74).
     ///
-    /// `found` holds completed disk lookups by index in the fetch. Entries are removed as they are used.
+    /// `found` holds the results of disk lookups, keyed by index in `wanted`. Entries are removed as they are used.
     fn read_partitions(
         &self,
         wanted: &[(TopicKey, FetchPartition)],
@@ -307,8 +308,8 @@ impl DataPlane {
                 ..PartitionResponse::error(wanted.partition, error_code)
             };
             if is_follower && error_code == OFFSET_OUT_OF_RANGE {
-                // Include the leader's offsets, so that the follower needs no separate request to find where to
-                // restart.
+                // Include the leader's offsets, so that the follower needs no separate request to find the offset from
+                // which to resume fetching.
                 let offsets = entry.partition.offsets();
                 response.high_watermark = offsets.high_watermark;
                 response.log_start_offset = offsets.log_start_offset;
@@ -341,7 +342,7 @@ impl DataPlane {
             wanted.current_leader_epoch,
             wanted.last_fetched_epoch,
         );
-        // Prefer the read from memory: the lookup result may be stale.
+        // Prefer the read from memory: the result of the earlier disk lookup may be stale.
         let read = in_memory.map_err(|error| error.kafka_code()).transpose();
         match read.or_else(|| found.filter(fits))? {
             Err(code) => refuse(code),
@@ -426,7 +427,7 @@ impl DataPlane {
         }
     }
 
-    /// Removes a parked fetch from the deadlines and from the partitions that it watches.
+    /// Removes a waiting fetch from the deadline queue and from the waiter lists of its partitions, and returns it.
     pub(super) fn unpark(&mut self, session_id: SessionId, slot_id: u64) -> Option<Box<ParkedFetch>> {
         let slot = self.sessions.get_mut(&session_id)?.slot(slot_id)?;
         if !matches!(slot, Slot::Fetch(_)) {
@@ -444,8 +445,8 @@ impl DataPlane {
         Some(parked)
     }
 
-    /// Completes the fetches that have enough bytes after a partition has grown, or all of them if `at_once` is set.
-    /// Checks the partition once for each fetch that watches it.
+    /// After an append to a partition, completes the fetches that wait for the partition and now have enough bytes.
+    /// With `at_once`, completes all fetches that wait for the partition.
     pub(super) fn wake_fetchers(&mut self, id: PartitionId, at_once: bool, now: Now) {
         let Some(entry) = self.table.get(id) else { return };
         let mut ready = Vec::new();
@@ -477,7 +478,7 @@ impl DataPlane {
         }
     }
 
-    /// Completes a fetch that has enough bytes and no lookup in flight. Otherwise, updates its deadline.
+    /// Completes a waiting fetch if it has enough bytes and no disk lookup in flight. Otherwise, updates its deadline.
     pub(super) fn end_wait(&mut self, session_id: SessionId, slot_id: u64, now: Now) {
         let session = self.sessions.get_mut(&session_id);
         let Some(Slot::Fetch(parked)) = session.and_then(|session| session.slot(slot_id)) else {
@@ -492,7 +493,7 @@ impl DataPlane {
         self.deadlines.insert((deadline_ms, session_id, slot_id));
     }
 
-    /// Removes and returns the session and slot of each fetch that watches a partition.
+    /// Clears a partition's list of waiting fetches, and returns the (session id, response slot id) of each.
     pub(super) fn take_fetchers(&mut self, id: PartitionId) -> Vec<(SessionId, u64)> {
         let Some(entry) = self.table.get_mut(id) else {
             return Vec::new();
@@ -507,7 +508,7 @@ impl DataPlane {
             .collect()
     }
 
-    /// Responds to a parked fetch with the available data.
+    /// Responds to a waiting fetch with the available data.
     pub(super) fn complete_fetch(&mut self, session_id: SessionId, slot_id: u64, now: Now) {
         let Some(parked) = self.unpark(session_id, slot_id) else {
             return;
@@ -524,7 +525,8 @@ impl DataPlane {
         for (place, code) in refused {
             look.responses[place] = PartitionResponse::error(look.responses[place].partition, code);
         }
-        // An ACL may have changed during the wait. The client's next fetch is authorized again.
+        // An ACL may have changed during the wait, so omit records that are no longer known to be authorized. The
+        // client's next fetch triggers a new authorization check.
         for ((topic, _), response) in fetch.wanted.iter().zip(&mut look.responses) {
             if !response.records.is_empty() && !self.is_fetch_granted(&limits, topic) {
                 response.records.clear();

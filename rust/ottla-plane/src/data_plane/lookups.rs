@@ -1,7 +1,7 @@
 //! Disk lookups for fetches. They run on the log directory's reader threads, so no other request waits for the disk.
 //!
-//! Fetches that need the same lookup share one that is in flight, and all receive its result. Later fetches find the
-//! data in memory.
+//! Concurrent fetches that need the same lookup share it, and all receive its result. Later fetches find the data in
+//! memory.
 
 use std::collections::hash_map::Entry::{Occupied, Vacant};
 use std::collections::{BTreeSet, HashMap};
@@ -94,7 +94,7 @@ impl fmt::Debug for Lookups {
 }
 
 impl DataPlane {
-    /// Starts lookups for the cold partitions of a fetch that is about to be parked in the given slot.
+    /// Starts disk lookups for `cold`, the partitions of a fetch whose data is not in memory.
     pub(super) fn look_up(&mut self, parked: &ParkedFetch, cold: &[Cold], (session_id, slot_id): (SessionId, u64)) {
         for cold in cold {
             let Some(entry) = self.table.get(cold.partition_id) else {
@@ -123,7 +123,7 @@ impl DataPlane {
                     place.insert(Vec::new())
                 }
             };
-            // If the disk hangs, a client keeps retrying: drop the waiters of its earlier fetches.
+            // A client keeps retrying while the disk hangs. Remove its earlier fetches, so that the list stays bounded.
             waiters.retain(|waiter| waiter.session_id != session_id || waiter.slot_id == slot_id);
             waiters.push(Waiter {
                 session_id,
@@ -133,7 +133,7 @@ impl DataPlane {
         }
     }
 
-    /// Delivers completed lookups to the waiting fetches, and completes those that now have enough bytes.
+    /// Delivers the results of disk lookups to the waiting fetches, and completes the fetches that have enough bytes.
     pub(super) fn collect_lookups(&mut self, now: Now) {
         let done = std::mem::take(&mut *lock(&self.lookups.done));
         let mut concerned = BTreeSet::new();

@@ -22,7 +22,7 @@ pub struct ApiMetrics {
     pub errors: BTreeMap<i16, u64>,
     /// Bytes of request frames.
     pub request_bytes: u64,
-    /// Bytes of record batches appended, or returned.
+    /// Bytes of record batches that were appended (Produce) or returned (Fetch).
     pub record_bytes: u64,
     /// Sum of all latencies, in µs.
     pub latency_sum_us: u64,
@@ -70,15 +70,15 @@ pub struct Metrics {
     pub produce: ApiMetrics,
     /// Fetch counters.
     pub fetch: ApiMetrics,
-    /// Traffic by topic. A topic gets its entry with its first record, and loses it when it is deleted.
+    /// Traffic by topic. An entry is created with a topic's first record, and removed when the topic is deleted.
     pub topics: HashMap<Arc<str>, TopicMetrics>,
     /// Requests served from cached responses, by API key.
     pub answered: BTreeMap<i16, u64>,
     /// Fetches that had to wait.
     pub fetches_parked: u64,
-    /// Times that a connection had to wait because a log directory's tail was full.
+    /// Number of times that a connection had to wait because a log directory's write buffer was full.
     pub stalls: u64,
-    /// Connections that the broker closed because of what the client sent.
+    /// Connections that the broker closed because it rejected the client's input.
     pub refused_connections: u64,
 }
 
@@ -90,7 +90,7 @@ impl Metrics {
 }
 
 impl DataPlane {
-    /// Counts the records of a fetch response. Partitions without records are not looked up.
+    /// Adds the records of a fetch response to the per-topic counters.
     pub(super) fn count_fetched(&mut self, fetch: &Fetch, read: &[PartitionResponse], replica_id: i32) {
         for ((topic, wanted), response) in fetch.wanted.iter().zip(read) {
             if response.records.is_empty() {

@@ -1,9 +1,9 @@
 //! A broker's connections, partitions and pending responses.
 //!
-//! Sans-I/O: the runtime that owns the sockets feeds in bytes (`on_received`), has the requests handled (`advance`) and
-//! sends `Session::output`. Appends go to the partitions' in-memory tails. `poll` processes the completions of the log
-//! directories' writers, finishes the responses that waited for them, and returns the sessions that have output to
-//! send.
+//! Sans-I/O: the runtime that owns the sockets passes received bytes to `on_received`, calls `advance` to handle the
+//! requests, and sends `Session::output`. Appends first go to an in-memory write buffer, the log's "tail". `poll`
+//! processes the I/O completions from each log directory's writer thread, finishes the responses that waited for those
+//! completions, and returns the sessions that have output to send.
 
 mod acknowledging;
 mod fetch;
@@ -52,7 +52,7 @@ pub type SessionId = u64;
 pub struct Now {
     /// Monotonic, for deadlines.
     pub now_ms: i64,
-    /// Unix time, for records.
+    /// Unix time, for record timestamps.
     pub wall_ms: i64,
     /// Monotonic time in µs from an arbitrary origin. Used only for metrics.
     pub stopwatch_us: u64,
@@ -63,13 +63,13 @@ pub struct Now {
 pub struct ServedPartition {
     /// The topic's validation rules for produced records.
     rules: ProduceRules,
-    /// Index of its log directory.
+    /// Index of the partition's log directory.
     log_dir: usize,
-    /// Unacknowledged appends as (append, session, slot), in ascending order of last offset.
+    /// Pending acks=all appends as (append, session id, response slot id), in ascending order of last offset.
     unacknowledged: VecDeque<(Appended, SessionId, u64)>,
     /// Like `unacknowledged`, for producers with acks=1.
     unwritten: VecDeque<(Appended, SessionId, u64)>,
-    /// Sessions with a parked fetch, each with the index in its `ParkedFetch::watched`.
+    /// The sessions whose fetch waits for this partition. The value is the partition's index in `ParkedFetch::watched`.
     fetchers: HashMap<SessionId, usize>,
     /// Number of subscribers to changes of the high watermark.
     watchers: u32,
@@ -87,7 +87,7 @@ impl ServedPartition {
     }
 }
 
-/// Sessions, partitions and waiters.
+/// A broker's connections (sessions), partitions and pending requests.
 #[derive(Debug)]
 pub struct DataPlane {
     options: Options,
@@ -95,7 +95,7 @@ pub struct DataPlane {
     next_session_id: SessionId,
     table: PartitionTable<ServedPartition>,
     log_dirs: Vec<Arc<LogDir>>,
-    /// For each log directory, the sessions that wait for free space in its tail.
+    /// For each log directory, the sessions that wait for free space in the directory's write buffer.
     stalled: Vec<Vec<SessionId>>,
     fetch_sessions: FetchSessionCache,
     permissions: Permissions,
@@ -104,11 +104,11 @@ pub struct DataPlane {
     quota_generations: u64,
     validator: Validator,
     lookups: Lookups,
-    /// (deadline, session, slot) of every pending response.
+    /// (deadline, session id, response slot id) of every pending response.
     deadlines: BTreeSet<(i64, SessionId, u64)>,
     /// Sessions that the runtime must advance and send output for.
     touched: Vec<SessionId>,
-    /// Watched partitions whose high watermark moved.
+    /// Partitions that have a subscriber (see `watch`) and whose high watermark moved.
     moved: BTreeSet<PartitionId>,
     /// Partitions whose log went offline.
     offline: Vec<PartitionId>,
@@ -154,7 +154,7 @@ impl DataPlane {
         }
     }
 
-    /// Translates the timestamps of produced records to a clock that a test has advanced.
+    /// Sets the shift that translates the timestamps of produced records after a test has advanced the broker's clock.
     pub fn set_clock_shift(&mut self, shift: ClockShift) {
         self.clock_shift = (!shift.0.is_empty()).then_some(shift);
     }
@@ -230,7 +230,7 @@ impl DataPlane {
         &self.log_dirs
     }
 
-    /// Returns the validation worker pool, so that a simulation can step it.
+    /// Returns the validation worker pool, so that a simulation can run its jobs one at a time.
     pub fn validator(&self) -> &Validator {
         &self.validator
     }
@@ -242,7 +242,7 @@ impl DataPlane {
         }
     }
 
-    /// Completes a session's parked fetch early, with the available data. Call it when the receive buffer is full.
+    /// Completes a session's waiting fetch early, with the available data. Call it when the receive buffer is full.
     /// Otherwise the disconnect of a client that pipelines requests would go unnoticed until the fetch's deadline.
     pub fn complete_fetch_early(&mut self, session_id: SessionId, now: Now) {
         let Some(session) = self.sessions.get_mut(&session_id) else {
@@ -258,7 +258,7 @@ impl DataPlane {
         }
     }
 
-    /// Completes a follower's parked fetch if another request is buffered after it. A follower sends such a request
+    /// Completes a follower's waiting fetch if another request is buffered after it. A follower sends such a request
     /// when it has new partitions to fetch.
     fn complete_follower_fetch_early(&mut self, session_id: SessionId, now: Now) {
         let Some(session) = self.sessions.get_mut(&session_id) else {
@@ -273,15 +273,15 @@ impl DataPlane {
         }
     }
 
-    /// Records that the peer has closed its side. Call `complete_fetch_early` next to complete a parked fetch: the peer
-    /// may still be reading, and if it is not, sending the response detects that.
+    /// Records that the peer has closed its side of the connection. Call `complete_fetch_early` next: a peer that is
+    /// still reading gets the response to its waiting fetch, and otherwise the failed send reveals the disconnect.
     pub fn on_end_of_input(&mut self, session_id: SessionId) {
         if let Some(session) = self.sessions.get_mut(&session_id) {
             session.end_of_input();
         }
     }
 
-    /// Handles up to `requests_max` buffered requests of a session, and appends those that Python must handle to
+    /// Handles up to `requests_max` buffered requests of a session. Requests that Python must handle are appended to
     /// `owed`. Returns `false` if more requests are ready.
     pub fn advance(
         &mut self,
@@ -312,7 +312,7 @@ impl DataPlane {
     }
 }
 
-/// Partitions.
+/// Partition management.
 impl DataPlane {
     /// Allocates a partition id. `serve` makes the partition available to clients.
     pub fn next_partition_id(&mut self) -> PartitionId {

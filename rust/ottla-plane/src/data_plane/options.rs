@@ -2,7 +2,7 @@
 
 use ottla_log::error::{Error, Result};
 
-/// Limits of the data plane. Defaults are Kafka's where the key is Kafka's.
+/// Limits of the data plane. Settings that Kafka also has use Kafka's defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
     /// `node.id`: the id of this broker, as used in leader hints.

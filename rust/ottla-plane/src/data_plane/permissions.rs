@@ -1,8 +1,8 @@
 //! Authorization of Produce and Fetch requests.
 //!
-//! Python evaluates the ACLs, and its decisions are cached here until an ACL changes. A request that misses the cache
-//! is held while the connection passes Python an internal `AUTHORIZATION_QUERY` request, which `permit` completes. The
-//! cache size is bounded per principal.
+//! Python evaluates the ACLs, and its decisions are cached here until an ACL changes. On a cache miss, the client's
+//! request is suspended and Python gets an internal `AUTHORIZATION_QUERY` request. Python passes its decisions to
+//! `permit`, which resumes the client's request. The cache size is bounded per principal.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,12 +24,13 @@ pub const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 /// Pseudo API key of an authorization query to Python. It has no response on the wire.
 pub const AUTHORIZATION_QUERY: i16 = -2;
 
-/// Cache size limit per principal, since clients choose the names. Above it, the principal's cache is cleared.
+/// Cache size limit per principal, needed because clients can send arbitrary resource names. When a principal exceeds
+/// the limit, its cache is cleared.
 const DECISIONS_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Approximate size of a cached decision, excluding its name.
+/// Approximate size of a cached decision in bytes, excluding the resource name.
 const DECISION_BYTES: usize = 64;
 
-/// The subject of an authorization query. The numbers are shared with Python.
+/// The action that an authorization query checks. Python uses the same numeric values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// WRITE on a topic.
@@ -62,7 +63,7 @@ impl Action {
     }
 }
 
-/// Number of leading actions that are permissions. The others are queries for other data.
+/// The first `GRANTED` variants of `Action` are permissions. The remaining variants query other data.
 const GRANTED: usize = 4;
 
 #[derive(Debug, Default)]
@@ -157,7 +158,7 @@ impl DataPlane {
         self.permissions.decided.remove(&principal);
     }
 
-    /// Caches Python's decisions and serves the request that was held for them.
+    /// Caches Python's authorization decisions and resumes the request that was waiting for them.
     pub fn permit(&mut self, session_id: SessionId, decided: Vec<(Action, String, bool)>, now: Now) {
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;
@@ -217,7 +218,7 @@ impl DataPlane {
         self.may_use(limits.principal, Action::Read, topic)
     }
 
-    /// Like `may_fetch`, for a fetch that was parked: a decision that was cleared in the meantime counts as denied.
+    /// Like `may_fetch`, for a fetch that had to wait. A decision that was evicted during the wait counts as a denial.
     pub(super) fn is_fetch_granted(&self, limits: &FetchLimits, topic: &TopicKey) -> bool {
         let Some(principal) = limits.principal else {
             return true;
@@ -281,7 +282,7 @@ impl DataPlane {
         query.finish()
     }
 
-    /// Starts a query with the client's identity and quotas, if they are not known yet.
+    /// Creates a query that requests the client's principal and quotas, if they are not known yet.
     fn query_for_client(&self, session_id: SessionId) -> AuthorizationQuery {
         let mut query = AuthorizationQuery::default();
         let admission = self.sessions.get(&session_id).map(|session| session.admission);
@@ -302,7 +303,7 @@ impl DataPlane {
         }
     }
 
-    /// Holds a request until `permit` is called.
+    /// Suspends a request until `permit` is called.
     pub(super) fn hold_for_permission(&mut self, session_id: SessionId, request: NativeRequest, body: BytesMut) {
         debug_assert!(matches!(request.api_key, PRODUCE | FETCH));
         let query = ControlRequest {

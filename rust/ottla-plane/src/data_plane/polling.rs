@@ -1,4 +1,4 @@
-//! Events that do not come from a client: completed writes, deadlines and free space in a tail.
+//! Events that do not come from a client: completed writes, expired deadlines and free space in a write buffer.
 
 use ottla_log::log_dir::PartitionId;
 use ottla_record::types::TopicPartition;
@@ -26,7 +26,8 @@ impl DataPlane {
         self.take_touched()
     }
 
-    /// Processes only completions; safe to call at any time. Returns the sessions to send output for.
+    /// Like `poll`, but processes only I/O completions. Safe to call at any time. Returns the sessions that have output
+    /// to send.
     pub fn process_completions(&mut self, now: Now) -> Vec<SessionId> {
         self.collect_completions(now);
         self.take_touched()
@@ -71,8 +72,8 @@ impl DataPlane {
         self.deadlines.first().map(|(deadline_ms, ..)| *deadline_ms)
     }
 
-    /// Returns the watched partitions whose high watermark moved or whose appends failed since the last call, each with
-    /// its current high watermark.
+    /// Returns the partitions that have a subscriber (see `watch`) and whose high watermark moved or whose appends
+    /// failed since the last call. Each comes with its current high watermark.
     pub fn take_moved(&mut self) -> Vec<(TopicPartition, i64)> {
         let moved = std::mem::take(&mut self.moved).into_iter();
         let entries = moved.filter_map(|id| self.table.get(id));
@@ -111,7 +112,7 @@ impl DataPlane {
         }
     }
 
-    /// Wakes a partition's waiters after its high watermark moved or, if `failed`, after appends were lost.
+    /// Wakes the requests that wait for a partition after its high watermark moved or, if `failed`, appends were lost.
     pub(super) fn on_progress(&mut self, id: PartitionId, failed: bool, now: Now) {
         self.acknowledge(id, failed, now);
         self.wake_fetchers(id, failed, now);

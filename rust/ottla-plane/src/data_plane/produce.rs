@@ -52,8 +52,8 @@ const INTERNAL_TOPICS: [&str; 4] = [
     "__cluster_metadata",
 ];
 
-/// Records of at least this size share the memory of their frame. Smaller ones are copied, so that they do not keep a
-/// whole receive buffer alive until they are written.
+/// Record batches of at least this size share the memory of their request frame. Smaller batches are copied, so that
+/// they do not keep a whole receive buffer allocated until they are written.
 const KEEP_BYTES_MIN: usize = 32 * 1024;
 
 /// Lower bound of a Produce request's timeout. Apache Kafka appends the records before it starts the timeout, so a
@@ -153,7 +153,7 @@ impl DataPlane {
         self.touch(session_id);
     }
 
-    /// Returns a log directory that the request writes to and whose tail is full, if any.
+    /// Returns a log directory that the request writes to and whose write buffer is full, if any.
     fn full_log_dir(&self, request: &ProduceRequest<'_>, version: i16) -> Option<usize> {
         let is_full = |index: usize| self.log_dirs[index].tail_bytes() >= self.options.tail_max_bytes;
         if !(0..self.log_dirs.len()).any(is_full) {
@@ -180,9 +180,9 @@ impl DataPlane {
         }
     }
 
-    /// Resolves the partitions and rejects those that fail regardless of their records. Also returns the byte range of
-    /// each target's records in the frame. A partition that is listed twice gets one response, and only its last
-    /// records are used (Kafka collects a request in a map).
+    /// Resolves the request's partitions, and rejects those with an error that does not depend on their records. Also
+    /// returns the byte range of each accepted partition's records in the frame. A partition that is listed twice gets
+    /// one response, and only its last entry is used (Kafka stores a request's partitions in a map).
     fn prepare(
         &self,
         request: &ProduceRequest<'_>,
@@ -306,8 +306,8 @@ impl DataPlane {
             .collect()
     }
 
-    /// Appends the valid batches, then responds or waits for acknowledgements. `slot_id` is the request's slot if it
-    /// already has one.
+    /// Appends the valid batches, then responds or waits for acknowledgements. `slot_id` is the request's entry in the
+    /// response queue, if it already has one.
     fn append_all(
         &mut self,
         session_id: SessionId,

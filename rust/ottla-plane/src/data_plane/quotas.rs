@@ -1,22 +1,23 @@
 //! Byte-rate quotas: produced and fetched bytes are metered, and a client that exceeds its quota is throttled.
 //!
-//! Python resolves which quota applies to a client, and which clients share it. It is queried in the same way as for
-//! permissions: on a connection's first request, when its client id changes, and when a quota changes. A request that
-//! exceeds a quota is still served. Its response carries the throttle time, and the connection is muted for that time
-//! (KIP-219). `ottla.broker.security.core.quotas` meters the requests that Python handles in the same way.
+//! Python resolves which quota applies to a client, and which clients share that quota. The data plane queries Python
+//! (with the same mechanism as for permissions) on a connection's first request, when the client id changes, and when a
+//! quota changes. A request that exceeds a quota is still served. Its response carries the throttle time, and the
+//! connection is muted for that time (KIP-219). `ottla.broker.security.core.quotas` applies the same metering to the
+//! requests that Python handles.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use super::{DataPlane, Now, SessionId};
 use crate::session::quota::{Charged, QuotaId};
 
-/// A slot id that no request uses. It marks the deadline of a muted connection.
+/// A response slot id that no request uses. In the deadline queue, it marks the time to unmute a connection.
 const NO_SLOT: u64 = 0;
 
 #[derive(Debug)]
 struct Meter {
     bytes_per_second: f64,
-    /// (start in ms, bytes) of each window that had traffic.
+    /// (start time in ms, byte count) of each sampling window that had traffic.
     windows: VecDeque<(i64, f64)>,
     total: f64,
 }
@@ -24,7 +25,7 @@ struct Meter {
 /// The meters of all active quotas.
 #[derive(Debug)]
 pub struct Quotas {
-    /// Increases with each change; 0 if quotas are disabled.
+    /// Increases with each change of the quota configuration; 0 if quotas are disabled.
     generation: u64,
     meters: HashMap<QuotaId, Meter>,
     windows_max: usize,
@@ -103,7 +104,7 @@ impl DataPlane {
         self.quota_generations += 1;
     }
 
-    /// Adds a meter for a quota, unless it has one.
+    /// Creates the meter for a quota, unless the meter already exists.
     pub fn add_quota(&mut self, id: QuotaId, bytes_per_second: f64) {
         self.quotas.meters.entry(id).or_insert_with(|| Meter {
             bytes_per_second,
@@ -138,7 +139,7 @@ impl DataPlane {
         self.quotas.generation != 0
     }
 
-    /// Records time spent on a connection.
+    /// Records I/O thread time spent on a connection, for its request-time quota.
     pub fn on_worked(&mut self, session_id: SessionId, worked_us: usize) {
         if let Some(session) = self.sessions.get_mut(&session_id)
             && session.charged.time != 0
@@ -147,7 +148,8 @@ impl DataPlane {
         }
     }
 
-    /// Records request time and returns the throttle time in ms. As in Kafka, it is at most one window.
+    /// Records request processing time and returns the throttle time in ms. As in Kafka, the throttle time is at most
+    /// the length of one quota window.
     pub fn count_time(&mut self, id: QuotaId, worked_us: usize, now_ms: i64) -> i64 {
         self.quotas.count(id, worked_us, now_ms).min(self.quotas.window_ms)
     }
@@ -184,7 +186,7 @@ impl DataPlane {
         i32::try_from(wait_ms).unwrap_or(i32::MAX)
     }
 
-    /// Stops starting a connection's requests until `until_ms` (monotonic). Responses are still sent.
+    /// Mutes a connection: no new request is processed until `until_ms` (monotonic). Responses are still sent.
     pub fn mute(&mut self, session_id: SessionId, until_ms: i64) {
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;
@@ -199,7 +201,7 @@ impl DataPlane {
         self.deadlines.insert((until_ms, session_id, NO_SLOT));
     }
 
-    /// Handles an expired deadline: if it marks the end of a mute, unmutes the connection and returns `true`.
+    /// If an expired deadline marks the end of a connection's throttling, unmutes the connection and returns `true`.
     pub(super) fn unmute(&mut self, session_id: SessionId, slot_id: u64) -> bool {
         if slot_id != NO_SLOT {
             return false;

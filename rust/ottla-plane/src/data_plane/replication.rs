@@ -71,7 +71,8 @@ impl Replication {
         }
     }
 
-    /// Returns a rack's index in `racks`, or `None` if consumers in that rack read from the leader.
+    /// Returns a rack's index in `racks`, or `None` if the rack is unknown or contains this broker. Consumers in such a
+    /// rack read from the leader.
     pub fn rack(&self, name: &str) -> Option<usize> {
         let place = self.racks.iter().position(|(rack, _)| rack == name)?;
         let is_own = self.racks[place].1.contains(&self.context.node_id);
@@ -139,7 +140,7 @@ impl DataPlane {
     }
 
     /// Makes this broker a partition's follower, as decided by the controller. Pending appends fail with
-    /// `NOT_LEADER_OR_FOLLOWER`, and parked fetches complete.
+    /// `NOT_LEADER_OR_FOLLOWER`, and waiting fetches complete.
     ///
     /// # Errors
     /// See `Partition::follow`.
@@ -210,8 +211,8 @@ impl DataPlane {
             })
     }
 
-    /// Charges a response to the replication quota. Also adds the response's transfer time to the follower's last fetch
-    /// time, so that a follower on a slow link does not count as silent.
+    /// Charges a response to the replication quota. Also adds the response's estimated transfer time to the follower's
+    /// last fetch time, so that a follower on a slow network is not mistaken for one that has stopped fetching.
     pub(super) fn record_replicated(&mut self, fetch: &Fetch, read: &[PartitionResponse], replica_id: i32, now: Now) {
         if let Some(last_fetch_ms) = self.replication.last_fetch_ms.get_mut(&replica_id) {
             let bytes: usize = read.iter().map(PartitionResponse::records_bytes).sum();

@@ -5,7 +5,7 @@ use ottla_record::batch::TimestampType;
 use ottla_record::compression::{Codec, Compression};
 use ottla_record::validate::{Origin, TopicCompression, ValidateContext};
 
-/// Lower bound of the decompressed size limit, however small `max.message.bytes` is.
+/// The size limit for a decompressed batch is at least this large, even if `max.message.bytes` is very small.
 const EXPANSION_BYTES_MIN: usize = 64 * 1024 * 1024;
 /// The decompressed size limit as a multiple of `max.message.bytes`.
 const EXPANSION_FACTOR: usize = 64;

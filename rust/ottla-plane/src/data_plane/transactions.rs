@@ -51,8 +51,8 @@ pub struct RejectedPartition {
 }
 
 impl DataPlane {
-    /// Sets whether the transactions of clients that add partitions explicitly are verified with the coordinator
-    /// (`transaction.partition.verification.enable`).
+    /// Sets `transaction.partition.verification.enable`: whether the coordinator verifies the transactions of older
+    /// clients, which add partitions with an explicit request.
     pub fn verify_transactions(&mut self, verifies: bool) {
         self.verifies_transactions = verifies;
     }
@@ -176,7 +176,7 @@ impl DataPlane {
             };
             let target = candidate.target;
             let Some(entry) = self.table.get(target.partition_id) else {
-                return true; // the append reports the error
+                return true; // `append_verified` reports the missing partition
             };
             let named = &entry.topic_partition;
             let found = refused

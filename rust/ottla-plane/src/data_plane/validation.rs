@@ -19,12 +19,13 @@ use ottla_record::validate::{ProduceRejection, ValidateContext, validate_produce
 use super::SessionId;
 use crate::session::waiting::Checked;
 
-/// Compressed payloads of at least this size go to a worker. For smaller ones, the handoff costs more than the check.
+/// Compressed payloads of at least this size are validated on a worker thread. For smaller payloads, switching threads
+/// costs more than the validation.
 const DEEP_PAYLOAD_BYTES_MIN: usize = 8 * 1024;
-/// The same threshold for codecs that decompress at more than 1 GB/s.
+/// Like `DEEP_PAYLOAD_BYTES_MIN`, for codecs that decompress at more than 1 GB/s.
 const DEEP_FAST_PAYLOAD_BYTES_MIN: usize = 32 * 1024;
 
-/// Maximum decompressed size on the event loop. If a payload exceeds it, a worker restarts the check.
+/// Maximum size to decompress on the event loop. A larger payload is validated again from the start by a worker.
 const INLINE_EXPANSION_BYTES_MAX: usize = 128 * 1024;
 /// Maximum number of compressed batches per request to check on the event loop.
 const INLINE_COMPRESSED_MAX: usize = 8;
@@ -66,8 +67,8 @@ impl Check {
         })
     }
 
-    /// Validates the batch on the event loop. Returns the check as `Err`, for a worker to run, if the payload
-    /// decompresses to more than `INLINE_EXPANSION_BYTES_MAX`.
+    /// Validates the batch on the event loop. If the payload decompresses to more than `INLINE_EXPANSION_BYTES_MAX`,
+    /// returns `Err(self)`, so that the caller can pass the check to a worker.
     fn run_inline(self) -> Result<Checked, Self> {
         let records = self.records.as_deref().unwrap_or_default();
         let is_compressed = BatchHeader::parse(records).is_ok_and(|header| header.codec() != Ok(Codec::None));
@@ -103,7 +104,7 @@ pub struct Effort {
 }
 
 impl Effort {
-    /// Adds a batch. `recompresses` returns whether a codec differs from the topic's.
+    /// Adds a batch to the estimate. `recompresses` returns whether a codec differs from the topic's codec.
     pub fn add(&mut self, records: &[u8], recompresses: impl Fn(Codec) -> bool) {
         self.bytes += records.len();
         let Ok(Ok(codec)) = BatchHeader::parse(records).map(BatchHeader::codec) else {
@@ -135,7 +136,7 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Takes one check per partition of a request; `None` if the partition was removed.
+    /// Creates the list from one check per partition of a request. An entry is `None` if its partition was removed.
     pub fn new(checks: Vec<Option<Check>>) -> Self {
         let mut all = Self::default();
         all.checked.resize_with(checks.len(), || None);
@@ -182,7 +183,7 @@ impl Checks {
 pub struct Job {
     /// The connection that sent the request.
     pub session_id: SessionId,
-    /// The request's slot.
+    /// The request's entry in the connection's response queue.
     pub slot_id: u64,
     /// The checks to run.
     pub checks: Checks,
@@ -193,7 +194,7 @@ pub struct Job {
 pub struct Done {
     /// The connection that sent the request.
     pub session_id: SessionId,
-    /// The request's slot.
+    /// The request's entry in the connection's response queue.
     pub slot_id: u64,
     /// The results in request order; `None` if the partition was removed.
     pub checked: Vec<Option<Checked>>,
@@ -219,7 +220,7 @@ impl Shared {
     }
 }
 
-/// Worker threads, or a queue that the caller steps through.
+/// A pool of threads that validate batches. Without threads, the caller runs the queued jobs with `step`.
 pub struct Validator {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -284,8 +285,8 @@ impl Drop for Validator {
     }
 }
 
-/// Runs one check of a job and requeues the job if more remain. Returns `true` if the job finished and the result queue
-/// was empty, so the event loop must be woken.
+/// Runs one check of a job, and requeues the job if it has more checks. Returns whether the event loop must be woken,
+/// which is the case if the job finished and no other result was queued.
 fn step(shared: &Shared, mut job: Job) -> bool {
     let has_more = job.checks.step();
     let mut queues = shared.lock();

@@ -56,7 +56,7 @@ impl Partition {
         while let Some(batch) = walk.next() {
             let batch = match batch {
                 Ok(batch) => batch,
-                // Return the intact batches. The read that starts at the corrupt batch gets the error.
+                // Return the batches before the corrupt one. The next read starts at it and gets the error.
                 Err(_) if !batches.is_empty() => break,
                 Err(error) => {
                     return Err(Error::CorruptBatch {
@@ -81,7 +81,7 @@ impl Partition {
 
 /// Tracks aborted transactions across the batches of a read, as consumers do (KIP-98).
 struct Aborting {
-    /// Transactions not reached yet, in descending order of first offset.
+    /// Aborted transactions that begin after the batches seen so far, in descending order of first offset.
     to_come: Vec<AbortedTxn>,
     /// Producers whose transaction has begun and will be aborted.
     open: HashSet<i64>,

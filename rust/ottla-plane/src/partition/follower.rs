@@ -30,7 +30,7 @@ pub struct FollowerPosition {
 /// The leader's offsets from a fetch response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaderOffsets {
-    /// The leader epoch in which they were fetched.
+    /// The leader epoch in which these offsets were fetched.
     pub leader_epoch: i32,
     /// The leader's high watermark.
     pub high_watermark: i64,
@@ -158,16 +158,16 @@ impl Partition {
         self.dir.wait_written(&io);
     }
 
-    /// Applies the writer's progress without waiting for its completions. Blocks only while the writer waits for the
-    /// disk.
+    /// Updates the log's written offset from the writer thread's progress, without waiting for I/O completions. Blocks
+    /// only while the writer waits for the disk.
     pub fn catch_up_with_writer(&self) {
         let (io, generation) = {
             let state = lock(&self.state);
             (Arc::clone(&state.log.io), state.log.generation)
         };
-        // Not under the state lock: the writer may hold this progress lock while it waits for the disk.
+        // Do not hold the state lock here: `progress` takes a lock that the writer may hold during disk I/O.
         let Some((written_offset, is_synced)) = io.progress(generation) else {
-            return; // the writer's completion reports the loss
+            return; // the write failed, and the writer's completion reports the lost records
         };
         let mut state = lock(&self.state);
         if state.log.generation == generation {
@@ -210,7 +210,7 @@ impl Partition {
             self.check_follower(&state, leader_epoch)?;
             let log_end_offset = state.log.next_offset;
             let offset = match state.log.epochs.end_offset_for(diverging.leader_epoch, log_end_offset) {
-                // Records after the latest epoch that both logs may share are not in the leader's log.
+                // This log lacks the leader's epoch, so truncate to the end of the latest earlier epoch.
                 Some((epoch, end_offset)) if epoch != diverging.leader_epoch => end_offset,
                 Some((_, end_offset)) => end_offset.min(diverging.end_offset),
                 None => diverging.end_offset,
@@ -247,7 +247,8 @@ impl Partition {
         self.dir.wait_written(&io);
         io.on_truncate();
         self.change_files(|| {
-            // After a crash from here on, startup finds a log that is shorter or that ends below its start offset.
+            // If the broker crashes after this point, startup finds a log that is shorter than before, or that ends
+            // below its start offset.
             io.cell.set_recovery_point(0);
             io.cell.log_start_offset.store(offset, Ordering::Relaxed);
             self.dir.write_checkpoints()?;

@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// The epochs of the registered brokers (KIP-903). They invalidate the progress that a broker made before a restart.
+/// The epochs of the registered brokers (KIP-903), used to ignore replication progress from before a broker's restart.
 #[derive(Debug, Default)]
 pub struct BrokerEpochs(RwLock<HashMap<i32, i64>>);
 
-/// The epoch of a broker that sent none.
+/// The placeholder for an unknown broker epoch, for example if a fetch request contains none.
 const UNKNOWN_BROKER_EPOCH: i64 = -1;
-/// The least time that the high watermark waits for the next fetch of a follower that is about to join the ISR.
+/// Minimum time that the high watermark waits for the next fetch of a follower that is about to join the ISR.
 const JOIN_WAIT_MS_MIN: i64 = 500;
 
 impl BrokerEpochs {
@@ -53,9 +53,9 @@ pub struct LeaderContext {
 /// leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Silence<'a> {
-    /// A broker that has not fetched since this time (monotonic ms) is silent.
+    /// A broker that has not fetched since this time (monotonic ms) is considered to have stopped fetching.
     pub since_ms: i64,
-    /// When each broker last fetched any partition from this one, plus the time it needs to receive the response.
+    /// When each broker last fetched any partition from this broker, plus the estimated transfer time of the response.
     pub last_fetch_ms: &'a BTreeMap<i32, i64>,
 }
 
@@ -82,22 +82,22 @@ pub struct IsrChange {
 pub struct Follower {
     /// The follower's broker id.
     pub node_id: i32,
-    /// Whether it is in the ISR that the controller committed.
+    /// Whether the follower is in the ISR that the controller committed.
     pub is_in_isr: bool,
-    /// Its log end offset as of its last fetch; -1 before the first.
+    /// The follower's log end offset as of its last fetch; -1 before its first fetch.
     pub log_end_offset: i64,
-    /// Its log start offset as of its last fetch; -1 before the first.
+    /// The follower's log start offset as of its last fetch; -1 before its first fetch.
     pub log_start_offset: i64,
-    /// When it was last caught up, in monotonic ms.
+    /// When the follower was last caught up, in monotonic ms.
     pub last_caught_up_ms: i64,
-    /// The broker epoch in its last fetch.
+    /// The broker epoch in the follower's last fetch.
     broker_epoch: i64,
     last_fetch_ms: i64,
-    /// The leader's log end offset at that fetch.
+    /// The leader's log end offset at the time of the follower's last fetch.
     leader_end_offset: i64,
-    /// Until then, the high watermark waits for this follower even if it is not in the ISR.
+    /// Until this time, the high watermark waits for this follower even if it is not in the ISR.
     awaited_until_ms: i64,
-    /// Its log is compacted below this offset; -1 if unknown.
+    /// The follower's log is compacted below this offset; -1 if unknown.
     clean_offset: i64,
 }
 
@@ -134,7 +134,7 @@ pub(super) struct Followers {
     context: LeaderContext,
     all: Vec<Follower>,
     proposal: Option<Proposal>,
-    /// The latest time that a caller has passed in.
+    /// The most recent `now_ms` argument of any method call.
     now_ms: i64,
 }
 
@@ -150,7 +150,7 @@ impl Followers {
     }
 
     /// Applies the controller's replica list and ISR. In a new leader epoch (`is_new_epoch`), every in-sync follower
-    /// gets the full lag time to start fetching.
+    /// gets the full `replica.lag.time.max.ms` to start fetching.
     pub fn update(&mut self, replicas: &[i32], isr: &[i32], is_new_epoch: bool, now_ms: i64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.proposal = None;
@@ -221,7 +221,7 @@ impl Followers {
         let Some(follower) = self.all.iter_mut().find(|follower| follower.node_id == node_id) else {
             return;
         };
-        // Ignore a fetch from before the broker's restart: it may have lost those records.
+        // Ignore a fetch that the follower sent before it restarted: the restart may have lost records.
         if broker_epoch != UNKNOWN_BROKER_EPOCH && broker_epoch < registered_epoch.max(follower.broker_epoch) {
             return;
         }
@@ -251,7 +251,7 @@ impl Followers {
         }
     }
 
-    /// Returns the lowest clean offset of all replicas, in sync or not. `own` is the leader's.
+    /// Returns the offset below which all replicas, in sync or not, have compacted. `own` is the leader's clean offset.
     pub fn lowest_clean_offset(&self, own: i64) -> i64 {
         self.all
             .iter()
@@ -260,8 +260,10 @@ impl Followers {
     }
 
     /// Returns the offset up to which all in-sync replicas have replicated, or `None` if the ISR is too small to
-    /// commit. It also waits for the next fetch of a follower that keeps up and is eligible for the ISR, which otherwise
-    /// might never reach the high watermark and join.
+    /// commit.
+    ///
+    /// A follower outside the ISR also counts, until its next fetch is due, if it keeps up and is eligible to join.
+    /// Otherwise the high watermark could always stay ahead of that follower, and it could never join.
     pub fn replicated_offset(&self, leader_end_offset: i64, min_insync_replicas: i32) -> Option<i64> {
         if self.in_sync_count() < self.required(min_insync_replicas) {
             return None;
@@ -296,8 +298,8 @@ impl Followers {
         true
     }
 
-    /// Treats followers that stopped fetching as lagging at once, without waiting for the lag time. Applies only if
-    /// enough other replicas are in sync to continue without them, including at least one follower.
+    /// Marks followers that stopped fetching as lagging, without waiting for `replica.lag.time.max.ms`. Applies only if
+    /// enough other replicas, including at least one follower, are in sync to continue without them.
     pub fn expire_silent(&mut self, silence: Silence<'_>, min_insync_replicas: i32) {
         let heard = self.all.iter().filter(|each| each.is_in_isr && !silence.covers(each));
         if 1 + heard.count() >= self.required(min_insync_replicas).max(2) {
@@ -431,7 +433,7 @@ mod tests {
         followers.on_fetch(3, 13, (0, 11), 11, 6);
         followers.update(&[1, 2, 3], &[1, 3], false, 7);
         assert_eq!(followers.replicated_offset(11, 2), Some(11));
-        followers.on_fetch(2, 12, (0, 10), 11, 8); // it fetches again, but cannot write
+        followers.on_fetch(2, 12, (0, 10), 11, 8); // follower 2 fetches again, but makes no progress
         assert_eq!(followers.replicated_offset(11, 2), Some(11));
     }
 
@@ -456,7 +458,7 @@ mod tests {
         assert_eq!(followers.lowest_clean_offset(70), 70);
     }
 
-    /// Returns the ISR proposed at 4 s, if both followers were caught up at `caught_up_ms` and are lagging now.
+    /// Returns the ISR proposed at time 4000 ms, if both followers were caught up at `caught_up_ms` and now lag.
     fn proposed_after_silence(caught_up_ms: i64, last_fetch_ms: &[(i32, i64)]) -> Option<Vec<i32>> {
         let mut followers = led_by_1(&[1, 2, 3]);
         followers.on_fetch(2, 12, (0, 10), 10, caught_up_ms);

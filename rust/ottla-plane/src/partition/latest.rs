@@ -19,9 +19,8 @@ const SCANNED_BYTES_MAX: usize = 64 << 20;
 
 impl Partition {
     /// Reads about `max_bytes` of whole batches below the high watermark, starting with the one that contains `offset`.
-    /// Skips superseded batches: non-transactional ones whose keys all recur in later non-transactional batches. The
-    /// last batch scanned is always included, so the reader continues after it. May scan far more than `max_bytes`.
-    /// Blocking.
+    /// Skips a non-transactional batch if all its keys appear again in later non-transactional batches. The last batch
+    /// scanned is always included, so the caller can continue after it. May scan far more than `max_bytes`. Blocking.
     ///
     /// If the scan reaches corrupt data, the result ends with those bytes unchanged, so that the decoder reports the
     /// error.
@@ -40,7 +39,7 @@ impl Partition {
             let (before, mut position) = (next_offset, 0);
             let mut batches = Batches::new(&bytes);
             while let Some(batch) = batches.next() {
-                // The checksum does not cover the base offset.
+                // Also check that the offsets are in range, because the checksum does not cover the base offset.
                 let is_sound = |batch: &BatchView<'_>| {
                     (next_offset..log_end_offset).contains(&batch.last_offset()) && batch.verify_crc().is_ok()
                 };
@@ -65,9 +64,9 @@ impl Partition {
 /// Batches in log order, excluding superseded ones.
 #[derive(Debug, Default)]
 struct LatestBatches {
-    /// Keyed by arrival number.
+    /// The batches, keyed by a sequential number that `add` assigns.
     batches: BTreeMap<u64, Kept>,
-    /// The last batch of each key.
+    /// For each record key, the number of the last batch that contains it.
     of_keys: HashMap<Box<[u8]>, u64>,
     last_number: u64,
     size_bytes: usize,
@@ -110,7 +109,7 @@ impl LatestBatches {
         Ok(())
     }
 
-    /// Records that one key of batch `number` was superseded, and drops the batch when all its keys are.
+    /// Records that one key of batch `number` was superseded, and drops the batch once all its keys are superseded.
     fn supersede_key_of(&mut self, number: u64) {
         let Some(Kept {
             bytes,

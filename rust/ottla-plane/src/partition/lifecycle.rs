@@ -67,8 +67,8 @@ impl Partition {
             },
             log_start_offset: io.cell.log_start_offset.load(Ordering::Relaxed),
             recovery_point: io.cell.recovery_point(),
-            // This broker checkpoints a recovery point when it first rolls a log. A compacted log without one may have
-            // been cleaned by another program.
+            // This broker checkpoints a recovery point when it first rolls a log. A compacted log without a recovery
+            // point may therefore have been compacted by another program.
             may_have_gaps: is_foreign || (config.cleanup_policy.compact && !io.cell.has_recovery_point()),
             wall_ms,
             recoveries: &dir.recoveries,
@@ -159,8 +159,8 @@ impl Partition {
     }
 
     /// Recovers an offline log and brings it back online. Unsynced data is rewritten, because after a failed sync the
-    /// kernel marks it as clean even if it is not on disk. The kernel may also have dropped it, so it is validated as
-    /// after a power failure. Blocking.
+    /// kernel marks pages as clean even if they are not on disk. The kernel may also have evicted those pages, so the
+    /// data is validated in the same way as after a power failure. Blocking.
     ///
     /// With `must_be_whole`, the log stays offline if it has lost acknowledged records. Otherwise the other replicas
     /// would truncate those records too.
@@ -314,7 +314,7 @@ impl Partition {
         wall_ms: i64,
     ) -> Result<()> {
         let recovered = self.recover(io, config, log_start_offset, LastShutdown::ProcessDied, wall_ms)?;
-        // Keep the current state after a failed sync: `reopen` compares the files with the offsets it acknowledged.
+        // Keep the in-memory state after a failed sync: `reopen` needs the acknowledged offsets to detect lost records.
         lock(&self.state).check_synced()?;
         if lock(&self.state).truncating_at.is_none() {
             self.check_whole(recovered.0.next_offset)?;
@@ -332,7 +332,7 @@ impl Partition {
         last_shutdown: LastShutdown,
         wall_ms: i64,
     ) -> Result<(LogParts, RecoveryReport)> {
-        // Recovery completes an unfinished swap based on the file names.
+        // Recovery detects an unfinished segment swap from the file names, and completes it.
         lock(&self.unfinished_swap).take();
         let (parts, report) = recovery::load(&LoadContext {
             files: &self.dir.files,
@@ -411,7 +411,7 @@ impl Partition {
                 reason: "its last writes failed".to_owned(),
             });
         }
-        // The completions may be drained later or never, so apply their known result now.
+        // The I/O completions may be processed later or never. All writes have succeeded, so update the state now.
         let mut state = lock(&self.state);
         state.check_synced()?;
         state.log.on_written(next_offset);
@@ -437,7 +437,8 @@ impl Partition {
     }
 }
 
-/// Records that a log failed to open. A storage error marks it as suspect, because a sync may have failed.
+/// Records that a log failed to open. After a storage error, a sync may have failed, so the log is also marked to be
+/// validated at the next open.
 fn refuse(dir: &LogDir, context: &LoadContext<'_>, error: &Error) {
     if matches!(error, Error::Storage { .. }) {
         dir.inventory.set_suspect(context.topic_partition, false);
@@ -445,8 +446,8 @@ fn refuse(dir: &LogDir, context: &LoadContext<'_>, error: &Error) {
     dir.inventory.record_rejected(context.topic_partition);
 }
 
-/// Recovers a log found at startup. If the log may have valid offset gaps, it is synced and its recovery point moves to
-/// its end, so that a later recovery can treat any gap above that point as data loss.
+/// Recovers a log found at startup. If the log may have legitimate offset gaps, syncs it and moves the recovery point
+/// to the log end, so that a later recovery can treat any gap above the recovery point as data loss.
 fn load_found(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo) -> Result<(LogParts, RecoveryReport)> {
     if dir.inventory.needs_rewrite(context.topic_partition) {
         repair::rewrite_unsynced(&dir.files, context.dir, context.recovery_point)?;
@@ -503,8 +504,8 @@ fn make_log(
     log
 }
 
-/// Returns the position of the checkpointed high watermark. A leader without followers advances it to the log end
-/// immediately. With followers, it is not yet known whether they have the records above it.
+/// Returns the position of the checkpointed high watermark. A leader without followers then advances it to the log end
+/// immediately. A leader with followers must first learn whether they have the records above it.
 fn find_high_watermark(dir: &LogDir, log: &Log) -> std::io::Result<LogPosition> {
     let written_down = log.io.cell.high_watermark.load(Ordering::Relaxed);
     let offset = written_down.max(log.log_start_offset);
@@ -535,8 +536,8 @@ fn find_high_watermark(dir: &LogDir, log: &Log) -> std::io::Result<LogPosition> 
     })
 }
 
-/// Creates the directory if it is new, and ensures that `partition.metadata` has the topic id. The metadata log also
-/// has the id, so the file is not synced, and an unreadable one is rewritten.
+/// Creates the directory if it is new, and ensures that `partition.metadata` has the topic id. The file is not synced
+/// and is rewritten if it is unreadable, because the topic id is also stored in the metadata log.
 fn prepare(dir: &LogDir, path: &Path, topic_id: TopicId, is_new: bool) -> Result<TopicId> {
     let fs = &dir.files.fs;
     let file = path.join(PARTITION_METADATA);

@@ -21,7 +21,7 @@ use super::{
     LATEST_TIERED_TIMESTAMP, LATEST_TIMESTAMP, ListedOffset, MAX_TIMESTAMP, Partition, State,
 };
 
-/// No timestamp, offset or epoch.
+/// The result of a lookup that finds no record.
 const NONE: ListedOffset = ListedOffset {
     timestamp: -1,
     offset: -1,
@@ -45,7 +45,7 @@ struct TimesInMemory {
     from_offset: Option<i64>,
     /// The file position of `from_offset`.
     place: Place,
-    /// Entries that are only in the index files.
+    /// Number of index entries that are only in the index files, not in memory.
     times_in_file: usize,
     offsets_in_file: usize,
 }
@@ -220,7 +220,7 @@ fn in_memory(state: &State, number: usize, timestamp: i64) -> Option<TimesInMemo
     let from_offset = if timestamp == MAX_TIMESTAMP {
         Some(max.offset)
     } else {
-        // Without any earlier entry the search starts at the first record.
+        // If the time index has no entry before the timestamp, the search starts at the segment's first record.
         let base = (times.dropped_len() == 0).then_some(base_offset);
         let floor = times.in_memory().floor_timestamp(timestamp);
         floor
@@ -254,8 +254,8 @@ impl TimedSegment {
         }
     }
 
-    /// Finds the first record at or after `timestamp` and the log start offset. With `batch_of`, the search starts at
-    /// the batch that ends at that offset.
+    /// Finds the first record that is at or after both `timestamp` and the log start offset. If `batch_of` is set, the
+    /// search starts at the batch whose last offset is `batch_of`.
     fn search(
         &self,
         files: &Files,

@@ -123,7 +123,7 @@ impl Partition {
             self.check_online(&state)?;
             if count > closed.segments.len() {
                 if state.log.next_offset > active.end_offset {
-                    return Ok(0); // appended to in the meantime; leave it to the next check
+                    return Ok(0); // new records were appended; retry at the next retention check
                 }
                 state.log.roll(wall_ms);
             }
@@ -132,7 +132,7 @@ impl Partition {
             let remaining = is_emptied.then(|| Arc::clone(&log.active.segment));
             (Arc::clone(&log.io), remaining)
         };
-        // The last index entries of the segment that was just closed may still have to create their files.
+        // Wait for the writer, which may still have to create the index files of the segment that was just closed.
         self.dir.wait_written(&io);
         if let Some(segment) = remaining {
             self.make_file(&segment).map_err(Error::storage("rolling a segment"))?;
@@ -141,7 +141,7 @@ impl Partition {
         self.check_online(&state)?;
         let is_same = |(now, then): (&ClosedSegment, &(ClosedSegment, i64))| Arc::ptr_eq(&now.segment, &then.0.segment);
         if state.log.closed.len() < count || !state.log.closed.iter().zip(&closed.segments).take(count).all(is_same) {
-            return Ok(0); // truncated or reopened meanwhile
+            return Ok(0); // the log was truncated or reopened in the meantime
         }
         state.log.advance_log_start_offset(segments[count - 1].end_offset);
         state.log.remove_segments(count);
@@ -156,7 +156,8 @@ impl Partition {
         ) || !self.is_online()
     }
 
-    /// Creates the file of an empty segment. After a crash, its name is the only record of an emptied log's end offset.
+    /// Creates the file of an empty segment. If all records were deleted, only the file name preserves the log end
+    /// offset across a crash.
     fn make_file(&self, segment: &Segment) -> io::Result<()> {
         let fs = &self.dir.files.fs;
         fs.open(&segment.path("log"), OpenMode::Create)?;
@@ -198,7 +199,7 @@ impl Partition {
             self.check_online(&state)?;
             let log = &state.log;
             let active_offset = log.active.base_offset();
-            // Above the recovery point, recovery would treat a gap as data loss.
+            // Compact only below the recovery point: above it, recovery would treat an offset gap as data loss.
             let limit = state
                 .last_stable_offset()
                 .min(log.io.cell.recovery_point())
@@ -258,7 +259,7 @@ impl Partition {
         if total_bytes == 0 {
             return Ok(None);
         }
-        #[allow(clippy::cast_precision_loss)] // a ratio
+        #[allow(clippy::cast_precision_loss)] // precision loss is harmless in a ratio
         let dirty_ratio = dirty_bytes as f64 / total_bytes as f64;
         let is_due = dirty_bytes > 0
             && (dirty_ratio > config.min_cleanable_dirty_ratio
@@ -350,7 +351,7 @@ impl Partition {
                 .get(segments.len())
                 .map_or(&log.active.segment, |closed| &closed.segment);
             let ends_there = next.base_offset() == candidate.end_offset;
-            // Truncated meanwhile: there is nothing to do in this round.
+            // If the log was truncated in the meantime, there is nothing to clean in this round.
             let segments = if ends_there && is_durable { segments } else { Vec::new() };
             (segments, producers, Arc::clone(&log.config), aborted_in, rows)
         };
@@ -405,8 +406,8 @@ impl Partition {
         Ok(true)
     }
 
-    /// Completes a swap that an error interrupted. Until then, the new segment is read under its temporary names, and
-    /// no file of the log is removed.
+    /// Completes a segment swap that an error interrupted. Until the swap is complete, the new segment is read under
+    /// its temporary file names, and no file of the log is removed.
     pub(super) fn finish_swap(&self) -> Result<()> {
         let mut unfinished = lock(&self.unfinished_swap);
         if let Some(swap) = &mut *unfinished {

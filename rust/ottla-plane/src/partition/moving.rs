@@ -1,8 +1,9 @@
 //! Moving a partition to another log directory of the same broker (`AlterReplicaLogDirs`, KIP-113).
 //!
-//! The partition stays online while its segments are copied into a future directory. It pauses for the last bytes and
-//! two renames: first the copy gets the partition's name, then the original is renamed away. The copy contains
-//! [`MOVED_IN`] until both renames are durable, so if startup finds the partition twice, it deletes the marked one. The
+//! The partition stays online while its segments are copied into a temporary directory (Kafka's "future" directory). It
+//! pauses only while the last bytes are copied and two directories are renamed: first the copy gets the partition's
+//! name, then the original is renamed for deletion. The copy contains the marker file [`MOVED_IN`] until both renames
+//! are durable, so if startup finds the partition twice, it deletes the directory with the marker. The partition's
 //! role, followers and producer state stay in memory throughout.
 
 use std::collections::BTreeMap;
@@ -24,11 +25,11 @@ use ottla_record::batch::BatchError;
 
 use super::{Partition, Status};
 
-/// The file that marks a copy whose original may still exist.
+/// The marker file in a copied partition directory whose original may still exist.
 pub const MOVED_IN: &str = ".moved-in";
 const BUFFER_BYTES: u64 = 1 << 20;
 
-/// A value that is read without a lock and replaced very rarely. Earlier values stay, so references to them remain valid.
+/// A value that is read without a lock and rarely replaced. Old values are not freed, so references to them stay valid.
 #[derive(Debug)]
 pub(super) struct Replaceable<T> {
     value: T,
@@ -65,16 +66,17 @@ impl<T> Deref for Replaceable<T> {
     }
 }
 
-/// A move in progress. If the caller abandons it, the caller removes the future directory.
+/// A move in progress. A caller that abandons the move must remove the partial copy (`future`).
 #[derive(Debug)]
 pub struct LogMove {
     partition: Arc<Partition>,
     target: Arc<LogDir>,
     future: PathBuf,
     generation: u32,
-    /// By file name: the segment that the file belongs to, and the bytes copied. Compaction reuses names for new segments.
+    /// For each file name, the segment that the file belongs to and the number of bytes copied. The segment is stored
+    /// because compaction reuses file names for new segments.
     copied: BTreeMap<String, (Arc<Segment>, u64)>,
-    /// By name of a `.log` file: the bytes at the start of its copy that are known to be intact batches.
+    /// For each `.log` file name, the number of bytes at the start of the copy that were verified as intact batches.
     verified: BTreeMap<String, u64>,
 }
 
@@ -98,8 +100,8 @@ impl LogMove {
         logs.map(|(_, (_, bytes))| bytes).sum()
     }
 
-    /// Copies and syncs about `bytes_max` bytes and returns the count. A lower count means that the copy has caught up.
-    /// Blocking.
+    /// Copies and syncs about `bytes_max` bytes, and returns the number of bytes copied. A result below `bytes_max`
+    /// means that the copy has caught up with the log. Blocking.
     ///
     /// # Errors
     /// `Storage`, `NoSpace`, `LogOffline`, `LogClosed`.
@@ -212,7 +214,8 @@ impl LogMove {
         Ok(cell)
     }
 
-    /// Checks that the copy has every byte of every segment. It counts as synced, so no recovery would find a hole.
+    /// Checks that the copy has every byte of every segment. The copy is treated as synced, so a later recovery would
+    /// not detect missing data.
     fn check_complete(&self) -> io::Result<()> {
         let log = &lock(&self.partition.state).log;
         let closed = log.closed.iter().map(|closed| (&closed.segment, closed.size_bytes));
@@ -303,7 +306,7 @@ impl LogMove {
         Ok(moved)
     }
 
-    /// Continues the copy of a `.log` file; copies any other file whole.
+    /// Copies a `.log` file incrementally, continuing from the last call. Copies any other file completely.
     fn copy_file(&mut self, name: String, segment: Option<&Arc<Segment>>, bytes_max: u64) -> io::Result<u64> {
         let source = match self
             .partition
@@ -312,7 +315,7 @@ impl LogMove {
             .fs
             .open(&self.partition.path.join(&name), OpenMode::Read)
         {
-            // Removed in the background since the listing.
+            // A background job removed the file after the directory was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
             opened => opened?,
         };

@@ -21,7 +21,7 @@ use super::{AbortedTxn, EpochEndOffset, FileSlice, Partition, ReadResult, State}
 /// Maximum attempts of a read. It is planned again if a segment is removed between planning and reading.
 pub(super) const ATTEMPTS_MAX: usize = 8;
 
-/// What is known about a batch's position in its segment file.
+/// What is known about a batch's byte position in its segment file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Place {
     /// Exactly at this position.
@@ -41,9 +41,9 @@ struct Plan {
     end_offset: i64,
     /// Number of readable bytes in the segment.
     bound: u64,
-    /// The first invisible offset, if it is in this segment and its position is unknown.
+    /// The first offset that the reader may not see, if it is in this segment and its file position is unknown.
     limit: Option<i64>,
-    /// A batch boundary at or before the requested end.
+    /// The position of a batch boundary at or before the point where the read reaches its size limit.
     trim: Option<u64>,
     /// The offset to continue from if the segment has nothing at or above the requested offset.
     next_base_offset: Option<i64>,
@@ -63,13 +63,13 @@ struct AbortedPlan {
 }
 
 impl AbortedPlan {
-    /// Plans for the transactions that end at or after `offset`, in segment `number` and all later ones. A transaction
-    /// may end in any segment after its records.
+    /// Collects the index sources for transactions that end at or after `offset`. They come from segment `number` and
+    /// all later segments, because a transaction's marker may be in any segment after its records.
     fn from(log: &Log, number: usize, offset: i64, end_offset: i64) -> Self {
         let (mut segments, mut rows) = (Vec::new(), Vec::new());
         let mut in_memory = |segment: &Arc<Segment>, aborted: &IndexTail<AbortedTxnRow>| {
             let kept = aborted.in_memory();
-            // Rows are ordered by the end of their transactions.
+            // Index rows are ordered by the last offset of their transactions.
             let is_past_dropped = kept.get(0).is_some_and(|first| first.last_offset <= offset);
             if aborted.dropped_len() > 0 && !is_past_dropped {
                 segments.push(Arc::clone(segment));
@@ -100,10 +100,11 @@ impl AbortedPlan {
     /// Returns the aborted transactions that overlap `offset..end_offset`, sorted by first offset (Kafka:
     /// `TransactionIndex.collectAbortedTxns`).
     ///
-    /// Transactions after that range are omitted. Otherwise a lagging consumer would receive all later ones.
+    /// Transactions that start after that range are omitted. Otherwise a lagging consumer would receive every aborted
+    /// transaction up to the end of the log.
     fn collect(&self, reach: Reach, files: &Files, offset: i64, end_offset: i64) -> io::Result<Vec<AbortedTxn>> {
         let mut found = Vec::new();
-        // Returns whether no later row can overlap.
+        // Collects a row that overlaps the range. Returns `true` once no later row can overlap the range.
         let mut take = |row: &AbortedTxnRow| {
             if row.last_offset >= offset && row.first_offset < end_offset {
                 found.push(AbortedTxn {
@@ -318,7 +319,7 @@ impl Partition {
             None => (&log.active.segment, u64::from(log.active.size_bytes), None),
         };
         let base_offset = segment.base_offset();
-        // After the high watermark, a write to the file may still be in progress.
+        // Read no further than `end` (such as the high watermark), because later bytes may not be fully written yet.
         let bound = if base_offset == end.segment {
             end.position
         } else {
@@ -482,7 +483,7 @@ fn first_batches(
         match walk.next_header() {
             Ok(Some(_)) => {}
             Ok(None) => break,
-            // Return the intact batches. The read that starts at the corrupt batch gets the error.
+            // Return the batches before the corrupt one. The next read starts at it and gets the error.
             Err(WalkError::Bad { .. }) if len > 0 => break,
             Err(error) => return Err(error),
         }

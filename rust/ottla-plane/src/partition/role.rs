@@ -18,7 +18,8 @@ pub(super) struct Leadership {
     pub partition_epoch: i32,
     /// The epoch since which this broker has been the leader without interruption.
     pub led_since_epoch: i32,
-    /// The log end offset when the epoch began. The latest offset is unknown until the high watermark reaches it.
+    /// The log end offset when the epoch began. Until the high watermark reaches it, a `ListOffsets` request for the
+    /// latest offset fails with `OffsetNotAvailable`.
     pub epoch_start_offset: i64,
 }
 
@@ -51,17 +52,17 @@ pub struct FollowerRole {
 pub struct FollowerFetch {
     /// The follower's broker id.
     pub node_id: i32,
-    /// Its broker epoch; -1 if unknown.
+    /// The follower's broker epoch; -1 if unknown.
     pub broker_epoch: i64,
-    /// Its log start offset.
+    /// The follower's log start offset.
     pub log_start_offset: i64,
     /// The follower has every record before this offset.
     pub fetch_offset: i64,
-    /// Epoch of its last record; -1 for none.
+    /// Leader epoch of the follower's last record; -1 for none.
     pub last_fetched_epoch: i32,
-    /// The leader epoch that it knows; -1 for none.
+    /// The current leader epoch as known to the follower; -1 for none.
     pub current_leader_epoch: i32,
-    /// Its log is compacted below this offset; -1 if it never was.
+    /// The follower's log is compacted below this offset; -1 if it was never compacted.
     pub clean_offset: i64,
 }
 
@@ -91,7 +92,7 @@ impl Partition {
         self.check_role_change(&state, role.leader_epoch)?;
         let is_new_epoch = role.leader_epoch > state.leader.epoch;
         let known_epoch = state.leader.partition_epoch;
-        // If the controller treats a proposal as a no-op, it confirms it with the same partition epoch.
+        // If a proposed ISR changes nothing, the controller confirms it without increasing the partition epoch.
         let is_settled = || {
             let followers = state.followers.as_ref();
             role.partition_epoch == known_epoch && followers.is_some_and(|followers| followers.has_proposed(role.isr))
@@ -247,7 +248,7 @@ impl Partition {
             end.is_some_and(|(epoch, end)| epoch == fetch.last_fetched_epoch && fetch.fetch_offset <= end)
         };
         if !is_same_history || !(log_start_offset..=log_end_offset).contains(&fetch.fetch_offset) {
-            return Ok((Progress::default(), false)); // the read reports this to the follower
+            return Ok((Progress::default(), false)); // the fetch response reports the mismatch to the follower
         }
         let visible = state.log.visible.offset;
         let offsets = (fetch.log_start_offset, fetch.fetch_offset);
@@ -261,8 +262,8 @@ impl Partition {
         Ok((state.told(), has_proposal))
     }
 
-    /// Checks for lagging followers, and stops waiting for those that did not join the ISR in time. The second value is
-    /// whether an ISR change was proposed. Non-blocking; call about once per second.
+    /// Checks for lagging followers. Also lets the high watermark advance past followers that did not join the ISR in
+    /// time. The returned flag is whether an ISR change was proposed. Non-blocking; call about once per second.
     pub fn check_in_sync(&self, silence: Silence<'_>, now_ms: i64) -> (Progress, bool) {
         let mut state = lock(&self.state);
         let visible = state.log.visible.offset;
@@ -341,7 +342,7 @@ impl State {
         }
         if !self.leader.is_leader {
             self.leader.led_since_epoch = leader_epoch;
-            // A coordinator reloads the log before it appends, so earlier losses no longer matter.
+            // A coordinator reloads the log when it becomes the leader, so it need not learn of records lost earlier.
             self.cut = None;
         }
         self.leader.is_leader = true;
@@ -356,8 +357,8 @@ impl State {
         self.log.ends.get_or_insert_with(|| [visible].into());
     }
 
-    /// See `Partition::compacted_by_all`. A replica that has not compacted past a tombstone or a marker may still have
-    /// the records that it cancels, so no replica may remove it.
+    /// See `Partition::compacted_by_all`. No replica may remove a tombstone or transaction marker above this offset,
+    /// because another replica may still have the records that the tombstone deletes or the marker aborts.
     pub(super) fn compacted_by_all(&self) -> i64 {
         match &self.followers {
             Some(followers) => followers.lowest_clean_offset(self.log.io.cell.clean_offset().unwrap_or(-1)),

@@ -16,13 +16,13 @@ pub struct ActiveProducer {
     pub producer_id: i64,
     /// The producer epoch.
     pub producer_epoch: i16,
-    /// Sequence of its last record; -1 if none.
+    /// Sequence number of the producer's last record; -1 if none.
     pub last_sequence: i32,
-    /// Timestamp of its last batch or marker, in Unix ms.
+    /// Timestamp of the producer's last batch or marker, in Unix ms.
     pub last_timestamp: i64,
-    /// Epoch of the coordinator that wrote its last marker; -1 if none.
+    /// Epoch of the coordinator that wrote the producer's last marker; -1 if none.
     pub coordinator_epoch: i32,
-    /// First offset of its open transaction; -1 if none.
+    /// First offset of the producer's open transaction; -1 if none.
     pub current_txn_start_offset: i64,
 }
 

@@ -19,13 +19,13 @@ pub struct Appended {
     pub log_start_offset: i64,
     /// The batch was already in the log, and these are its original offsets.
     pub duplicate: bool,
-    /// The log generation that accepted the append, for `append_state`.
+    /// The log's generation at the time of the append. `append_state` uses it to detect that the append was lost.
     pub generation: u32,
     /// The leader epoch at the time of the append.
     pub leader_epoch: i32,
 }
 
-/// The log end that a partition's only writer expects when it appends.
+/// The leader epoch and end offset that a partition's only writer expects the log to have when it appends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogEnd {
     /// The leader epoch that the writer expects.
@@ -45,8 +45,8 @@ pub enum AppendState {
     Committed,
     /// Lost to a failed write. Respond with `KAFKA_STORAGE_ERROR` (56), and the client retries.
     Failed,
-    /// This broker lost leadership after the append, even if it has regained it, so the outcome is unknown. Respond
-    /// with `NOT_LEADER_OR_FOLLOWER` (6).
+    /// The outcome is unknown, because this broker lost leadership after the append (even if it has since regained
+    /// leadership). Respond with `NOT_LEADER_OR_FOLLOWER` (6).
     Deposed,
 }
 
@@ -67,7 +67,7 @@ pub struct FileSlice {
     pub file: Arc<dyn LogFile>,
     /// Where the range starts, in bytes.
     pub position: u64,
-    /// Its length in bytes.
+    /// The length of the range in bytes.
     pub len: usize,
     /// The threads that read the range if it is not in memory.
     pub readers: Arc<Readers>,
@@ -87,7 +87,7 @@ pub struct AbortedTxn {
 pub struct EpochEndOffset {
     /// The epoch; -1 if unknown.
     pub leader_epoch: i32,
-    /// The offset after its last record; -1 if unknown.
+    /// The offset after the epoch's last record; -1 if unknown.
     pub end_offset: i64,
 }
 
@@ -152,15 +152,15 @@ pub struct PartitionOffsets {
     pub leader_epoch: i32,
 }
 
-/// What a completion changed.
+/// The changes to a partition that an I/O completion caused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[allow(clippy::struct_excessive_bools)] // independent flags
 pub struct Progress {
-    /// Readers may see more: wake fetches and acknowledgements.
+    /// More records may be visible: wake the waiting fetches and acknowledge the committed appends.
     pub high_watermark_moved: bool,
     /// More records are written: followers can fetch them, and acks=1 appends can be acknowledged.
     pub written_moved: bool,
-    /// Appends of an earlier generation were lost: call `append_state` for every pending acknowledgement.
+    /// Some appends were lost: call `append_state` for every append that is not acknowledged yet.
     pub appends_failed: bool,
     /// The log went offline. `reopen` brings it back.
     pub went_offline: bool,
@@ -169,11 +169,11 @@ pub struct Progress {
 /// The result of a lookup by timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ListedOffset {
-    /// The record's timestamp; -1 for special lookups and "none".
+    /// The record's timestamp; -1 for the earliest and latest offsets, and if no record was found.
     pub timestamp: i64,
-    /// The offset; -1 for "none".
+    /// The offset; -1 if no record was found.
     pub offset: i64,
-    /// Its leader epoch; -1 if unknown.
+    /// The leader epoch of the offset; -1 if unknown.
     pub leader_epoch: i32,
 }
 
@@ -185,7 +185,7 @@ pub const EARLIEST_TIMESTAMP: i64 = -2;
 pub const MAX_TIMESTAMP: i64 = -3;
 /// `ListOffsets`: the first offset held locally (KIP-405).
 pub const EARLIEST_LOCAL_TIMESTAMP: i64 = -4;
-/// `ListOffsets`: the last offset in tiered storage (KIP-1005); always "none" here.
+/// `ListOffsets`: the last offset in tiered storage (KIP-1005). Always -1, because Ottla has no tiered storage.
 pub const LATEST_TIERED_TIMESTAMP: i64 = -5;
 /// `ListOffsets`: the first offset not yet in tiered storage (KIP-1023).
 pub const EARLIEST_PENDING_UPLOAD_TIMESTAMP: i64 = -6;

@@ -21,7 +21,7 @@ const BACKOFF_MS_MIN: i64 = 10;
 /// A throttled partition checks the quota again after this time.
 const THROTTLED_MS: i64 = 50;
 /// Session id and epoch of a fetch without a session. `nudge` sends such a fetch, with no partitions, to make the
-/// leader complete the parked fetch.
+/// leader respond to the previous fetch immediately.
 const NO_SESSION: (i32, i32) = (0, -1);
 
 /// Replica fetcher settings, under Kafka's configuration keys.
@@ -130,7 +130,7 @@ pub struct Fetcher {
     in_flight: Vec<InFlight>,
     correlation_id: i32,
     connecting: Backoff,
-    /// `max_wait_ms` of the next request, capped so that it does not delay the retry of an omitted partition.
+    /// `max_wait_ms` of the next request, capped so that the request returns before any partition's backoff ends.
     max_wait_ms: i32,
 }
 
@@ -149,7 +149,8 @@ impl Fetcher {
         }
     }
 
-    /// Adds a partition that follows in `leader_epoch`. It is replicated until its role changes or its log is closed.
+    /// Adds a partition that this broker follows in `leader_epoch`. The partition is replicated until this broker's
+    /// role changes or the log is closed.
     pub fn follow(&mut self, partition: Arc<Partition>, leader_epoch: i32) {
         let key = (partition.topic_id(), partition.topic_partition().partition);
         let is_known =
@@ -283,7 +284,7 @@ impl Fetcher {
         is_waiting.then(|| self.write(broker_epoch, NO_SESSION, &[], &[], true))
     }
 
-    /// Returns the time at which backoffs next allow `next_request` to return a request.
+    /// Returns the earliest time at which `next_request` can return a request, given the current backoffs.
     pub fn next_deadline_ms(&self) -> Option<i64> {
         if !self.in_flight.is_empty() {
             return None;
@@ -351,14 +352,15 @@ impl Fetcher {
             }
         }
         if !(self.settle(&appended) && is_all_taken) {
-            // Within a session, the leader sends each high watermark only once, so start a new session.
+            // Some offsets were not applied. The leader sends each high watermark only once per fetch session, so start
+            // a new session to receive them again.
             self.session.1 = 0;
         }
         Ok(())
     }
 
-    /// Waits once per log directory for the writes, then applies the leader's offsets. Returns `false` if a role has
-    /// changed in the meantime.
+    /// Waits once per log directory for the writes, then applies the leader's offsets. Returns `false` if this broker's
+    /// role for a partition has changed in the meantime.
     fn settle(&self, appended: &[(Key, LeaderOffsets)]) -> bool {
         let partitions = || {
             appended
@@ -381,7 +383,7 @@ impl Fetcher {
 /// An error after which the partition backs off.
 struct PartitionError;
 
-/// Returns the follower's fetch position, after waiting for any unwritten appends from its time as the leader.
+/// Returns the follower's fetch position. First waits for any unwritten appends from when this broker was the leader.
 fn position_of(followed: &Followed) -> Result<Option<FollowerPosition>, Error> {
     let partition = &followed.partition;
     let position = partition.follower_position(followed.leader_epoch)?;
@@ -449,7 +451,7 @@ fn apply_response(
     }) = appended
         && log_start_offset == log_end_offset
     {
-        // The leader's log start offset is inside a batch, which is sent whole.
+        // The leader's log start offset is inside a batch, so restart the empty log at that batch's base offset.
         appended = partition
             .truncate_fully_and_start_at(offset, leader_epoch, wall_ms)
             .and_then(|()| partition.append_as_follower(&answer.records, offset, leader_epoch, wall_ms));
@@ -461,7 +463,7 @@ fn apply_response(
         compacted_by_all: answer.compacted_by_all,
     };
     if matches!(appended, Err(Error::NoSpace { .. })) {
-        // Deleting records on the leader must free space here too.
+        // Apply the leader's log start offset even on a full disk, so that deleting records frees space here too.
         partition.follow_offsets(offsets).map_err(|error| warn(&error))?;
     }
     appended.map_err(|error| warn(&error))?;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ottla_log::cache::lock;
 use ottla_record::types::TopicId;
 
-/// Unused quota is saved for this long, so that a fetch that waited can use it.
+/// Unused quota accumulates for up to this many seconds, so that a fetch that had to wait can still use it.
 const BURST_S: f64 = 1.0;
 /// Excess usage is capped at this many seconds of quota (Kafka measures over 11 windows of one second).
 const MEMORY_S: f64 = 11.0;
@@ -29,7 +29,7 @@ struct Bucket {
     drained_ms: i64,
 }
 
-#[allow(clippy::cast_precision_loss)] // rates
+#[allow(clippy::cast_precision_loss)] // precision loss is harmless in a rate
 impl Bucket {
     fn drain(&mut self, now_ms: i64) -> f64 {
         let elapsed_s = (now_ms - self.drained_ms).max(0) as f64 / 1000.0;

@@ -13,7 +13,7 @@ const VERSION: i16 = 17;
 /// Minimum size of a partition's entry in a response, in bytes.
 const PARTITION_BYTES_MIN: usize = 37;
 
-/// A partition on the wire.
+/// Identifies a partition in requests and responses: (topic id, partition index).
 pub type Key = (TopicId, i32);
 
 /// The fields that every request carries.

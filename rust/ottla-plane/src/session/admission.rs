@@ -6,16 +6,16 @@ pub type PrincipalId = u32;
 /// Which of a connection's requests the data plane may serve without Python.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Admission {
-    /// Everything: there is no authorizer, or it allows this principal everything.
+    /// All requests: there is no authorizer, or it allows this principal every operation.
     #[default]
     Everything,
     /// The requests that the cached authorization decisions allow for this principal.
     Granted(PrincipalId),
     /// The peer has presented a certificate, and Python has yet to resolve its principal.
     Unidentified,
-    /// Nothing: its peer is not authenticated. All its requests go to Python.
+    /// No requests: the peer is not authenticated, so all its requests go to Python.
     Nothing,
-    /// Nothing, and its frames are SASL tokens without a request header (`SaslHandshake` version 0).
+    /// No requests: the connection's frames are SASL tokens without a request header (`SaslHandshake` version 0).
     Tokens,
 }
 

@@ -1,7 +1,7 @@
-//! A cached response: the session repeats it for identical requests until the control plane withdraws it.
+//! A cached response, which the session sends for identical requests until the control plane invalidates it.
 //!
 //! Most heartbeats of a group member consist of the same bytes, and get the same response until the group changes. The
-//! coordinator queries when the response was last used to learn when the member was last alive.
+//! coordinator uses the time at which the cached response was last sent as the time of the member's last heartbeat.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -23,12 +23,13 @@ impl Default for CacheUse {
 }
 
 impl CacheUse {
-    /// Returns the last use (monotonic ms) since the previous call, or `None` if it was unused or is withdrawn.
+    /// Returns when the response was last sent (monotonic ms). Returns `None` if it was not sent since the previous
+    /// call, or was invalidated.
     pub fn take_last_sent_ms(&self) -> Option<i64> {
         self.update(NOT_GIVEN).filter(|before| *before != NOT_GIVEN)
     }
 
-    /// Stops sending the response. Returns the same as `take_last_sent_ms`.
+    /// Invalidates the response, so that it is never sent again. Returns the same value as `take_last_sent_ms`.
     pub fn withdraw(&self) -> Option<i64> {
         let before = self.0.swap(WITHDRAWN, Ordering::AcqRel);
         (before > WITHDRAWN).then_some(before)
@@ -59,7 +60,7 @@ pub struct CachedResponse {
 }
 
 impl CachedResponse {
-    /// Returns the response frame with its size prefix, or `None` if the request differs or the response is withdrawn.
+    /// Returns the response frame with its size prefix, or `None` if the request differs or the cache was invalidated.
     pub fn answer(&self, header: &RequestHeader<'_>, body: &[u8], now_ms: i64) -> Option<Vec<u8>> {
         let is_for = self.api_key == header.api_key
             && self.api_version == header.api_version

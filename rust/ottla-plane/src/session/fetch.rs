@@ -21,8 +21,10 @@ const FLEXIBLE_FROM: i16 = 12;
 const TOPIC_IDS_FROM: i16 = 13;
 const LEADER_HINTS_FROM: i16 = 16;
 
-/// Ottla's tagged field in a partition of a follower's request (`FetchPartition::clean_offset`), and of the response to
-/// it (`PartitionResponse::compacted_by_all`). Kafka's own tags are counted from 0.
+/// The tag of an Ottla-specific field in the partition entries of a follower's request (`FetchPartition::clean_offset`)
+/// and of the response (`PartitionResponse::compacted_by_all`).
+///
+/// The number is high to avoid Kafka's own tags, which start at 0.
 pub const COMPACTION_TAG: u32 = 10_000;
 
 /// Writes the field of `COMPACTION_TAG`, unless the offset is -1.
@@ -59,7 +61,7 @@ pub struct FetchPartition {
     pub log_start_offset: i64,
     /// Size limit for this partition's records, in bytes. The first batch of a response may exceed it (KIP-74).
     pub max_bytes: i32,
-    /// The follower's log is compacted below this offset; -1 if it never was, and from consumers.
+    /// The follower's log is compacted below this offset; -1 if it was never compacted, or if the sender is a consumer.
     pub clean_offset: i64,
 }
 
@@ -178,7 +180,7 @@ fn read_topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<(TopicName<'a
     let mut partitions = Vec::new();
     for _ in 0..partition_count {
         let partition = reader.i32()?;
-        // As in Kafka, any negative epoch means "none" here, but not in ListOffsets.
+        // As in Kafka, Fetch treats any negative epoch as "no epoch". ListOffsets does not.
         let current_leader_epoch = if version >= 9 { reader.i32()?.max(-1) } else { -1 };
         let fetch_offset = reader.i64()?;
         let last_fetched_epoch = if version >= 12 { reader.i32()? } else { -1 };
@@ -225,13 +227,13 @@ pub struct PartitionResponse {
     pub partition: i32,
     /// Kafka's error code, 0 for none.
     pub error_code: i16,
-    /// -1 on error.
+    /// The high watermark; -1 on error.
     pub high_watermark: i64,
-    /// -1 on error.
+    /// The last stable offset; -1 on error.
     pub last_stable_offset: i64,
-    /// -1 on error.
+    /// The log start offset; -1 on error.
     pub log_start_offset: i64,
-    /// For `ReadCommitted`, sorted by first offset; None for null.
+    /// The aborted transactions for `ReadCommitted`, sorted by first offset. `None` is encoded as null.
     pub aborted: Option<Vec<AbortedTxn>>,
     /// Where the client's log diverges from the leader's.
     pub diverging: Option<EpochEndOffset>,

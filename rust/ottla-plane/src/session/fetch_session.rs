@@ -15,7 +15,7 @@ const INVALID_EPOCH: i16 = 71;
 /// `FETCH_SESSION_TOPIC_ID_ERROR`.
 const TOPIC_ID_ERROR: i16 = 106;
 
-/// Epoch of a request without a session, which closes the one it names.
+/// Epoch of a request that uses no session. If the request has a session id, that session is closed.
 const FINAL_EPOCH: i32 = -1;
 /// Epoch of a request for a new session.
 const INITIAL_EPOCH: i32 = 0;
@@ -40,7 +40,7 @@ fn next_epoch(epoch: i32) -> i32 {
 struct Cached {
     key: SessionKey,
     request: FetchPartition,
-    /// The value last sent to the client; -1 initially and after an error.
+    /// The high watermark last sent to the client; -1 initially and after an error.
     high_watermark: i64,
     log_start_offset: i64,
     compacted_by_all: i64,
@@ -89,7 +89,7 @@ struct FetchSession {
     partitions: BTreeMap<u64, Cached>,
     positions: HashMap<SessionKey, u64>,
     next_position: u64,
-    /// The size under which the cache ranks the session.
+    /// The partition count under which this session is stored in `FetchSessionCache::by_size`.
     ranked_size: usize,
 }
 
@@ -181,7 +181,8 @@ pub struct SessionRequest {
 pub struct FetchSessionCache {
     slots_max: usize,
     sessions: HashMap<i32, FetchSession>,
-    /// (last use, id). The least recently used session is evicted first, once it has been idle for `EVICTION_MS`.
+    /// (time of last use, session id). The least recently used session is evicted first, once it has been idle for
+    /// `EVICTION_MS`.
     by_use: BTreeSet<(i64, i32)>,
     /// (partition count, id) of sessions older than `EVICTION_MS`. A larger session may evict a smaller one.
     by_size: BTreeSet<(usize, i32)>,
@@ -419,7 +420,7 @@ impl FetchSessionCache {
         }
     }
 
-    /// Returns an unused positive id. `SplitMix64` keeps ids from being guessed by counting.
+    /// Returns an unused positive id. Ids come from `SplitMix64`, so that they are not sequential and easy to guess.
     fn new_id(&mut self) -> i32 {
         loop {
             self.id_state = self.id_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -434,7 +435,8 @@ impl FetchSessionCache {
     }
 }
 
-/// Removes duplicate partitions. The last entry wins, at the position of the first (Kafka uses a linked map).
+/// Removes duplicate partitions. As in Kafka, a partition keeps the position of its first entry and the values of its
+/// last entry.
 fn unique(wanted: Vec<(TopicKey, FetchPartition)>) -> Vec<(TopicKey, FetchPartition)> {
     if wanted.len() < 2 {
         return wanted;

@@ -159,7 +159,8 @@ mod tests {
 
     use super::*;
 
-    /// Feeds `bytes` as the binding does: in chunks of the given sizes, and into the reader's buffer if it offers one.
+    /// Feeds `bytes` to the reader as the I/O runtime does: in chunks of the given sizes, and directly into the
+    /// reader's buffer if `spare` returns one.
     fn feed(reader: &mut FrameReader, mut bytes: &[u8], cuts: &[usize]) -> Result<Vec<Vec<u8>>, FrameError> {
         let mut frames = Vec::new();
         let mut cuts = cuts.iter().copied().cycle();
@@ -251,7 +252,7 @@ mod tests {
         assert_eq!(refused(1000), Ok(Vec::new()));
     }
 
-    /// A random pattern of prime length, repeated: drawing each byte would take most of the test's time.
+    /// A repeated random pattern of prime length. Generating each byte randomly would dominate the test's run time.
     fn long_body() -> impl Strategy<Value = Vec<u8>> {
         (vec(any::<u8>(), 251), 120..800_usize).prop_map(|(pattern, times)| pattern.repeat(times))
     }

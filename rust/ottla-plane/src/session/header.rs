@@ -1,7 +1,7 @@
 //! Request header versions 1 and 2, and the table of known APIs.
 //!
-//! The flexible versions of an API use version 2 (KIP-482). It adds tagged fields after the client id, which keeps the
-//! old encoding. Version 0 was removed with `ControlledShutdown` version 0.
+//! The flexible versions of an API use header version 2 (KIP-482), which adds tagged fields after the client id. The
+//! client id keeps its non-compact encoding. Header version 0 was removed together with `ControlledShutdown` version 0.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,5 @@
-//! The sans-I/O state machine of one connection: frames in, ordered response slots, buffers and file ranges out.
+//! The sans-I/O state machine of one connection. It takes request frames, and outputs the responses in request order as
+//! buffers and file ranges.
 
 pub mod admission;
 pub mod cached_response;

@@ -1,11 +1,11 @@
 //! One connection: frames in, responses out in request order.
 //!
-//! Each request takes a slot, and its response is sent when all earlier slots are ready. Produce requests are
-//! pipelined: their appends keep the connection's order, and only their acknowledgements are outstanding. Any other
-//! request starts after all earlier ones have completed. While Python handles a request or a fetch is parked, no later
-//! request is decoded: SASL, offset commits and group leaves have effects that later requests must see, and a fetch
-//! after a produce must see its records. Apache Kafka gives the same order by serving one request per connection at a
-//! time.
+//! Each request gets an entry (a `Slot`) in the response queue, and its response is sent when all earlier responses are
+//! ready. Produce requests are pipelined: their records are appended in request order, and only their acknowledgements
+//! are outstanding. Any other request starts after all earlier ones have completed. While Python handles a request or a
+//! fetch waits for data, no later request is decoded: SASL, offset commits and leaving a group have effects that later
+//! requests must see, and a fetch after a produce must see the produced records. Apache Kafka gives the same order by
+//! serving one request per connection at a time.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -23,7 +23,7 @@ use super::waiting::{ParkedFetch, PendingProduce, PreparedProduce, VerifyingProd
 
 /// Maximum number of unacknowledged Produce requests per connection.
 const IN_FLIGHT_MAX: usize = 256;
-/// Maximum total size of those requests. A single request is always accepted.
+/// Maximum total size of a connection's unacknowledged Produce requests. A single request is always accepted.
 const IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Pseudo API key of a frame that is a SASL token without a header.
 pub const TOKEN: i16 = -1;
@@ -71,7 +71,7 @@ pub enum Step {
     AwaitingPython(ControlRequest),
     /// Serve this request in the data plane.
     Native(NativeRequest),
-    /// A request of this API was served from the cached response.
+    /// The request was served from the connection's cached response.
     Answered {
         /// The API key.
         api_key: i16,
@@ -92,9 +92,9 @@ pub enum Slot {
     Validating(Box<PreparedProduce>),
     /// Waits for the transaction coordinator to verify the transaction.
     Verifying(Box<VerifyingProduce>),
-    /// Waits for acknowledgements.
+    /// A Produce request that waits for its appends to be acknowledged.
     Produce(Box<PendingProduce>),
-    /// Waits for bytes.
+    /// A Fetch request that waits for more data.
     Fetch(Box<ParkedFetch>),
 }
 
@@ -121,12 +121,12 @@ pub struct Session {
     frames: FrameReader,
     output: Output,
     slots: VecDeque<Placed>,
-    /// Id of the first slot. The others are numbered consecutively.
+    /// Id of the first entry in `slots`. The other entries are numbered consecutively.
     first_slot_id: u64,
     in_flight_bytes: usize,
-    /// A request that waits for free space in a log directory's tail, or for authorization.
+    /// A suspended request, which waits for authorization or for free space in a log directory's write buffer.
     held: Option<NativeRequest>,
-    /// The query that Python must resolve before the held request is served.
+    /// The query that Python must resolve before the suspended request (`held`) is served.
     pub(crate) query: Option<ControlRequest>,
     /// The client id of the last Produce or Fetch request.
     pub(crate) client_id: String,
@@ -136,8 +136,8 @@ pub struct Session {
     pub(crate) muted_until_ms: Option<i64>,
     /// The peer's authentication and authorization state.
     pub(crate) admission: Admission,
-    /// The principal to authorize; `None` allows everything. It is kept when `admission` is revoked, because a held
-    /// request is still served after the peer's SASL session has expired.
+    /// The principal to authorize; `None` allows everything. It is kept when `admission` is revoked, because a
+    /// suspended request is still served after the peer's SASL session has expired.
     pub(crate) principal: Option<PrincipalId>,
     /// The response that is repeated without involving Python.
     cached_response: Option<Box<CachedResponse>>,
@@ -224,8 +224,9 @@ impl Session {
     }
 
     /// Records that the peer has closed its side. Buffered records are still appended, because a producer with acks=0
-    /// sends and disconnects. Requests still get responses, because the peer may only have half-closed. Only a request
-    /// that waits for other clients is abandoned, since the peer has almost always disconnected.
+    /// may disconnect right after sending. Requests still get responses, because the peer may only have half-closed.
+    /// Only a request that waits for other clients (such as `JoinGroup`) is abandoned, since the peer has almost always
+    /// disconnected completely.
     pub fn end_of_input(&mut self) {
         self.end_of_input = true;
     }
@@ -364,12 +365,12 @@ impl Session {
         })))
     }
 
-    /// Caches a response for identical requests, until it is withdrawn or replaced.
+    /// Caches a response for identical requests, until it is invalidated or replaced.
     pub fn cache_response(&mut self, cached_response: CachedResponse) {
         self.cached_response = Some(Box::new(cached_response));
     }
 
-    /// Holds a request until there is free space for its records, or until it is authorized.
+    /// Suspends a request until there is free space for its records, or until it is authorized.
     pub fn hold(&mut self, request: NativeRequest) {
         self.held = Some(request);
     }
@@ -415,7 +416,7 @@ impl Session {
             .map(|placed| &mut placed.slot)
     }
 
-    /// Returns the parked fetch and its slot id. There is at most one, because it blocks later requests.
+    /// Returns the waiting fetch and its id in the response queue. At most one exists, as it blocks later requests.
     pub fn parked(&mut self) -> Option<(u64, &mut ParkedFetch)> {
         let slot_id = (self.first_slot_id + self.slots.len() as u64).checked_sub(1)?;
         match &mut self.slots.back_mut()?.slot {
@@ -432,7 +433,7 @@ impl Session {
             .map(|(i, placed)| (self.first_slot_id + i as u64, &placed.slot))
     }
 
-    /// Marks a slot as ready, and moves the ready responses at the head of the queue to the output.
+    /// Stores the response to a request, and moves the ready responses at the head of the queue to the output.
     pub fn complete(&mut self, slot_id: u64, reply: Vec<Chunk>) {
         if let Some(slot) = self.slot(slot_id) {
             *slot = Slot::Ready(reply);

@@ -53,7 +53,7 @@ pub struct ProduceTopic<'a> {
 pub struct ProduceRequest<'a> {
     /// Set by transactional producers.
     pub transactional_id: Option<&'a str>,
-    /// 0: no response; 1: the leader wrote it; -1: all in-sync replicas have it.
+    /// 0: send no response; 1: respond once the leader has written the records; -1: once all in-sync replicas have.
     pub acks: i16,
     /// How long to wait for the acknowledgements.
     pub timeout_ms: i32,
@@ -62,7 +62,8 @@ pub struct ProduceRequest<'a> {
 }
 
 impl<'a> ProduceRequest<'a> {
-    /// Decodes a request body. `reader` must be positioned after the header; ranges are relative to its first byte.
+    /// Decodes a request body. `reader` must be positioned after the header. The byte ranges of the records are
+    /// relative to the start of the reader's buffer.
     pub fn read(reader: &mut Reader<'a>, version: i16) -> Result<Self, WireError> {
         let flexible = version >= FLEXIBLE_FROM;
         let transactional_id = reader.nullable_string(flexible, "transactional id")?;

@@ -6,12 +6,12 @@ pub type QuotaId = u32;
 /// The quotas that a connection's requests are charged to.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Charged {
-    /// The generation of the quota configuration in which the ids were assigned.
+    /// The generation of the quota configuration from which the quota ids below were taken.
     pub generation: u64,
     pub produced: QuotaId,
     pub fetched: QuotaId,
     /// The request-time quota. Its meter counts µs instead of bytes.
     pub time: QuotaId,
-    /// Time that the next Produce or Fetch request will be charged.
+    /// I/O thread time in µs that is not charged yet. It is charged with the next Produce or Fetch request.
     pub worked_us: usize,
 }

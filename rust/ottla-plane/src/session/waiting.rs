@@ -76,16 +76,16 @@ impl PreparedProduce {
 pub struct Candidate {
     /// The partition to append to.
     pub target: Target,
-    /// The validation result; `None` if the partition was removed first.
+    /// The validation result; `None` if the partition was removed before validation.
     pub checked: Option<Checked>,
-    /// The verification state of their transaction.
+    /// The verification state of the records' transaction.
     pub verified: Verified,
 }
 
 /// A Produce request that waits for the transaction coordinator.
 #[derive(Debug)]
 pub struct VerifyingProduce {
-    /// The request; its targets are in `candidates`.
+    /// The request. Its `targets` have been moved to `candidates`.
     pub prepared: PreparedProduce,
     /// The batches to append.
     pub candidates: Vec<Candidate>,
@@ -104,7 +104,7 @@ pub struct Unacknowledged {
     pub appended: Appended,
 }
 
-/// A Produce request whose records are in the logs' tails, with the response to send if all appends succeed.
+/// A Produce request whose records are appended but not acknowledged yet, with the response to send on success.
 #[derive(Debug)]
 pub struct PendingProduce {
     /// The request.
@@ -121,8 +121,8 @@ pub struct PendingProduce {
 /// disk without limit. Ottla responds after this time, so that the client's other requests on the connection are not
 /// blocked, and the client then fetches again.
 const LOOKUP_WAIT_MS_MIN: i64 = 5000;
-/// Maximum wait for disk lookups if a fetch already has enough data. Without this wait, partitions that always need a
-/// lookup would starve until the others have nothing left to read.
+/// Maximum wait for disk lookups if a fetch already has enough data. Without any wait, partitions that always need a
+/// disk lookup would starve until the fetch's other partitions have nothing left to read.
 const LOOKUP_WAIT_MS_MAX: i64 = 50;
 
 /// The limits of a Fetch request.
@@ -146,7 +146,7 @@ pub struct FetchLimits {
     pub rack: Option<usize>,
 }
 
-/// One partition that a parked fetch watches.
+/// One partition in which a fetch waits for data.
 #[derive(Debug, Clone, Copy)]
 pub struct Watched {
     /// The watched partition.
@@ -170,20 +170,20 @@ pub struct ParkedFetch {
     pub call: Call,
     /// When to respond with the available data.
     pub deadline_ms: i64,
-    /// The deadline that applies when no lookup is in flight.
+    /// The deadline that applies when no disk lookup is in flight, normally derived from the request's `max_wait_ms`.
     pub own_deadline_ms: i64,
     /// The partitions to read and the kind of response.
     pub fetch: Fetch,
     /// The request's limits.
     pub limits: FetchLimits,
-    /// The partitions it waits for.
+    /// The partitions in which the fetch waits for data.
     pub watched: Vec<Watched>,
     /// Sum of `available_bytes` over `watched`.
     pub available_bytes: u64,
     /// Completed disk lookups, by index in the fetch.
     pub found: HashMap<usize, LookedUp>,
-    /// Indexes and error codes of the partitions whose topic was unauthorized or unknown at the start. They stay
-    /// rejected.
+    /// Indexes and error codes of the partitions whose topic was unauthorized or unknown when the request arrived. The
+    /// response reports these errors even if they no longer apply.
     pub refused: Vec<(usize, i16)>,
     /// The response must not wait: there is an error, a diverging epoch, or records from an older segment.
     pub is_urgent: bool,
@@ -233,7 +233,7 @@ impl ParkedFetch {
         self.found.insert(place, found);
     }
 
-    /// Returns whether any of its lookups is in flight.
+    /// Returns whether any disk lookup of this fetch is in flight.
     pub fn has_lookups_in_flight(&self) -> bool {
         self.watched.iter().any(|watched| watched.is_cold)
     }
@@ -250,7 +250,7 @@ impl ParkedFetch {
         }
     }
 
-    /// Returns whether the fetch is urgent or has reached `min_bytes`.
+    /// Returns whether the fetch must not wait (`is_urgent`) or has reached `min_bytes`.
     pub fn has_enough(&self) -> bool {
         self.is_urgent || self.available_bytes >= self.limits.min_bytes
     }

@@ -219,7 +219,8 @@ fn aborted_records_are_removed_and_supersede_nothing() {
         .filter(|offset| *offset < 6)
         .collect();
     assert_eq!(committed, [0, 4]);
-    // Both markers are kept: their transactions still have batches, or had them until this round.
+    // Both markers are kept: the committed transaction still has a batch, and the aborted transaction had one until
+    // this round of cleaning.
     for marker in [abort, commit] {
         assert!(BatchView::parse(&bench.batch_at(marker).unwrap()).unwrap().is_control());
     }
@@ -308,7 +309,7 @@ fn log_append_times_survive() {
         timestamp_type: TimestampType::LogAppendTime,
         ..plain()
     };
-    // Build the batch as validation would: the append time is its max timestamp.
+    // Pass the batch through validation, which sets its max timestamp to the log append time.
     let mut late = [entry("a", Some("1")), entry("b", Some("1"))];
     late[1].timestamp_ms = WALL_MS + 500;
     let bytes = ottla_record::builder::build_batch(

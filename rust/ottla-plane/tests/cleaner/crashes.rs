@@ -1,5 +1,5 @@
-//! Injects a crash into every disk change that cleaning makes, in both crash models. No key may lose its value, no
-//! aborted record may reappear, and no swap files may remain.
+//! Injects a crash (process crash or power failure) at every disk operation that cleaning makes. No key may lose its
+//! value, no aborted record may reappear, and no swap files may remain.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +17,7 @@ use ottla_record::control::MarkerType;
 use super::reader::{clean, committed_records, compacted, end, entry, final_state, plain, put};
 use super::support::{WALL_MS, dir_options, open, settle, try_open};
 
-/// Syncs every append, so that a power failure must not lose any.
+/// Returns settings that sync every append, so that no append may be lost in a power failure.
 fn config() -> LogConfig {
     LogConfig {
         flush_messages: 1,
@@ -71,7 +71,7 @@ fn fill(dir: &LogDir, partition: &Partition, round: usize) {
     put(dir, partition, plain(), &[entry("filler", Some(&"x".repeat(420)))]);
 }
 
-/// Returns a disk with two rounds of data, the first already cleaned, and the state that consumers see.
+/// Returns a disk with two rounds of writes, the first already compacted, and the final value of each key.
 fn prepared() -> (SimFs, BTreeMap<Vec<u8>, Vec<u8>>) {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs).unwrap();
@@ -188,7 +188,7 @@ fn an_io_error_fails_the_round_but_loses_no_record() {
             fs.heal();
             let what = format!("{operation:?} after {after}: {result:?}");
             assert_eq!(final_state(&committed_records(&partition)), expected, "{what}");
-            // The next round completes an interrupted swap.
+            // The next round of cleaning completes an interrupted segment swap.
             if result.is_err() {
                 clean(&mut cleaner, &partition, WALL_MS).unwrap_or_else(|| panic!("{what}: nothing to clean"));
             }

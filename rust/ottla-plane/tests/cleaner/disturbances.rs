@@ -189,7 +189,7 @@ fn a_recreated_topic_is_entirely_dirty_after_a_restart() {
     let partition = open(&dir, "t", config());
     assert_eq!(partition.clean_offset(), None);
     let mut cleaner = LogCleaner::open(&dir, DEDUPE_BUFFER_BYTES);
-    // If the record counted as clean, it would stay while its tombstone is removed.
+    // If the deleted topic's clean offset were reused, key "a" would keep its value while its tombstone is removed.
     for round in 1..4 {
         clean(&mut cleaner, &partition, WALL_MS + round).unwrap();
         fill(&dir, &partition, 4);

@@ -79,7 +79,7 @@ struct Machine {
     partition: Arc<Partition>,
     cleaner: LogCleaner,
     wall_ms: i64,
-    /// Every record ever appended; the next two fields hold the committed and the undecided ones.
+    /// Every record ever appended. `committed` has the committed records, and `undecided` those of open transactions.
     history: BTreeMap<i64, Entry>,
     committed: BTreeMap<i64, Entry>,
     undecided: HashMap<u8, BTreeMap<i64, Entry>>,
@@ -231,7 +231,7 @@ impl Machine {
         for (offset, entry) in &left {
             assert_eq!(self.history.get(offset), Some(entry), "a record changed");
         }
-        // Aborted records may also be removed from the segment in which the round ended.
+        // Check only committed records: the cleaner may remove aborted records above the clean offset too.
         for offset in self.committed.range(clean_offset..).map(|(offset, _)| offset) {
             assert!(
                 left.contains_key(offset),

@@ -77,7 +77,7 @@ fn removed_segments_free_their_disk_space() {
         let appended = append(&partition, &[&[b'x'; 150]], WALL_MS + number * 1_000);
         commit(&dir, &partition, &appended);
         if number % 2 == 0 {
-            rest(&dir, &partition); // some are removed before they are synced, some after
+            rest(&dir, &partition); // some segments are deleted before they are synced, others after
         }
     }
     settle(&dir, &[&partition]);

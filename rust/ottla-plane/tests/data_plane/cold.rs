@@ -9,9 +9,9 @@ use ottla_record::control::{MarkerType, TransactionMarker};
 
 use super::support::{Fetch, WALL_MS, World, one_record, produce, produce_in};
 
-/// How long a fetch with no other data waits for a lookup.
+/// How long a fetch waits for a disk lookup if it has no other data to return.
 const LOOKUP_WAIT_MS: i64 = 5000;
-/// How long a fetch that has other data waits for a lookup.
+/// How long a fetch waits for a disk lookup if it has other data to return.
 const REST_WAIT_MS: i64 = 50;
 
 /// Creates topics `a` and `b` in separate log directories, each with three batches that are not in memory.
@@ -78,7 +78,7 @@ fn uncached_data_is_looked_up_by_the_readers_of_its_directory() {
         assert!(world.dirs[0].readers().step());
         world.poll();
         assert!(world.fs.visits() > before);
-        // The lookup that finishes first waits only briefly for the other disk.
+        // After the first disk lookup finishes, the fetch waits only briefly for the other disk.
         assert_eq!(fetched(&mut world, client), None);
         world.wait(REST_WAIT_MS);
         assert_eq!(fetched(&mut world, client), Some(of(&[("a", &[0, 1]), ("b", &[])])));
@@ -105,7 +105,7 @@ fn a_fetch_with_cached_data_waits_only_briefly_for_a_disk() {
         world.wait(1);
         assert_eq!(fetched(&mut world, client), Some(of(&[("a", &[]), ("b", &[0, 1])])));
     }
-    // All these fetches share one lookup, after which the records are returned.
+    // All the fetches above share one disk lookup. Once it has run, the next fetch returns the records.
     assert!(world.dirs[0].readers().step());
     assert!(!world.dirs[0].readers().step());
     world.poll();
@@ -121,7 +121,7 @@ fn new_records_are_returned_while_another_disk_is_stalled() {
     world.send(producer, &produce(1, "a", &one_record(b"v")));
     world.dirs[0].step_writer();
     world.poll();
-    // An append to the partition that is being looked up does not complete the fetch.
+    // An append does not complete the fetch while the partition's disk lookup is in flight.
     assert_eq!(fetched(&mut world, consumer), None);
     world.send(producer, &produce(2, "b", &one_record(b"v")));
     world.dirs[1].step_writer();
@@ -336,7 +336,7 @@ fn a_read_limited_by_the_remaining_bytes_loads_its_index() {
         max_bytes: 3 * batch_bytes,
         ..Fetch::default()
     };
-    // The bytes left for the second partition are known only after the first one is read.
+    // The size limit that remains for the second partition is known only after the first partition is read.
     for (n, rest) in [&[][..], &[0], &[0]].into_iter().enumerate() {
         world.send(client, &request.request(n as i32));
         world.settle();

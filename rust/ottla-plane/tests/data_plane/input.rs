@@ -75,8 +75,8 @@ fn asked() -> impl Strategy<Value = Asked> {
     ]
 }
 
-/// Sends `bytes` in chunks to a new broker, responds in place of Python, and lets all deadlines expire. Returns the
-/// output.
+/// Sends `bytes` in chunks to a new broker and returns the broker's output. Responds to the requests that Python would
+/// handle, and lets all deadlines expire.
 fn conversation(bytes: &[u8], cuts: &[usize]) -> Vec<u8> {
     let mut world = World::new();
     world.create("a", 0);

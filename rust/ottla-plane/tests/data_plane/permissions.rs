@@ -7,7 +7,7 @@ use ottla_plane::session::admission::Admission;
 use super::cold::chilled;
 use super::support::{Fetch, World, one_record, produce};
 
-/// Parks a fetch of a principal that may read `a` but not `b`.
+/// Starts a long-polling fetch for a principal that may read topic `a` but not topic `b`.
 fn waiting(world: &mut World, topics: &[(&str, i64)]) -> SessionId {
     let client = world.connect();
     world.plane.admit(client, Admission::Granted(1));

@@ -322,7 +322,7 @@ fn records_sent_with_acks_0_before_the_client_left_are_kept() {
     assert_eq!(world.partition(id).offsets().high_watermark, 2);
 }
 
-/// Matches Apache Kafka 4.3.1.
+/// Apache Kafka 4.3.1 behaves the same way.
 #[test]
 fn a_half_closed_client_still_gets_its_responses() {
     let mut world = World::new();

@@ -22,7 +22,7 @@ const EIO: i32 = 5;
 /// Number of an idempotent producer's recent batches that are deduplicated, as in Kafka.
 const IN_FLIGHT_MAX: i32 = 5;
 const TIMEOUT_MS: i32 = 30_000;
-/// The second topic syncs every append, and the third has its high watermark watched.
+/// The topic "synced" syncs every append, and "watched" has a subscriber to its high watermark.
 const TOPICS: [&str; 3] = ["plain", "synced", "watched"];
 const OPERATIONS: &[Operation] = &[
     Operation::Write,
@@ -120,7 +120,7 @@ struct Storm {
     /// Sessions whose output was sent outside `poll`, and that may have more work.
     again: Vec<SessionId>,
     offline: Vec<PartitionId>,
-    /// Topic, offset and value.
+    /// (topic index, offset, value) of each acknowledged record.
     acknowledged: Vec<(usize, i64, Vec<u8>)>,
 }
 
@@ -169,8 +169,8 @@ impl Storm {
             offline: Vec::new(),
             acknowledged: Vec::new(),
         };
-        // As in Kafka, an unknown producer may start at any sequence. Register each one before the faults, or its
-        // records could be reordered.
+        // As in Kafka, an unknown producer may start at any sequence number, so a failed first batch could be
+        // reordered. Write one record for each producer before injecting faults.
         for client in (0..CLIENTS).filter(|client| is_idempotent(*client)) {
             storm.produce(client, -1);
             storm.world.settle();

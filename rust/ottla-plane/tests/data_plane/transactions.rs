@@ -170,8 +170,8 @@ fn a_verification_is_invalid_if_its_transaction_ended_meanwhile() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0))]);
     let asked = bench.asked().expect("asked");
-    // The coordinator aborts after it verified but before its response arrives. Another transaction may have begun
-    // since.
+    // The coordinator aborts the transaction after verifying it, but before the verification response arrives. By then,
+    // the producer may have begun another transaction.
     bench.end(0, MarkerType::Abort, 0).expect("appended");
     bench.answer(&asked, &[]);
     assert_eq!(bench.results(OLD), [[(48, -1)]], "INVALID_TXN_STATE");
@@ -194,7 +194,7 @@ fn a_marker_does_not_invalidate_the_verification_of_the_next_transaction() {
 
 #[test]
 fn the_verification_of_a_duplicate_batch_applies_to_the_next_batch() {
-    // As in Kafka 4.3.1.
+    // Apache Kafka 4.3.1 behaves the same way.
     let mut bench = Bench::new();
     assert_eq!(bench.produced(ADDS, &batch(0, 0)), (0, 0));
     assert_eq!(bench.end(0, MarkerType::Abort, 0), Ok(1));

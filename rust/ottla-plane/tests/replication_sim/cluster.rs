@@ -80,12 +80,12 @@ pub struct Cluster {
     cuts: Vec<(i32, i32)>,
     producers: Vec<Producer>,
     next_value: u64,
-    /// By partition: value to offset.
+    /// For each partition, the offset of each acknowledged value.
     acked: Vec<BTreeMap<u64, i64>>,
-    /// By partition: the value that consumers saw at each offset. `positions` holds their next offsets.
+    /// For each partition, the value that consumers saw at each offset. `positions` has the consumers' next offsets.
     seen: Vec<BTreeMap<i64, u64>>,
     positions: Vec<i64>,
-    /// The high watermark of each leader epoch.
+    /// The high watermark, keyed by (partition index, leader epoch).
     watermarks: BTreeMap<(usize, i32), i64>,
     is_healed: bool,
     pub crashes: u64,
@@ -189,7 +189,7 @@ impl Cluster {
                 }
             }
             31..=33 => {
-                // The broker is fenced but keeps running, so a leader is deposed without knowing it.
+                // The broker is fenced but keeps running, so it loses its leaderships without knowing it.
                 self.controller.fence(id);
                 self.controller.unfence(id);
             }
@@ -440,7 +440,7 @@ impl Cluster {
         }
     }
 
-    /// Sends one record at a time with acks=all to the leader that the controller names, and collects the results.
+    /// Sends one record at a time with acks=all to the leader according to the controller, and collects the results.
     fn produce(&mut self) {
         let now_ms = self.now_ms;
         for producer in std::mem::take(&mut self.producers) {
@@ -497,7 +497,7 @@ impl Cluster {
         });
     }
 
-    /// Consumes from the leader that the controller names. A record that was read once must never change.
+    /// Consumes from the leader according to the controller. A record that was read once must never change.
     fn read(&mut self) {
         let index = self.chance.below(PARTITIONS as u64) as usize;
         let (leader, leader_epoch) = {

@@ -86,8 +86,8 @@ fn aborted_transactions_match_the_markers_after_a_full_disk_at_any_write() {
     }
 }
 
-/// Runs one transaction per producer, most of them aborted, with other records in between. Returns how many had an
-/// append rejected or lost.
+/// Runs one transaction per producer, most of them aborted, with other records in between. Returns the number of
+/// transactions in which an append was rejected or lost.
 fn run_transactions(log: &Fixture, producers: Range<i64>) -> usize {
     let mut lost = 0;
     for producer_id in producers {

@@ -1,4 +1,4 @@
-//! Silent corruption: its position is logged once, and every read of it fails.
+//! Silent corruption: the position of a corrupt batch is logged once, and every read of that batch fails.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ fn assert_corrupt_at<T: std::fmt::Debug>(found: Result<T>, batch: usize) {
 #[test]
 fn reading_a_batch_with_a_corrupt_length_reports_corruption() {
     for batch in [0, 1, 7] {
-        // Flip the lowest bit and the sign bit of the length's most significant byte.
+        // Flip the lowest bit, then the sign bit, in the most significant byte of the batch's length field.
         for bit in [0, 7] {
             let (dir, partition) = corrupt(batch * BATCH_BYTES + 8, bit);
             for _ in 0..3 {

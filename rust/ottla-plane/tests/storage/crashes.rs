@@ -1,4 +1,4 @@
-//! Injects a crash into every disk change that a workload makes, in both crash models.
+//! Injects a crash (process crash or power failure) at every disk change that a workload makes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ struct Promises {
     acknowledged_to: i64,
     synced_to: i64,
     log_start_offset: i64,
-    /// The target of a deletion that has begun. The log may start anywhere up to it.
+    /// The target offset of a deletion that has begun. After a crash, the log start offset may be at most this.
     log_start_limit: i64,
     is_deleted: bool,
     sequence: i32,
@@ -180,7 +180,7 @@ fn check(fs: &SimFs, config: &LogConfig, crash: Crash, promises: &mut Promises, 
             "{found:?} for {offset}; {context}"
         );
     }
-    // The producer's last surviving batch is known, and the next one is in sequence.
+    // The log still knows the producer's last surviving batch, and accepts the next sequence number.
     if let Some(last) = found.last().map(|(offset, _)| *offset) {
         let producer = Producer {
             id: 5,

@@ -24,7 +24,7 @@ struct Known {
     acknowledged_to: i64,
     /// The log start offset in the last completed checkpoint.
     start: i64,
-    /// The target of the last deletion that has begun.
+    /// The target offset of the last deletion that has begun.
     start_limit: i64,
 }
 

@@ -399,8 +399,8 @@ fn sequences_wrap_and_idle_producers_expire() {
 
 #[test]
 fn readers_do_not_touch_the_indexes_of_a_segment_that_is_still_being_written() {
-    // Each round writes one more append than the last, so that the high watermark and the written offset fall at every
-    // position in already closed segments.
+    // Each iteration writes one more append than the previous one, so that the high watermark and the written offset
+    // take every possible position in segments that are already closed.
     for written in 0..30 {
         let fs = SimFs::new(written);
         let dir = open_dir(&fs);
@@ -434,8 +434,8 @@ fn readers_do_not_touch_the_indexes_of_a_segment_that_is_still_being_written() {
                 .ok();
         };
         check(0);
-        // First apply the completions while later appends are queued. Then write those without applying their
-        // completions.
+        // First apply the I/O completions while later appends are still queued. Then write the later appends without
+        // applying their completions.
         for completion in &completions {
             partition.on_completion(completion);
         }
@@ -450,7 +450,7 @@ fn readers_do_not_touch_the_indexes_of_a_segment_that_is_still_being_written() {
             .into_iter()
             .map(|path| (fs.read(&path).unwrap(), path))
             .collect();
-        // The same log written without any reader.
+        // For comparison, write the same log without any reader.
         let quiet = SimFs::new(0);
         let dir = open_dir(&quiet);
         let partition = open(&dir, "t", config);

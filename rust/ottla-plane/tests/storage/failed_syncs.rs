@@ -16,7 +16,7 @@ use super::support::{WALL_MS, commit, open, open_dir, settle, try_open};
 const RECORDS: i64 = 30;
 
 /// Returns logs whose first segment has just lost records in a failed sync, and whose later segments were synced after
-/// it.
+/// that failure.
 fn logs_that_forgot() -> Vec<(SimFs, Arc<LogDir>, Arc<Partition>)> {
     let first = Path::new("/log/t-0/00000000000000000000.log");
     let forget = |fs: SimFs| {
@@ -149,7 +149,7 @@ fn startup_detects_a_sync_that_failed_during_a_truncation() {
     assert!(open_dir(&fs).had_failed_logs());
 }
 
-/// After a failed sync, the kernel may mark pages as clean that are only in memory.
+/// After a failed sync, the kernel may mark pages as clean although they were never written to disk.
 #[test]
 fn startup_rewrites_the_unsynced_data_of_a_failed_log() {
     for (fs, _dir, _partition) in logs_that_forgot() {

@@ -82,8 +82,8 @@ pub fn check_prefix(partition: &Partition) {
 
 #[test]
 fn a_full_disk_rejects_appends_and_recovers_without_a_restart() {
-    // Vary the free space, so that the disk fills up in log, index, snapshot and epoch files, within a batch, and at a
-    // roll.
+    // Vary the free space, so that the disk fills up while writing each kind of file (log, index, snapshot, leader
+    // epoch), in the middle of a batch, and during a segment roll.
     for room in (0..4000).step_by(13) {
         let fs = SimFs::new(room);
         let dir = open_dir(&fs);
@@ -95,7 +95,7 @@ fn a_full_disk_rejects_appends_and_recovers_without_a_restart() {
                 Ok(appended) => waiting.push(appended),
                 Err(error) => break error,
             }
-            // Two or three appends at a time, so that more than one waits when the disk is full.
+            // Write two or three appends at a time, so that several are pending when the disk becomes full.
             if waiting.len() % 3 != 0 || partition.offsets().log_end_offset % 7 == 0 {
                 settle(&dir, &[&partition]);
             }
@@ -390,7 +390,7 @@ fn corruption_followed_by_valid_batches_fences_the_partition() {
             let fs = whole.fork(1);
             fs.restart(Crash::ProcessDies);
             if crash == Crash::PowerFails {
-                // Everything was synced, so that only the flipped bit is wrong.
+                // Sync everything first, so that the flipped bit is the only corruption.
                 fs.sync_all(Path::new("/")).unwrap();
                 fs.restart(crash);
             }
@@ -408,7 +408,8 @@ fn corruption_followed_by_valid_batches_fences_the_partition() {
                 }
                 Err(error) => panic!("{error} for byte {position}"),
                 Ok(partition) => {
-                    // Corruption in the last batch looks like a torn write, and no checksum covers the leader epoch.
+                    // Two cases are not reported: corruption in the last batch looks like a torn write, and no checksum
+                    // covers the leader epoch.
                     let end = partition.offsets().log_end_offset;
                     assert!((29..=30).contains(&end), "{end} for byte {position} after {crash:?}");
                     check_prefix(&partition);
@@ -506,7 +507,7 @@ fn without_file_descriptors_appends_are_rejected_and_the_log_stays_online() {
         let partition = open(&dir, "t", small_segments());
         for number in 0..40 {
             if number % 8 == 5 {
-                // Both the call and its retry fail.
+                // Creating a file fails twice: on the first attempt and on the retry.
                 let out_of_files = Effect::Fails(if seed % 2 == 0 { libc::EMFILE } else { libc::ENFILE });
                 fs.inject(Fault {
                     times: 2,

@@ -58,7 +58,7 @@ fn plant_foreign(fs: &SimFs) {
     sync_names(fs, "foreign-0");
 }
 
-/// A directory as Apache Kafka leaves it after a crash: its checkpoint is older than the gaps.
+/// Returns a directory as Apache Kafka leaves it after a crash: the checkpointed recovery point is below the gaps.
 fn foreign_directory(seed: u64) -> SimFs {
     let fs = SimFs::new(seed);
     plant_foreign(&fs);

@@ -42,7 +42,7 @@ pub struct Entry {
     pub value: String,
 }
 
-/// By producer id: the last sequence, and the first offset of its open transaction (-1 if none).
+/// For each producer id, the last sequence number and the first offset of the open transaction (-1 if none).
 pub type Producers = BTreeMap<i64, (i32, i64)>;
 
 /// The batches of a log from its very beginning, deleted ones included.

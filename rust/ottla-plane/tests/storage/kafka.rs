@@ -18,7 +18,7 @@ use ottla_record::types::{Isolation, TopicId};
 
 use super::support::{Scratch, dir_options, meta, topic_partition};
 
-/// Soon after the directory was written: its producers have not expired.
+/// A time shortly after Kafka wrote the directory, so that the producer ids in it have not expired.
 const WALL_MS: i64 = 1_795_405_640_000;
 
 fn golden() -> PathBuf {

@@ -281,7 +281,6 @@ impl Model {
         self.records.truncate(end);
         self.bases.retain(|base| *base < end);
         self.forget_producer();
-        // Stay on batch boundaries: a consumer of the batch at the log start offset also sees its earlier records.
         assert_eq!(self.partition.offsets().log_end_offset, end as i64);
     }
 
@@ -360,7 +359,7 @@ impl Model {
             }
             Operation::ProcessDies => {
                 self.write();
-                // Checkpoint first: a deletion that is not checkpointed would have to be requested again.
+                // Write the checkpoints first, because a crash undoes a record deletion that is not checkpointed.
                 self.dir.write_checkpoints().unwrap();
                 self.fs.restart(Crash::ProcessDies);
                 self.reopen();

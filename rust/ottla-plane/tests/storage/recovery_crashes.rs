@@ -1,5 +1,5 @@
-//! Crashes during recovery, in both crash models. After a crash in each disk change of a workload, a second crash is
-//! injected into each disk change of the recovery.
+//! Crashes during recovery, both process crashes and power failures. A first crash is injected at each disk change of a
+//! workload, and a second crash at each disk change of the recovery that follows.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ struct Promises {
     acknowledged_to: i64,
     synced_to: i64,
     log_start_offset: i64,
-    /// The target of a deletion that has begun. The log may start anywhere up to it.
+    /// The target offset of a deletion that has begun. After a crash, the log start offset may be at most this.
     log_start_limit: i64,
 }
 
@@ -287,7 +287,7 @@ fn a_crash_in_the_recovery_from_a_power_failure_of_a_topic_that_syncs_each_appen
     enumerate(Crash::PowerFails, 1);
 }
 
-/// A torn batch may lack only trailing zeros, and a power failure can extend a file with zeros.
+/// If a torn batch lacks only trailing zeros, a power failure that extends the file with zeros could make it valid.
 #[test]
 fn a_truncated_torn_write_never_becomes_valid() {
     let open_all = |fs: &SimFs| {
@@ -303,7 +303,7 @@ fn a_truncated_torn_write_never_becomes_valid() {
         let is_log = |path: &PathBuf| path.extension().is_some_and(|suffix| suffix == "log");
         let path = torn.paths().into_iter().find(is_log).unwrap();
         let file = torn.open(&path, OpenMode::ReadWrite).unwrap();
-        // The last byte is the header count.
+        // Remove the last byte, which is the record's header count (zero).
         file.truncate(file.size_bytes().unwrap() - 1).unwrap();
         file.sync_data().unwrap();
         torn.sync_all(Path::new(DIR)).unwrap();

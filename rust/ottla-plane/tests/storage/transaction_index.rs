@@ -175,7 +175,8 @@ fn only_plausible_rows_are_sane() {
     assert!(!zeros.is_sane(0));
 }
 
-/// A closed segment's transaction index was once complete. If it now ends within a row, later rows may be missing too.
+/// A closed segment's transaction index was complete when the segment closed. If the index now ends in the middle of a
+/// row, later rows may be missing too.
 #[test]
 fn a_partial_row_in_a_closed_segment_rebuilds_the_whole_index() {
     let fs = SimFs::new(1);

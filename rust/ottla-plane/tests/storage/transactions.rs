@@ -250,7 +250,7 @@ fn stale_producers_and_coordinators_are_fenced() {
 #[test]
 fn transactions_survive_every_kind_of_restart() {
     for crash in [None, Some(Crash::ProcessDies), Some(Crash::PowerFails)] {
-        // Use small segments, so that transactions, their markers and reads fall in different ones.
+        // Use small segments, so that a transaction's records, its marker and a read fall in different segments.
         let mut log = Fixture::new(400);
         log.write(9, 0);
         let mut expected = Vec::new();

@@ -26,8 +26,8 @@ impl Cluster {
             })
     }
 
-    /// Returns whether every replica of a partition lost power before another had caught up with it, so that none is
-    /// known to be complete. As in Kafka, only an explicitly requested unclean election can recover from this.
+    /// Returns whether, for some partition, every replica lost power before another replica had caught up with it. No
+    /// replica is then known to be complete, and as in Kafka, recovery needs an explicitly requested unclean election.
     pub fn has_lost_all_replicas(&self) -> bool {
         let partitions = &self.controller.partitions;
         partitions.iter().any(|p| p.isr.is_empty() && p.elr.is_empty())
