@@ -17,7 +17,7 @@ if TYPE_CHECKING:  # tests/wheel runs without Ottla in its own environment
     from ottla.testing.broker import EmbeddedBroker
     from tests.kit.wire import Wire
 
-# Both checks depend on the load of the host.
+# Disable Hypothesis's deadline and its too_slow health check, because both depend on the load of the host.
 settings.register_profile("beside others", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("beside others")
 
@@ -88,7 +88,7 @@ class ByModule(LoadScopeScheduling):
     """
 
     def _split_scope(self, nodeid: str) -> str:
-        if kind(nodeid) == "wheel":  # by environment, which is the first parameter
+        if kind(nodeid) == "wheel":  # group wheel tests by environment, which is their first parameter
             return nodeid.partition("[")[2].rstrip("]").partition("-")[0]
         return nodeid if kind(nodeid) == APART else nodeid.partition("::")[0]
 

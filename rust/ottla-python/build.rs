@@ -1,4 +1,4 @@
-//! Passes the optimization level to `build_info`, so that a benchmark can tell a quick build from a release.
+//! Passes the optimization level to `build_info`, so that a benchmark can detect a build that is not fully optimized.
 
 fn main() {
     let level = std::env::var("OPT_LEVEL").unwrap_or_default();

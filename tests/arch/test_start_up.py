@@ -45,7 +45,7 @@ def test_a_simple_command_imports_only_what_it_needs() -> None:
     assert ran.returncode == 1
     modules = set(ran.stdout.split())
     packages = {name.split(".")[0] for name in modules} - set(sys.stdlib_module_names)
-    # Every interpreter in a development environment imports the last four.
+    # Every interpreter in a development environment imports the last four of these modules.
     assert packages <= {"anyio", "msgspec", "ottla", "typer"} | {
         *("annotated_doc", "shellingham", "sniffio", "typing_extensions"),
         *("_distutils_hack", "sitecustomize", "usercustomize", "__main__"),

@@ -18,7 +18,7 @@ END = '{"transactionalId":"t","stage":"ShutdownComplete","time":"2026/11/28 12:1
 
 
 def test_copying_is_timed_from_the_first_transaction_to_the_start_of_the_last() -> None:
-    # The first report is repeated until the consumer has records; the last one waits for the clients to be closed.
+    # The copier repeats its first report until the consumer has records, and prints END only after closing its clients.
     out = loop(1, 0) + loop(9, 0) + loop(11, 400) + loop(12, 400) + loop(13, 800) + END
     assert copied(out, 1000) == (200.0, 3)
 

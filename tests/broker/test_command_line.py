@@ -79,7 +79,7 @@ def test_ambiguous_input_is_not_guessed(options: list[str]) -> None:
     [
         ("PLAINTEXT://:9092,CONTROLLER://:9093", "PLAINTEXT://:7,CONTROLLER://:9093"),
         ("CONTROLLER://:9093,PLAINTEXT://0.0.0.0:9092", "CONTROLLER://:9093,PLAINTEXT://0.0.0.0:7"),
-        ("SSL://:9092", "SSL://:7"),  # rejected later, instead of serving without encryption
+        ("SSL://:9092", "SSL://:7"),  # stays SSL: failing later is better than serving without encryption
     ],
 )
 def test_changing_the_port_keeps_the_other_listeners_and_their_protocols(configured: str, listeners: str) -> None:

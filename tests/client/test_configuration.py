@@ -91,7 +91,7 @@ def test_a_keyword_that_is_none_is_not_set() -> None:
 
 @pytest.mark.parametrize("client", [Admin, Consumer, Producer, sync.Admin, sync.Consumer, sync.Producer])
 def test_every_client_accepts_none_for_every_security_setting(client: Any) -> None:
-    with pytest.raises(ValueError, match="ssl_verify has no effect"):  # the only one that is set
+    with pytest.raises(ValueError, match="ssl_verify has no effect"):  # the only setting that is not None
         client("a:1", **dict.fromkeys(SecuritySettings.__annotations__) | {"ssl_verify": False})
 
 

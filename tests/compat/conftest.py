@@ -58,7 +58,7 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
         if key == "client":
             name, version, phrase = value
             outcomes = _found.setdefault(name, {"version": version, "outcomes": {}})["outcomes"]
-            if outcomes.get(phrase) != "failed":  # several variants of a test share its phrase
+            if outcomes.get(phrase) != "failed":  # variants of a test share one entry, and any failure wins
                 outcomes[phrase] = report.outcome
 
 

@@ -95,7 +95,8 @@ def visit(page: Page, address: str, *patterns: str) -> None:
 def press(page: Page, name: str, *, then: str = "") -> None:
     page.get_by_role("button", name=name, exact=True).click()
     if then:
-        expect(page.locator("#poll ~ #toast:popover-open")).to_contain_text(then)  # not on a page that will reload
+        # This selector does not match the toast on a page that is about to reload.
+        expect(page.locator("#poll ~ #toast:popover-open")).to_contain_text(then)
         page.wait_for_load_state()
 
 

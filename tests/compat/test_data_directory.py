@@ -70,7 +70,7 @@ def test_indexes(tools: JavaTools, data_dir: Path) -> None:
         for option in ("--index-sanity-check", "--verify-index-only"):
             printed = dump(tools, files, option)
             assert not warnings(printed, files), printed
-        for file in files:  # each entry is looked up in the log
+        for file in files:  # without those options, the tool checks each index entry against the log
             assert not warnings(printed := dump(tools, [file]), [file]), printed
 
 

@@ -179,7 +179,7 @@ def test_consumer_groups_of_both_protocols(
         return tools.run("consumer-groups", *where, *arguments, status=status)
 
     describe, reset = ("--describe", "--group", group), ("--reset-offsets", "--group", group)
-    epoch = "-" if protocol == "classic" else "2"  # 1 for the subscription, 2 for its topics
+    epoch = "-" if protocol == "classic" else "2"  # epoch 1 for the subscription, 2 for its topics' metadata
     with member(bootstrap, topic, group, protocol, records=4):
         (state,) = table(groups(*describe, "--state", "--verbose").replace("COORDINATOR (ID)", "COORDINATOR ID"))
         assignor = "range" if protocol == "classic" else "uniform"

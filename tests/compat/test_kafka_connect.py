@@ -193,7 +193,8 @@ def test_distributed_and_exactly_once(mortal: BrokerProcess, tmp_path: Path) -> 
         mortal.kill()
         mortal.start()
         write()
-        # A second sink reads the topic from the start, because only the topic is transactional, not the files.
+        # Exactly-once applies to the topic but not to a sink's file, so check the topic with a new sink that reads it
+        # all.
         worker.put("again", sink(read, "moved"))
         wait_until(lambda: len(lines_of(read)) >= len(expected), f"only {len(lines_of(read))} lines arrive")
         worker.stop()

@@ -26,7 +26,7 @@ PATH_LIKE = re.compile(
     r"file|path|dir|location|ssl\.?(ca|cert|key|root)|keytab|wallet|socket|ur[il]$|connection\.string"
 )
 NOT_LOCAL = {
-    *("path", "path.format"),  # below a store's root, and checked for each record
+    *("path", "path.format"),  # relative to an object store's root, and checked for each record
     *("topics.dir", "hdfs.url", "store.url", "url", "query.url", "schema.registry.url"),  # HTTP only
     *("oauthbearer.jwks.endpoint.url", "bearer.auth.issuer.endpoint.url"),  # HTTP only
     "schema.registry.ssl.keystore.password",

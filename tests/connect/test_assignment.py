@@ -31,7 +31,7 @@ def test_workers_compute_the_same_complete_assignment() -> None:
 def test_most_tasks_stay_on_their_worker() -> None:
     before, after = share(TASKS, ["a", "b", "c"]), share(TASKS, ["a", "b"])
     stayed = sum(after[task] == worker for task, worker in before.items() if worker != "c")
-    assert stayed >= 14  # of 20
+    assert stayed >= 14  # out of the 20 tasks that were on workers a and b
 
 
 def test_members_round_trip() -> None:

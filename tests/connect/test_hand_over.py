@@ -70,7 +70,7 @@ def test_tasks_move_while_connectors_are_created(seed: int, monkeypatch: pytest.
 
     async def main() -> None:
         names, stop, workers = [f"{seed}-{n}" for n in range(3)], trio.Event(), []
-        # The first worker was killed with a task, and is back under the same name.
+        # The first worker was killed while it ran a task, and restarts under the same name.
         logs = {
             "configs": [*connector_records("old", CONFIG), *task_records("old", [CONFIG])],
             "statuses": [status_record(TaskId("old", 0), Status(state=State.RUNNING, worker_id=names[0]))],

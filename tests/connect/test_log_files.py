@@ -190,7 +190,7 @@ def test_a_forged_offset_cannot_select_a_neighbour(tmp_path: Path, name: str) ->
     (neighbour := tmp_path / name).write_text("known\n")
     with follow(neighbour) as spy:
         rest(spy)
-    ((_, offset),) = spy.context.offsets()  # the true inode and fingerprint
+    ((_, offset),) = spy.context.offsets()  # a real offset, with the neighbour file's inode and fingerprint
     neighbour.write_text("known\nprivate\n")
     (log := tmp_path / "a.log").write_text("public\n")
     os.utime(log, (0, 0))

@@ -56,7 +56,7 @@ class Application:
         return {"dateext", "infix", "dated"}.isdisjoint(self._style)
 
     def write(self, count: int) -> None:
-        if not self._is_copying:  # copytruncate itself loses such lines
+        if not self._is_copying:  # logrotate's copytruncate itself loses lines written during the copy
             self.file.write(b"".join(b"%d %b\n" % (n, b"." * 300) for n in range(self.count, self.count + count)))
             self.count += count
 

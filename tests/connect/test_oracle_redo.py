@@ -34,7 +34,7 @@ def test_any_row_round_trips(row: dict[str, str | None], new: str | None, cut: i
         f"""delete from "S"."T" where {where} and ROWID = 'AAA';""": ("d", row, None),
     }.items():
         assert parse(sql) == expected
-        with suppress(ValueError):  # and no other error
+        with suppress(ValueError):  # truncated SQL may raise ValueError, but no other error
             parse(sql[:cut])
 
 

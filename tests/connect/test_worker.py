@@ -32,7 +32,7 @@ def test_task_configs_apply_once_committed() -> None:
     fewer = replayed(*made, *two, *task_records("a-1", [{"n": "2"}]))
     assert fewer.tasks == {"a-1": [{"n": "2"}]}
     compacted = replayed(*made, two[1], two[2])
-    assert compacted.tasks == {}  # the first task config was compacted away, so the connector regenerates all
+    assert compacted.tasks == {}  # one task config was compacted away, so all task configs must be regenerated
 
 
 def test_records_are_written_as_kafka_connect_writes_them() -> None:

@@ -109,7 +109,7 @@ class Lab:
             return self.plain(self.call(api, message, version=version, client_id=client_id))
         except ClosedByBroker:
             return CLOSED
-        except MalformedMessage as error:  # kio has no value for "no time" in some responses: compare their bytes
+        except MalformedMessage as error:  # kio cannot decode "no timestamp" in some responses: compare the bytes
             return str(error)
 
     def settle(self) -> None:
@@ -296,6 +296,6 @@ def differences(expected: Answer, found: Answer, path: str = "") -> list[str]:
     if isinstance(expected, list) and isinstance(found, list) and len(expected) == len(found):
         pairs = enumerate(zip(expected, found, strict=True))
         return [line for index, (old, new) in pairs for line in differences(old, new, f"{path}/{index}")]
-    if found == "<text>" and expected is None:  # an explanation where Kafka has none
+    if found == "<text>" and expected is None:  # Ottla may add an error message where Kafka has none
         return []
     return [] if expected == found else [f"{path}: Kafka answers {expected!r}, not {found!r}"]

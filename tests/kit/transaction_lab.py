@@ -92,7 +92,7 @@ class TransactionBench:
         while (deadline_ms := self.shard.next_deadline_ms()) is not None and deadline_ms <= until_ms:
             self._at(max(deadline_ms, self.now.now_ms))
             self.tick()
-            if self.append_error is not None:  # a failed write is due again at once, and the runtime pauses
+            if self.append_error is not None:  # a failed write is due again at once, so pause as the real runtime does
                 if self.now.now_ms + LOST_WRITE_PAUSE_MS > until_ms:
                     break
                 self.jump(LOST_WRITE_PAUSE_MS)

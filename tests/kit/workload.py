@@ -31,7 +31,7 @@ from tests.kit.wire import ClosedByBroker, Wire
 CODECS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
 LOST: Final = (ClosedByBroker, OSError)
 AGAIN: Final = {
-    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,  # it is not served yet
+    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,  # the broker has not opened the partition yet
     ErrorCode.LEADER_NOT_AVAILABLE,
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
     ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
@@ -151,7 +151,7 @@ class Appender(Client):
                 offset = data.log_start_offset
                 continue
             if data.error_code is ErrorCode.OFFSET_OUT_OF_RANGE:
-                offset += 1  # retention has moved the log start: search for it
+                offset += 1  # retention has moved the log start offset, so search forward for it
                 continue
             assert data.error_code is ErrorCode.NONE, (self.name, data.error_code)
             batches = decode_batches(data.records or b"")
@@ -220,7 +220,8 @@ class Churn(Client):
         self.count += 1
         topic, value = f"churn-{self.count}", b"value %d" % self.count
         wire.create(topic)
-        batch = build_batch([(None, value, int(time.time() * 1000), ())])  # current, or retention deletes it
+        # Use the current time, or retention would delete the record.
+        batch = build_batch([(None, value, int(time.time() * 1000), ())])
         if wire.produce_batch(topic, batch).error_code is not ErrorCode.NONE:
             self.failure = f"{topic} is not served right after its creation was answered"
             return False

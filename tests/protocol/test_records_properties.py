@@ -68,7 +68,7 @@ def test_built_batches_round_trip(
     assert batch.max_timestamp == max(timestamp_ms for _, _, timestamp_ms, _ in records)
 
 
-# kio rejects some valid batches with timestamps near -1 ("none"), so the comparison avoids it.
+# kio rejects some valid batches with timestamps near -1 ("no timestamp"), so this test avoids negative timestamps.
 @given(
     records=RECORDS.filter(lambda records: all(timestamp_ms >= 0 for _, _, timestamp_ms, _ in records)),
     base_offset=st.integers(0, 2**40),
@@ -123,7 +123,7 @@ def test_a_truncated_last_batch_is_skipped() -> None:
 
 def test_a_wrong_crc_names_the_batch() -> None:
     data = bytearray(build_batch([(b"k", b"v", 5, [])], base_offset=41))
-    data[-2] ^= 1  # in the value
+    data[-2] ^= 1  # corrupt the record's value
     with pytest.raises(ValueError, match=r"offset 41.*crc"):
         decode_batches(bytes(data))
     assert len(decode_batches(bytes(data), check_crc=False)) == 1

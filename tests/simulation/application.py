@@ -186,7 +186,7 @@ class _Life:
         )
         error, response = yield from self._ask(lambda broker, _: broker.heartbeat(request), lambda r: r.error_code)
         if error is ErrorCode.GROUP_ID_NOT_FOUND:
-            raise GivenUp  # the group is classic, because all other members are
+            raise GivenUp  # the group uses the classic protocol, because all its other members do
         if error is not ErrorCode.NONE:
             assert error in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH), error
             self.member_epoch, self.owned, self._assigned = 0, {}, None

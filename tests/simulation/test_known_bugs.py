@@ -77,7 +77,7 @@ def a_replica_joins_and_the_leader_does_not_hear_of_it() -> None:
     one, two, three = story.ids
     story.cut((three, one))
     story.until(one, two)
-    story.cut((0, one))  # the leader proposes, and never learns that the controller agreed
+    story.cut((0, one))  # the leader proposes an ISR change, and never learns that the controller accepted it
     story.until(one, two, three)
     story.cut((0, one), (three, one))
     story.write()
@@ -113,7 +113,7 @@ def a_replica_that_was_in_sync_comes_back_without_its_log() -> None:
     one, two, three = story.ids
     story.cut((three, one))
     story.until(one, two)
-    story.cut((one, 0))  # three catches up, but the leader cannot report it
+    story.cut((one, 0))  # replica three catches up, but the leader cannot report that to the controller
     story.world.run(LAG_MAX_MS // 2)
     story.forget(story.third)
     story.cut((one, 0), (three, one), (0, one))

@@ -178,7 +178,7 @@ class World:
                 self.held = {at: holder for at, holder in self.held.items() if holder != member}
             case 3:
                 self.arrive(answer_is_lost=True)
-            case 4 if self.in_flight is not None and self.late:  # it never arrives
+            case 4 if self.in_flight is not None and self.late:  # the state write in flight never arrives
                 self.late.pop()
                 self.settle(is_kept=False)
             case _:

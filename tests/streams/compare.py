@@ -22,7 +22,7 @@ def differences(kafka: Case, ours: Case) -> list[str]:
     found = error_differences(kafka.get("error"), ours.get("error"))
     theirs = [comparable(record) for record in kafka["output"]]
     mine = [comparable(record) for record in ours["output"]]
-    # The order of one event's records across topics is undefined.
+    # The records that one input event causes have no defined order across topics.
     theirs.sort(key=lambda record: (record["after"], record["topic"]))
     mine.sort(key=lambda record: (record["after"], record["topic"]))
     if theirs != mine:

@@ -74,7 +74,7 @@ def to_json(value: Any) -> bytes:
     return json.dumps(tree(value), separators=(",", ":"), ensure_ascii=False).encode()
 
 
-JSON = json.JSONDecoder(parse_constant=int)  # NaN and Infinity are text
+JSON = json.JSONDecoder(parse_constant=int)  # NaN and Infinity raise ValueError, so they are treated as text
 
 
 def parse(data: bytes | None) -> Any:
@@ -83,7 +83,8 @@ def parse(data: bytes | None) -> Any:
     text = data.decode(errors="replace")
     with suppress(ValueError):
         value, end = JSON.raw_decode(bare := text.lstrip(" \t\r\n"))
-        after = bare[end : end + 1].strip()  # Jackson ignores what follows, unless it touches a number or a word
+        # Jackson ignores trailing text, unless it directly follows a number or a literal such as `true`.
+        after = bare[end : end + 1].strip()
         if not after or isinstance(value, str | list | dict) or (bare[0] in "tfn" and not after.isalnum()):
             return value
     return text

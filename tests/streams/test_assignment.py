@@ -172,7 +172,7 @@ def test_stream_times_are_stored_in_offset_metadata() -> None:
     times = {"in": 5, "other": 7, "node/time": 9}
     text = encode_times("in", times)
     assert decode_times("in", text) == {"in": 5, "node/time": 9}
-    assert decode_times("in", "AQAAAAAAAAAF") == {"in": 5}  # as Kafka Streams wrote them before 3.5
+    assert decode_times("in", "AQAAAAAAAAAF") == {"in": 5}  # the format of Kafka Streams before 3.5
     assert decode_times("in", "something else") == {}
     many = {f"{'n' * 100}{number}/time": 1 for number in range(100)}
     assert decode_times("in", encode_times("in", times | many)) == {"in": 5}

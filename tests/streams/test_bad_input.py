@@ -110,7 +110,7 @@ def test_the_store_of_another_topology_is_rejected(lab: Lab) -> None:
     with Streams(before.build(), lab.config()):
         lab.totals(counts, {"a": 1})
     topology = after.build()
-    for state_dir in ("state", "elsewhere"):  # on disk, and in the changelog
+    for state_dir in ("state", "elsewhere"):  # the old state is read from disk first, then from the changelog
         error = failure(topology, lab.config(state_dir=lab.directory / state_dir))
         assert error.node == "n"
         assert "another topology" in str(error)
@@ -128,7 +128,7 @@ def test_no_handler_skips_a_full_disk(lab: Lab, monkeypatch: pytest.MonkeyPatch,
     class Small(TaskDatabase):
         def _open(self) -> None:
             super()._open()
-            self.execute("PRAGMA max_page_count=16")  # beyond it SQLite reports a full disk
+            self.execute("PRAGMA max_page_count=16")  # beyond this size, SQLite reports a full disk
 
     with monkeypatch.context() as patch:
         patch.setattr("ottla.streams.runtime.stream_task.TaskDatabase", Small)

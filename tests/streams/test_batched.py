@@ -27,7 +27,7 @@ def test_external_calls_run_concurrently(ordered: bool) -> None:
     async def call(value: str) -> str:
         running.add(value)
         assert len(running) <= 4
-        if value in "0123":  # the first four wait for each other
+        if value in "0123":  # the calls for the first four records wait for each other
             together.append(anyio.Event())
             if len(together) == 4:
                 for event in together:

@@ -70,10 +70,11 @@ def test_resets_an_application(tmp_path: Path, protocol: str, monkeypatch: pytes
         options = (lab.name, "-b", broker.bootstrap_servers, "--state-dir", tmp_path / "state")
         with Streams(word_count(lines, counts), lab.config(group_protocol=protocol)):
             lab.totals(counts, {"a": 2, "b": 1})
-            run("reset", *options, status=1)  # not while it runs
+            run("reset", *options, status=1)  # reset fails while the application runs
         assert "--dry-run" in run("reset", *options, "--dry-run")
         run("reset", *options, "--input-topic", "no-such-topic", status=1)
-        with Admin(broker.bootstrap_servers) as admin:  # a reader of the results, not another application
+        # A group that only reads the output topic must not be mistaken for another Streams application.
+        with Admin(broker.bootstrap_servers) as admin:
             admin.groups.set_offsets(f"{lab.name}-counts", {TopicPartition(counts, 0): OffsetAndMetadata(0)})
         done = run("reset", *options).splitlines()
         assert f"topic {lab.name}-counts-changelog: deleted" in done

@@ -123,7 +123,7 @@ def test_results_are_exactly_once_despite_kills(broker: BrokerProcess | None, wo
         work.write(300)
         work.check()
         for instance in instances:
-            instance.wait_for("REBALANCING")  # from then on it handles SIGTERM
+            instance.wait_for("REBALANCING")  # from this state on, the instance handles SIGTERM
         assert [instance.terminate() for instance in instances] == [0, 0]
     finally:
         for instance in instances:
@@ -188,7 +188,7 @@ def test_results_are_exactly_once_despite_a_fault_storm(tmp_path: Path, system: 
                 if len(brokers) > 1:
                     catch_up()
                 brokers[fault % len(brokers)].start()
-            elif fault == "freeze":  # past its session: it wakes up with tasks that the other instance runs
+            elif fault == "freeze":  # pause past the session timeout, so that the other instance takes over the tasks
                 instances[0].process.send_signal(signal.SIGSTOP)
                 time.sleep(8)
                 instances[0].process.send_signal(signal.SIGCONT)

@@ -131,7 +131,7 @@ def test_only_a_usable_snapshot_avoids_reading_the_changelog(lab: Lab, snapshot:
     with Streams(topology, lab.config()):
         lab.totals(counts, {"a": 50, "b": 0})
     with closing(sqlite3.connect(file)) as database, database:
-        if snapshot == "old":  # by a day and an hour: the changelog keeps deletes for a day
+        if snapshot == "old":  # age it by 25 hours, because the changelog keeps tombstones for only 24
             database.execute("UPDATE facts SET value = value - 25 * 3600000 WHERE name = 'current at'")
         elif snapshot == "of a deleted changelog":
             database.execute("UPDATE facts SET value = 'another' WHERE name LIKE 'id of %'")

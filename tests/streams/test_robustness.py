@@ -110,7 +110,7 @@ def test_the_flush_limit_follows_the_cost_of_an_entry() -> None:
     limit = FlushLimit(10_000)
     assert limit.entries == FIRST_ENTRIES
     limit.on_flushed(100, 1)
-    limit.on_flushed(1, 50)  # too short to be a measurement
+    limit.on_flushed(1, 50)  # a flush this short never lowers the limit
     assert limit.entries == 200_000
     limit.on_flushed(500, 5_000)
     assert limit.entries == 200
@@ -131,7 +131,7 @@ def test_a_transaction_that_times_out_is_explained_and_avoided(lab: Lab, caplog:
     keys, out, has_stalled = lab.topic("keys", 1), lab.topic("out", 1), threading.Event()
 
     def stall_once(key: str, value: str) -> None:
-        time.sleep(0.03)  # ends the slice, so that this record's output opens a transaction
+        time.sleep(0.03)  # uses up the time slice, so that this record's output is sent and opens a transaction
         if not has_stalled.is_set() and "Ongoing" in states():
             has_stalled.set()
             until(lambda: "CompleteAbort" in states())

@@ -111,7 +111,7 @@ class PostgreSql(Server):
             found = shutil.which("postgres") or max(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
             home = Path(found).resolve().parent
         port, user = free_port(), []
-        self._data = tempfile.mkdtemp(prefix="ottla-postgresql-")  # pytest's folders are closed to other users
+        self._data = tempfile.mkdtemp(prefix="ottla-postgresql-")  # other users cannot access pytest's directories
         if os.geteuid() == 0:  # PostgreSQL refuses to run as root
             shutil.chown(self._data, "nobody")
             user = ["setpriv", "--reuid=nobody"]

@@ -91,7 +91,8 @@ def ottla(settings: dict[str, Any]) -> Iterator[Poll]:
 
     def poll() -> list[Any]:
         found, pending[:] = [], pending or source.poll()
-        while pending and not found:  # one at a time, to keep the records before one that the converter rejects
+        # Convert one record at a time, so that a conversion error does not discard the earlier records.
+        while pending and not found:
             if record := transforms.apply(pending.pop(0)):
                 headers = {header.key: written(header.schema, header.value) for header in record.headers}
                 key, value = written(record.key_schema, record.key), written(record.value_schema, record.value)

@@ -119,7 +119,8 @@ class MariaDb(Server):
             "--no-defaults", "--user=root", f"--datadir={directory}/data", "--socket=socket",
             f"--port={port}", "--bind-address=127.0.0.1", "--log-bin=bin", "--binlog-format=ROW", "--server-id=1",
             "--innodb-buffer-pool-size=32M", "--innodb-flush-log-at-trx-commit=1", "--sync-binlog=1",
-            f"--tmpdir={directory}",  # at startup, a server deletes the temporary tables of others in a shared folder
+            # at startup, a server deletes other servers' temporary tables in a shared directory
+            f"--tmpdir={directory}",
         ]  # fmt: skip
         super().__init__(directory, port, [program("mariadbd"), *options, *more])
 

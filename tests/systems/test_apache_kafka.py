@@ -26,7 +26,7 @@ pytestmark = pytest.mark.systems
 def kafka(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ApacheKafka]:
     monkeypatch.setenv("JAVA_TOOL_OPTIONS", "-XX:TieredStopAtLevel=1")
     settings = "log.flush.start.offset.checkpoint.interval.ms=200\nlog.initial.task.delay.ms=0"
-    # Without these settings a kill undoes a deletion: findings/kafka-brings-deleted-records-back.sh.
+    # Without these settings, deleted records reappear after a kill: findings/kafka-brings-deleted-records-back.sh.
     with ApacheKafka(tmp_path / "kafka", install("kafka") / "lib", settings=settings) as server:
         yield server
 

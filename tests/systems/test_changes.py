@@ -156,7 +156,7 @@ def test_a_takeover_repeats_nothing(shop: Shop, tmp_path: Path, has_streamed: bo
         if has_streamed:
             shop.run("BEGIN; INSERT INTO t VALUES (2, 2); INSERT INTO t VALUES (3, 3), (4, 4); COMMIT")
             wait_until(lambda: len(seen.extend(poll()) or seen) == 4, lambda: seen)
-        time.sleep(1)  # the engine commits after it has printed a record
+        time.sleep(1)  # the Debezium engine commits its offset only after it has printed a record
     partition, offset = map(json.loads, re.findall(rb'\{"[ -~]*?\}', (tmp_path / "offsets").read_bytes())[-2:])
     stopped(shop)
     shop.run("INSERT INTO t VALUES (5, 5)")

@@ -47,7 +47,7 @@ def test_a_row_of_mysql(tmp_path: Path) -> None:
             "bigint_unsigned_handling_mode": "precise",
         }
         found = differences(test_mysql.settings(server) | more, tmp_path, test_mysql.TYPES)
-    # the value is the year 0000
+    # The only difference is the year 0000, which Debezium reports as 2000.
     assert {kind: (theirs[0], ours[0]) for kind, (theirs, ours) in found.items()} == {"YEAR": (2000, 0)}
 
 

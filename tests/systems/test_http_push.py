@@ -72,7 +72,8 @@ def test_through_kills(tmp_path: Path, transactions: str) -> None:
 def test_a_skipped_record_is_not_acknowledged(tmp_path: Path) -> None:
     more = {"port": (port := free_port()), "errors_tolerance": "all", "max_request_bytes": 3_000_000}
     pipe = Pipe(tmp_path, "pushed", source=PUSH | more)
-    pipe.settings["exactly.once.source.support"] = "disabled"  # a record that the broker rejects aborts a transaction
+    # With exactly-once, a record that the broker rejects would abort the transaction instead of being skipped.
+    pipe.settings["exactly.once.source.support"] = "disabled"
     with pipe:
         pipe.until(lambda: post(port, b"[]") == 204)
         assert post(port, b"\xff", "text/plain") == 400

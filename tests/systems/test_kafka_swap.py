@@ -56,7 +56,7 @@ class Site:
                 "min.insync.replicas": "2",
                 "offsets.topic.num.partitions": "1",
                 "broker.session.timeout.ms": "30000",
-                # The nodes get different snapshots, as those of a cluster that has run for long.
+                # Make the nodes take snapshots at different offsets, as in a long-running cluster.
                 "metadata.log.max.record.bytes.between.snapshots": str(700 * n),
             }
             self.properties(n).write_text(format_properties(settings))

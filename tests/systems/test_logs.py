@@ -36,10 +36,10 @@ def test_nginx_through_rotations_and_kills(tmp_path: Path) -> None:
     paths, log = [], tmp_path / "nginx/access.log"
 
     def write() -> None:
-        time.sleep(0.05)  # rotated files are ordered by their times, which tick in steps of some ms
+        time.sleep(0.05)  # rotated files are ordered by file time, which has a resolution of a few ms
         log.rename(f"{log}-{len(paths)}")
         log.touch()
-        visit(nginx, paths)  # into the renamed file
+        visit(nginx, paths)  # nginx still logs to the renamed file
         nginx.reopen_logs()
         visit(nginx, paths)
 
@@ -132,7 +132,7 @@ def test_logrotate(tmp_path: Path, directives: str, is_running: bool) -> None:
                 written += lines
                 if is_running:
                     read()
-                time.sleep(1 if "dateext" in directives else 0)  # the names have whole seconds
+                time.sleep(1 if "dateext" in directives else 0)  # dated file names have a resolution of one second
                 subprocess.run([program("logrotate"), "-f", "-s", tmp_path / "state", config], check=True)
                 if "copy" not in directives:
                     file.close()

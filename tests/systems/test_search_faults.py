@@ -70,9 +70,10 @@ def test_the_last_record_of_a_key_wins(server: OpenSearch) -> None:
     early = record("t", 0, "k", {"n": 0}, age_s=100)
     assert value_after(early, record("t", 50, "k", {"n": 1}, age_s=50)) == 1
     assert value_after(early) == 1  # redelivered
-    assert value_after(record("t", 51, "k", {"n": 2}, age_s=900)) == 2  # the producer's clock is late
-    assert value_after(record("t", 0, "k", {"n": 3}, partition=1, age_s=40)) == 3  # the topic has grown
-    assert value_after(record("t", 52, "k", {"n": -1}, age_s=45)) == 3  # the backlog of the former partition
+    assert value_after(record("t", 51, "k", {"n": 2}, age_s=900)) == 2  # the producer's clock is behind
+    assert value_after(record("t", 0, "k", {"n": 3}, partition=1, age_s=40)) == 3  # the key moved to a new partition
+    # an older record from the key's previous partition
+    assert value_after(record("t", 52, "k", {"n": -1}, age_s=45)) == 3
     assert value_after(record("t", 0, "k", {"n": 4}, age_s=999), topic_id="B") == 4  # recreated, with old timestamps
     assert value_after(record("t", 1, "k", {"n": 5}, age_s=999), topic_id="B") == 5
     assert value_after(record("first", 90, "k", {"n": 6}, age_s=9)) == 6  # two topics share the index

@@ -40,7 +40,7 @@ class Environment:
         self._uv("venv", "--no-project", "--python", variant.python.absolute(), path)
 
     def _uv(self, *words: object) -> None:
-        variables = os.environ | {"CFLAGS": "-O0"}  # gssapi has no wheel for Linux
+        variables = os.environ | {"CFLAGS": "-O0"}  # speeds up compiling gssapi, which has no wheel for Linux
         ran = subprocess.run([UV, *map(str, words)], env=variables, capture_output=True, text=True, check=False)
         assert ran.returncode == 0, ran.stderr
 
@@ -50,7 +50,7 @@ class Environment:
             return
         self._holds = None
         words: list[object] = ["--python", self._path, "--exact", "--resolution", self._variant.resolution]
-        if self._variant.resolution != "highest":  # only direct requirements are lowered
+        if self._variant.resolution != "highest":  # uv picks the lowest versions only for direct requirements
             words += ["--upgrade", "--requirements", ROOT / "pyproject.toml", *(["--extra", extra] if extra else [])]
         self._uv("pip", "install", *words, f"ottla[{extra or ''}] @ {self._wheel.as_uri()}", *packages)
         self._holds = wanted

@@ -1,11 +1,11 @@
-//! Fuzzes each codec: malicious streams stay within the limit, and compressed data round-trips.
+//! Fuzzes each codec: malicious streams stay within the decompression limit, and compressed data round-trips.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use ottla_record::compression::{Codec, Compression, Decoder, compress, decompress};
 
 const LIMIT_BYTES: usize = 1 << 20;
-/// Maximum size of one output chunk, which may exceed the limit.
+/// Maximum size of one output chunk. A single chunk may exceed `LIMIT_BYTES`.
 const PIECE_BYTES_MAX: usize = 5 << 20;
 
 fuzz_target!(|data: &[u8]| {

@@ -80,7 +80,8 @@ fuzz_target!(|data: &[u8]| {
     if read(&shape, &mut reader, &made).is_ok() {
         assert!(reader.position() <= body.len());
     }
-    // Each primitive takes at least one byte, and the first field of each struct may be another struct.
+    // Bound the number of decoded values. Each primitive takes at least one byte, but nested structs may all start at
+    // the same byte.
     assert!(
         made.0.get() <= (body.len() + 1) * (DEPTH_MAX + 2),
         "more was made than the bytes can say"

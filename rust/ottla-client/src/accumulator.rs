@@ -80,7 +80,7 @@ pub struct Accumulator<H> {
     by_name: HashMap<Arc<str>, usize>,
     last_topic: usize,
     buffered_bytes: usize,
-    /// The number of batches that are neither acknowledged nor failed, by batch serial number.
+    /// The number of batches that are neither acknowledged nor failed, by serial number. Split halves share a number.
     live: BTreeMap<u64, u32>,
     next_serial: u64,
     is_exhausted: bool,
@@ -282,7 +282,7 @@ impl<H> Accumulator<H> {
         if !is_ready || !accepts(queue.leader_id, queue.batches[0].size_bytes()) {
             return None;
         }
-        self.backoff_until_ms = i64::MAX; // the sender was not woken for this batch
+        self.backoff_until_ms = i64::MAX; // the sender was not woken for this batch, so the next append must wake it
         Some(self.dispatch(self.last_topic, partition as usize))
     }
 
@@ -408,7 +408,7 @@ impl<H> Accumulator<H> {
         self.live.is_empty()
     }
 
-    /// Returns a mark for `is_settled` that covers all records appended so far.
+    /// Returns a marker for all records appended so far. Pass it to `is_settled`.
     pub fn mark(&self) -> u64 {
         self.next_serial
     }

@@ -9,12 +9,12 @@ use crate::fetched::{Fetched, FetchedBatch};
 /// Returns fetched records in order, in slices of any size. `B` is a batch together with the caller's data.
 #[derive(Debug)]
 pub struct Cursor<B, D> {
-    /// The batches that were not read yet, and where they end.
+    /// The batches that were not decoded yet, and the offset of the next fetch.
     pub fetched: Fetched<D>,
     batches: VecDeque<Arc<B>>,
     /// The number of records already taken from the first batch.
     index: usize,
-    /// The number of records in `batches` that were not taken.
+    /// The number of records in `batches` that `take` has not returned yet.
     available: usize,
     position: i64,
     leader_epoch: i32,
@@ -38,14 +38,15 @@ impl<B: AsRef<FetchedBatch>, D: AsRef<[u8]>> Cursor<B, D> {
         self.available
     }
 
-    /// Returns whether `read` has work to do before that many records can be taken.
+    /// Returns whether fewer than `records` records are available and `read` can decode more.
     pub fn lacks(&self, records: usize) -> bool {
         self.available < records && self.fetched.unread_offset().is_some()
     }
 
-    /// Reads batches until `records` can be taken, or this call has decompressed `bytes_max`.
+    /// Decodes batches until `records` records are available, or this call has decompressed `bytes_max` bytes.
     ///
-    /// The last batch may exceed `bytes_max`. Unless that is zero, reading continues until there is a record.
+    /// The last batch may exceed the limit. Unless `bytes_max` is zero, decoding continues until at least one record is
+    /// available.
     pub fn read(&mut self, records: usize, bytes_max: usize, wrap: impl Fn(FetchedBatch) -> B) {
         let limit_bytes = self.fetched.expanded_bytes.saturating_add(bytes_max);
         while self.lacks(records) {
@@ -60,7 +61,8 @@ impl<B: AsRef<FetchedBatch>, D: AsRef<[u8]>> Cursor<B, D> {
         }
     }
 
-    /// Takes at most `records_max` of the records that were read, as batches with non-empty ranges of record indexes.
+    /// Takes at most `records_max` of the decoded records. Returns each batch with the non-empty range of record
+    /// indexes taken from it.
     pub fn take(&mut self, records_max: usize) -> Vec<(Arc<B>, Range<usize>)> {
         let (mut runs, mut left) = (Vec::new(), records_max);
         while let Some(batch) = self.batches.front() {
@@ -91,7 +93,8 @@ impl<B: AsRef<FetchedBatch>, D: AsRef<[u8]>> Cursor<B, D> {
         self.batches.is_empty() && self.fetched.unread_offset().is_none()
     }
 
-    /// Returns the offset at which consumption continues. At the end, it is past control batches and aborted records.
+    /// Returns the offset at which consumption continues. Once all records are taken, this offset is past any trailing
+    /// control batches and aborted records.
     pub fn position(&self) -> i64 {
         if self.is_empty() {
             self.fetched.next_offset

@@ -14,7 +14,7 @@ pub struct FetchedBatch {
     base_timestamp: i64,
     /// The timestamp of all records, if the batch uses `LogAppendTime`.
     log_append_time: Option<i64>,
-    /// Epoch of the leader that appended them.
+    /// The epoch of the leader that appended the batch.
     pub partition_leader_epoch: i32,
     payload: Vec<u8>,
     /// The byte position of each record in `payload`.
@@ -26,7 +26,7 @@ impl FetchedBatch {
         let payload = batch.decompressed(limit_bytes)?.into_owned();
         let mut starts = Vec::with_capacity(batch.record_count().clamp(0, payload.len() as i32) as usize);
         let mut records = Records::new(&payload, batch.record_count());
-        // `read` is cheaper than the iterator, whose item type is large enough for every error.
+        // Calling `read` is faster than iterating, because the iterator's items carry a large error type.
         for index in 0..batch.record_count() {
             let start = records.position();
             let record = records.read().map_err(|what| RecordsError::Malformed { index, what })?;
@@ -93,13 +93,14 @@ pub struct Fetched<D> {
     data: D,
     fetch_offset: i64,
     limit_bytes: usize,
-    /// Each visible batch that was not read yet: its bytes in `data`, and the offset that fetches it.
+    /// The unread batches, without control batches and aborted ones. Each has its byte range in `data`, and the fetch
+    /// offset from which a broker would return that batch again.
     unread: VecDeque<(Range<usize>, i64)>,
     /// The offset of the next fetch.
     pub next_offset: i64,
-    /// The error in the batch at `next_offset`, if any. Reading a batch can set both.
+    /// Why the batch at `next_offset` is invalid, if it is. When `read_next` fails, it sets this and `next_offset`.
     pub error: Option<String>,
-    /// The memory that decompression has taken so far, in bytes.
+    /// The total bytes that decompressed batches have allocated so far.
     pub expanded_bytes: usize,
 }
 

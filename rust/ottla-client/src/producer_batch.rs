@@ -22,7 +22,7 @@ pub struct ProducerBatch<H> {
     pub topic: Arc<str>,
     /// Index of the partition.
     pub partition: i32,
-    /// The node to send it to, as of the last `drain`.
+    /// The id of the broker to send the batch to, as of the last `drain`.
     pub leader_id: i32,
     /// The caller's data for the batch.
     pub handle: H,

@@ -48,7 +48,7 @@ impl Sequences {
 
     /// Clears a batch's sequence numbers, and returns whether it had any.
     ///
-    /// With `is_refused`, the broker definitely has not written the batch, so the next batch reuses its sequence
+    /// `is_refused` means that the broker definitely has not written the batch. The next batch then reuses the sequence
     /// numbers.
     pub fn reset_sequences<H>(&mut self, batch: &mut ProducerBatch<H>, is_refused: bool) -> bool {
         let Some(numbering) = batch.numbering.take() else {

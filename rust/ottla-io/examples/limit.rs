@@ -1,5 +1,6 @@
-//! Measures the upper bound of this host: one thread receives, checksums and writes what a producer would send, and one
-//! sends a file with `sendfile`. Prints the thread's CPU seconds per GB as JSON.
+//! Measures the minimum CPU cost of producing and consuming on this host. For producing, one thread receives data,
+//! checksums it and writes it to a file. For consuming, the thread sends that file with `sendfile`. Prints the thread's
+//! CPU seconds per GB as JSON.
 //!
 //! `cargo run --release -p ottla-io --example limit -- DIR` (a directory on the disk to measure).
 #![allow(
@@ -44,7 +45,7 @@ fn connected() -> io::Result<(TcpStream, TcpStream)> {
 fn cpu_seconds() -> f64 {
     // SAFETY: zero is a valid value for every field, and the structure outlives the call.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
-    // SAFETY: as above.
+    // SAFETY: `usage` is a valid `rusage` that outlives the call.
     unsafe { libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage) };
     let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
     seconds(usage.ru_utime) + seconds(usage.ru_stime)

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use ottla_plane::data_plane::SessionId;
 
 const SECOND_MS: i64 = 1000;
-/// Maximum number of provisional connections.
+/// Maximum number of provisional connections: those accepted above a limit because they may be from other nodes.
 const PROVISIONAL_MAX: usize = 128;
-/// How long a provisional connection has to identify itself before a newer one may evict it.
+/// How long a provisional connection has to prove that it is from a node before a newer connection may evict it.
 const PROVISIONAL_MS: i64 = 500;
 
 /// Limits across all listeners of a broker. Changing them does not close open connections.
@@ -24,9 +24,9 @@ pub struct Limits {
     pub per_ip_overrides: HashMap<IpAddr, usize>,
     /// A connection that has been idle for this long is closed. Negative disables the timeout.
     pub idle_ms_max: i64,
-    /// The limits of single listeners, by name: open connections, and new connections per second.
+    /// Limits by listener name: the maximum number of open connections, and of new connections per second.
     pub per_listener: HashMap<String, (usize, usize)>,
-    /// The listener that other nodes use. It accepts connections above the limits as provisional ones.
+    /// The listener that other nodes use. Above the limits, it still accepts connections provisionally.
     pub node_listener: Option<String>,
 }
 
@@ -58,12 +58,12 @@ impl Limits {
     }
 }
 
-/// The connections that were accepted above a limit because they may be from nodes, and have not shown that yet.
+/// Connections that were accepted above a limit because they may be from other nodes, and that have not yet proved it.
 #[derive(Debug, Default)]
 pub struct Provisional(VecDeque<(SessionId, i64)>);
 
 impl Provisional {
-    /// Returns when the next one may be accepted.
+    /// Returns when the next provisional connection may be accepted.
     pub fn capacity(&self, now_ms: i64) -> Capacity {
         match self.0.front() {
             Some(&(_, opened_ms)) if self.0.len() >= PROVISIONAL_MAX && now_ms < opened_ms + PROVISIONAL_MS => {
@@ -73,21 +73,21 @@ impl Provisional {
         }
     }
 
-    /// Adds a connection. Returns the one that it evicts, if any.
+    /// Adds a connection. If there are then too many, evicts the oldest connection and returns its id.
     pub fn add(&mut self, session_id: SessionId, now_ms: i64) -> Option<SessionId> {
         self.0.push_back((session_id, now_ms));
         let oldest = (self.0.len() > PROVISIONAL_MAX).then(|| self.0.pop_front());
         oldest.flatten().map(|(session_id, _)| session_id)
     }
 
-    /// Removes a connection that has closed or was confirmed. Returns whether it was provisional.
+    /// Removes a connection that has closed or has proved to be from a node. Returns whether it was provisional.
     pub fn remove(&mut self, session_id: SessionId) -> bool {
         let place = self.0.iter().position(|&(id, _)| id == session_id);
         place.and_then(|place| self.0.remove(place)).is_some()
     }
 }
 
-/// When the next connection may be accepted. A later time is greater.
+/// When the next connection may be accepted. Values are ordered from earliest to latest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Capacity {
     /// Now.
@@ -146,7 +146,7 @@ impl Admission {
         true
     }
 
-    /// Releases the slot of a closed connection.
+    /// Stops counting a closed connection toward the limits.
     pub fn release(&mut self, ip: IpAddr) {
         self.open -= 1;
         if let Some(count) = self.per_ip.get_mut(&ip) {

@@ -20,7 +20,7 @@ pub enum Clock {
         started: Instant,
         /// The reference instant on the caller's monotonic clock.
         started_ns: i64,
-        /// An offset added by tests.
+        /// How far this clock runs ahead of the system's. Only tests set it.
         ahead_ms: i64,
     },
 }
@@ -33,7 +33,7 @@ impl Clock {
         }
     }
 
-    /// Returns the current time. `stopwatch` is any earlier instant.
+    /// Returns the current time. `stopwatch` is the earlier instant from which `stopwatch_us` is measured.
     pub fn now(&self, stopwatch: Instant) -> Now {
         let (now_ms, wall_ms) = match *self {
             Self::Manual { now_ms, wall_ms } => (now_ms, wall_ms),

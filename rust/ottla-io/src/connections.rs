@@ -26,7 +26,8 @@ use crate::queue::{Notifications, Opened, Queue, RejectedConnection};
 use crate::tls::Tls;
 use crate::transport::Transport;
 
-/// The poll token of the wakeup. Session ids start at 1, and listener tokens count down from below this.
+/// The poll token that wakes the I/O thread. Connection tokens count up from 1, and listener tokens count down from
+/// just below this value.
 pub const WAKEUP: Token = Token(usize::MAX);
 const LISTENERS_MAX: usize = 1000;
 
@@ -40,7 +41,7 @@ const IDLE_CHECK_MS: i64 = 1000;
 /// How long a client may take for its TLS handshake.
 const HANDSHAKE_MS_MAX: i64 = 30_000;
 
-/// The state of a connection other than its session.
+/// The socket and I/O state of a connection. Its protocol state is in the data plane's session.
 #[derive(Debug)]
 #[allow(clippy::struct_excessive_bools)] // the flags are independent
 pub struct Connection {
@@ -88,7 +89,7 @@ pub struct Connections {
     /// Notifications for the control plane, collected until the lock is released.
     pub(crate) notifications: Notifications,
     pub(crate) queue: Arc<Queue>,
-    /// No more input is read, because the broker is shutting down.
+    /// Set at shutdown, after which no more input is read.
     pub(crate) is_input_stopped: bool,
     /// When the I/O thread's wait times out (monotonic ms).
     pub(crate) sleeps_until_ms: i64,
@@ -130,7 +131,7 @@ impl Connections {
         self.clock.now(self.stopwatch)
     }
 
-    /// Returns the time for clock values supplied by the caller.
+    /// Builds a `Now` from the caller's monotonic time and Unix time.
     pub fn at(&self, now_ms: i64, wall_ms: i64) -> Now {
         Clock::Manual { now_ms, wall_ms }.now(self.stopwatch)
     }
@@ -180,7 +181,7 @@ impl Connections {
         self.resume_accepting(|_| true);
     }
 
-    /// Makes the listeners whose pause satisfies `ends` check their limits again.
+    /// Unpauses each listener for whose `accept_from_ms` the predicate `ends` returns true.
     fn resume_accepting(&mut self, ends: impl Fn(i64) -> bool) {
         for listener in self.listeners.iter_mut().filter(|it| ends(it.accept_from_ms)) {
             listener.accept_from_ms = i64::MIN;
@@ -331,7 +332,7 @@ impl Connections {
         }
     }
 
-    /// Releases the slots of a connection, if it counted toward the limits.
+    /// Stops counting a connection toward the broker's and the listener's limits, if it was counted.
     fn release(&mut self, counted: Option<IpAddr>, listener: &str) {
         let Some(ip) = counted else { return };
         self.admission.release(ip);
@@ -455,7 +456,7 @@ impl Connections {
             .filter(|(_, connection)| connection.last_active_ms < before_ms && connection.warming.is_none());
         let quiet: Vec<SessionId> = quiet.map(|(session_id, _)| *session_id).collect();
         for session_id in quiet {
-            // A session that waits for a response is not idle.
+            // A session that is waiting for the broker's response is not idle.
             if self.core.session(session_id).is_some_and(|session| session.is_idle()) {
                 self.abort(session_id, "idle".to_owned());
                 self.end(session_id);

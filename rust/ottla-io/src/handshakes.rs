@@ -1,8 +1,8 @@
-//! TLS handshakes run on two dedicated threads, so that a flood of them does not delay connected clients.
+//! TLS handshakes run on two dedicated threads, so that a flood of handshakes does not delay connected clients.
 //!
-//! The I/O thread keeps watching the socket. When the socket is ready, it lends the connection's TLS state to a
-//! handshake thread, which computes as far as it can and never waits for the peer. A connection has at most one job at
-//! a time.
+//! The I/O thread keeps polling the socket. When the socket is ready, the I/O thread moves the connection's TLS state
+//! to a handshake thread, which advances the handshake as far as it can without waiting for the peer. A connection has
+//! at most one such job at a time.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -64,15 +64,15 @@ impl Handshakes {
         self.jobs.is_some()
     }
 
-    /// Continues a handshake. The job is dropped if the connection closes first.
+    /// Queues the next step of a handshake. The job is dropped if the connection closes before the job runs.
     pub fn submit(&self, session_id: SessionId, socket: Weak<OwnedFd>, tls: Box<Tls>) {
         if let Some(jobs) = &self.jobs {
-            // The threads outlive the sender.
+            // Sending cannot fail, because the receiving threads outlive the sender.
             let _ = jobs.send((session_id, socket, tls));
         }
     }
 
-    /// Returns the handshakes that are complete, have failed, or wait for their peers.
+    /// Returns the results of finished jobs. Each handshake is complete, has failed, or is waiting for its peer.
     pub fn drain(&self) -> Vec<Done> {
         self.done.1.try_iter().collect()
     }

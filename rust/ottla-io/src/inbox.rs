@@ -1,4 +1,4 @@
-//! Commands from the control plane to connections. A command that arrives too late is ignored.
+//! Commands from the control plane to connections. A command for a connection that has closed is ignored.
 
 use std::mem;
 
@@ -15,7 +15,7 @@ pub enum Command {
     Reject(String),
     /// Close the connection immediately.
     Close,
-    /// The provisional connection is from a node, and must not be evicted.
+    /// Confirm that this provisional connection is from another node, so that it is not evicted.
     ConfirmNode,
     /// Do not start any of the connection's requests until this time (monotonic ms).
     Mute(i64),

@@ -12,7 +12,8 @@
 //! notifications from a queue, with one wakeup for any number of them. Simulations run without the thread, and step the
 //! same code with their own clocks.
 //!
-//! [`tls_config`] builds the TLS settings of listeners and links. [`loans`] is the client's only socket write in Rust.
+//! [`tls_config`] builds the TLS settings of listeners and of connections between nodes. [`loans`] lets a producer
+//! write directly to a socket, and is the only Rust code in the client that does so.
 
 pub mod admission;
 mod clock;

@@ -1,4 +1,4 @@
-//! A follower's connection to a leader. The socket is blocking, because each link has a dedicated thread.
+//! A follower's connection to a leader. The socket is blocking, because each connection has a dedicated thread.
 
 use std::io::{self, BufRead, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -25,7 +25,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Wraps a connection whose TLS handshake and SASL login are complete. It is replaced after `lifetime`.
+    /// Wraps a connection whose TLS handshake and SASL login are complete. The fetcher reconnects after `lifetime`.
     pub fn new(socket: TcpStream, tls: Option<rustls::Connection>, lifetime: Option<Duration>) -> Self {
         Self {
             socket,
@@ -67,7 +67,7 @@ impl Link {
         }
     }
 
-    /// Reads once, and returns the complete frames.
+    /// Reads from the socket once, and returns the response frames that are now complete.
     pub(crate) fn receive(&mut self) -> io::Result<Vec<BytesMut>> {
         let start = self.received.len();
         let wanted = frame_size(&self.received)?.map_or(0, |size| (4 + size).saturating_sub(start));
@@ -113,7 +113,7 @@ fn frame_size(received: &[u8]) -> io::Result<Option<usize>> {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the leader's response has an invalid size"))
 }
 
-/// Returns the bytes to send: pending handshake messages and alerts, then `plain` encrypted.
+/// Returns the bytes to send: any pending handshake messages and alerts, followed by `plain` in encrypted form.
 pub fn encrypt(tls: &mut rustls::Connection, plain: &[u8]) -> io::Result<Vec<u8>> {
     if !plain.is_empty() {
         tls.set_buffer_limit(None);

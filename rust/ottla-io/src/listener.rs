@@ -11,7 +11,8 @@ use rustls::ServerConfig;
 
 use crate::admission::Admission as Quota;
 
-/// File descriptors reserved for logs and nodes, capped at half of the process's limit. Nodes may use half of them.
+/// The number of file descriptors that clients may not use, capped at half of the process's limit. They are reserved
+/// for log files, and connections from other nodes may use half of them.
 const DESCRIPTORS_RESERVED: u64 = 512;
 
 /// A listening socket.
@@ -26,7 +27,7 @@ pub struct Listener {
     pub tls: Option<Arc<ServerConfig>>,
     /// Connections may be waiting to be accepted.
     pub is_ready: bool,
-    /// This listener's own limits and count.
+    /// This listener's own connection limits, and its current connection counts.
     pub quota: Quota,
     /// No connection is accepted before this time (monotonic ms).
     pub accept_from_ms: i64,

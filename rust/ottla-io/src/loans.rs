@@ -1,8 +1,8 @@
-//! Idle connections that the client's background thread lends to the producer's `send`, which then writes one small
-//! request directly to the socket.
+//! Direct writes: the producer's `send` writes a small request to an idle socket itself, without waking the client's
+//! background thread. The background thread makes an idle connection available for this as a `Loan`.
 //!
-//! The caller holds the GIL during every call, so no Python signal handler can interrupt a write, and the client thread
-//! cannot close a socket while `send` writes to it. See docs/decisions/client-thread.md.
+//! The caller holds the GIL during every call, so no Python signal handler can interrupt a write, and the background
+//! thread cannot close a socket while `send` writes to it. See docs/decisions/client-thread.md.
 
 use std::os::fd::{BorrowedFd, RawFd};
 use std::time::Instant;
@@ -13,10 +13,10 @@ use ottla_record::builder::BatchOptions;
 use ottla_record::compression::Compression;
 use rustix::net::{SendFlags, send};
 
-/// Maximum size of a batch that `send` writes directly. The client thread compresses and writes larger batches.
+/// Maximum size of a batch that `send` writes directly. The background thread compresses and writes larger batches.
 const BATCH_BYTES_MAX: usize = 16 << 10;
 
-/// A connection that is lent to `send`. It has at most one request in flight.
+/// A connection that the producer's `send` may write to directly. It has at most one request in flight.
 pub struct Loan<H> {
     node_id: i32,
     socket: RawFd,
@@ -26,7 +26,7 @@ pub struct Loan<H> {
     pub written: Option<Written<H>>,
 }
 
-/// A request that was written to a lent connection.
+/// A request that `send` wrote directly to a socket.
 pub struct Written<H> {
     /// The batch in the request.
     pub batch: ProducerBatch<H>,
@@ -36,10 +36,10 @@ pub struct Written<H> {
     pub rest: Vec<u8>,
 }
 
-/// Sends the batch that received the last append, if the batch is ready and the connection to its leader is lent and
-/// idle.
+/// Sends the batch that the last record was appended to, if the batch is ready and `loans` has an idle connection to
+/// the partition's leader.
 ///
-/// Returns false if the client thread must be woken, because the request was not written completely.
+/// Returns false if the request was not written completely. The caller must then wake the background thread.
 pub fn write_at_once<H>(
     loans: &mut [Loan<H>],
     accumulator: &mut Accumulator<H>,
@@ -64,7 +64,7 @@ pub fn write_at_once<H>(
     let mut rest = frame.expect("a loan follows a batch that was compressed at the same level");
     // SAFETY: the caller of `Loan::new` keeps the socket open.
     let socket = unsafe { BorrowedFd::borrow_raw(loan.socket) };
-    // After an error the client thread writes the whole request, and gets the same error.
+    // If this write fails, the background thread writes the whole request again and gets the same error.
     rest.drain(..send(socket, &rest, SendFlags::DONTWAIT).unwrap_or(0));
     let (is_whole, at) = (rest.is_empty(), Instant::now());
     loan.written = Some(Written { batch, at, rest });
@@ -72,10 +72,10 @@ pub fn write_at_once<H>(
 }
 
 impl<H> Loan<H> {
-    /// Borrows a connection to the broker `node_id`. `prefix` is a Produce request up to its topics.
+    /// Wraps a connection to the broker `node_id`. `prefix` is a Produce request's bytes before its topics.
     ///
     /// # Safety
-    /// `socket` must stay open until the loan is dropped.
+    /// `socket` must stay open until the `Loan` is dropped.
     pub unsafe fn new(node_id: i32, socket: RawFd, prefix: Vec<u8>) -> Self {
         Self {
             node_id,
@@ -85,14 +85,14 @@ impl<H> Loan<H> {
         }
     }
 
-    /// Returns the descriptor of the borrowed connection.
+    /// Returns the socket's file descriptor.
     pub fn socket(&self) -> RawFd {
         self.socket
     }
 
-    /// Returns the batch with its base offset and log append time, if `frame` acknowledges it.
+    /// If `frame` acknowledges the request in flight, returns that request with its base offset and log append time.
     ///
-    /// The loan then continues with the next correlation id.
+    /// The next request on this connection then uses the next correlation id.
     pub fn on_response(&mut self, frame: &[u8]) -> Option<(Written<H>, (i64, i64))> {
         let id: &mut [u8; 4] = self.prefix.get_mut(4..8)?.try_into().ok()?;
         let correlation_id = i32::from_be_bytes(*id);

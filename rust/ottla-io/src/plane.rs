@@ -44,7 +44,7 @@ pub struct Plane {
     is_running: AtomicBool,
     is_stopping: AtomicBool,
     is_paused: AtomicBool,
-    /// A panic of the I/O thread. It resumes when the control plane takes its notifications.
+    /// A panic caught on the I/O thread. It is re-raised when the control plane takes its notifications.
     panic: Mutex<Option<Box<dyn Any + Send>>>,
 }
 
@@ -113,8 +113,8 @@ impl Plane {
         self.wakeup.wake();
     }
 
-    /// Returns the connections that were accepted above a limit since the last call. Each is returned no later than
-    /// `take` reports it as opened.
+    /// Returns the connections that were accepted above a limit since the last call. A connection is available here by
+    /// the time that `take` reports it as opened.
     pub fn take_provisional(&self) -> Vec<SessionId> {
         self.queue.take_provisional()
     }
@@ -125,7 +125,8 @@ impl Plane {
         self.wakeup.wake();
     }
 
-    /// Takes the pending notifications, with at most `requests_max` requests. Resumes a panic of another thread.
+    /// Takes the pending notifications, with at most `requests_max` requests. Re-raises a panic that was caught on
+    /// another thread.
     pub fn take(&self, requests_max: usize) -> Notifications {
         if let Some(panic) = self.panic.lock().take() {
             resume_unwind(panic);
@@ -205,7 +206,7 @@ impl Plane {
                 Some(Duration::ZERO)
             };
             if poller.poll.poll(&mut poller.events, wait_max).is_err() {
-                poller.events.clear(); // interrupted
+                poller.events.clear(); // a signal interrupted the poll
             }
             while self.is_paused.load(Ordering::Acquire) && !self.is_stopping.load(Ordering::Acquire) {
                 thread::sleep(ROUND_MAX);
@@ -279,7 +280,8 @@ impl Plane {
                 break;
             }
         }
-        // One connection's request may complete another's response: a follower's fetch acknowledges produced records.
+        // One connection's request may complete another connection's response. For example, a follower's fetch can
+        // complete a Produce request with acks=all.
         for session_id in connections.core.take_touched() {
             connections.schedule_slice(session_id);
         }
@@ -293,8 +295,8 @@ impl Plane {
         Some(Duration::from_millis(u64::try_from(left_ms).unwrap_or(0)))
     }
 
-    /// Processes a log writer's completions on the writer's thread, sending responses and serving delayed fetches.
-    /// Wakes the I/O thread if work remains. If the lock is taken, all of the work is left to the I/O thread.
+    /// Handles a log writer's completed writes on the writer's own thread: sends responses and serves delayed fetches.
+    /// Wakes the I/O thread if work remains. If another thread holds the lock, leaves all the work to the I/O thread.
     fn process_completions(&self) {
         if !self.is_running.load(Ordering::Acquire) || self.is_paused.load(Ordering::Acquire) {
             return self.wakeup.wake();
@@ -339,8 +341,8 @@ impl Connections {
         touched
     }
 
-    /// Sends the responses that a log writer's completions made ready. Returns true if no work is left for the I/O
-    /// thread.
+    /// Sends the responses that were waiting for a log writer's completed writes. Returns true if no work is left for
+    /// the I/O thread.
     fn process_completions(&mut self) -> bool {
         let now = self.now();
         let mut is_done = true;

@@ -24,7 +24,7 @@ impl std::fmt::Debug for Prefetcher {
 }
 
 fn lock(done: &Mutex<Done>) -> MutexGuard<'_, Done> {
-    // Only a push or a take runs under the lock, so a panic cannot leave it inconsistent.
+    // Only a push or a take runs under the lock, so a panic cannot leave the list inconsistent.
     done.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -37,7 +37,8 @@ impl Prefetcher {
         }
     }
 
-    /// Prefetches a range for a session, which `drain` returns on completion. Dropping the result cancels the read.
+    /// Starts prefetching a file range for a session. `drain` reports when the read has finished. Dropping the returned
+    /// handle cancels a read that has not started.
     pub fn submit(&self, session_id: SessionId, slice: FileSlice) -> Arc<()> {
         let wish = Arc::new(());
         let wanted = Arc::downgrade(&wish);

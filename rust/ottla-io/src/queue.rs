@@ -1,4 +1,4 @@
-//! The queue of notifications for the control plane, with one wakeup for any number of them.
+//! The queue of notifications for the control plane. One wakeup covers any number of notifications.
 
 use std::collections::HashMap;
 use std::io;
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 /// Maximum size of the queue. At this size, the broker stops accepting connections, and stops reading from those that
 /// send requests for the control plane.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The minimum size that an entry counts toward `BYTES_MAX`.
+/// The bytes that each entry counts toward `BYTES_MAX`, in addition to its request body.
 const ENTRY_BYTES: usize = 256;
 /// The maximum number of rejected connections reported between two calls of `take`. Later ones are dropped.
 const REJECTED_MAX: usize = 100;
@@ -44,8 +44,8 @@ pub struct RejectedConnection {
     pub reason: String,
 }
 
-/// Notifications for the control plane. Process them in field order, so that a request sees every offset already
-/// acknowledged to its client, and its connection is already registered.
+/// Notifications for the control plane. Process the fields in the order declared. A request is then handled after its
+/// connection is registered, and after the high watermarks include every offset already acknowledged to its client.
 #[derive(Debug, Default)]
 pub struct Notifications {
     /// Watched partitions whose high watermark advanced or whose appends failed, with the high watermark.
@@ -135,7 +135,7 @@ impl Queue {
         mem::take(&mut *self.provisional.lock())
     }
 
-    /// Makes the descriptor readable without a notification.
+    /// Wakes the control plane without adding a notification.
     pub fn notify(&self) {
         self.notifier.notify();
     }

@@ -1,8 +1,8 @@
 //! Replica fetchers: one thread and one blocking connection per leader. The threads never take the GIL.
 //!
-//! In a broker, the control plane connects, verifies the leader's identity, authenticates, and passes the finished `Link`
-//! to the thread. Without `delegate_links`, a thread opens plaintext connections itself. A simulation has no threads, and
-//! steps the same code.
+//! In a broker, the control plane connects, verifies the leader's identity, authenticates, and passes the ready
+//! connection (a `Link`) to the thread. If `delegate_links` was not called, each thread opens plaintext connections
+//! itself. A simulation has no threads, and runs the same code by calling `step`.
 
 use std::collections::HashMap;
 use std::io;
@@ -23,7 +23,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The links that fetcher threads have requested from the control plane: the leader's id, host and port.
+/// The connections that fetcher threads have asked the control plane to open, each as the leader's id, host and port.
 #[derive(Debug)]
 struct LinkRequests {
     wanted: Mutex<Vec<(i32, String, u16)>>,
@@ -35,7 +35,7 @@ struct LinkRequests {
 struct Inbox {
     address: Option<(String, u16)>,
     followed: Vec<(Arc<Partition>, i32)>,
-    /// The result of a link request.
+    /// The connection that the control plane opened for this thread, or the error from connecting.
     link: Option<io::Result<Link>>,
     is_closing: bool,
 }
@@ -80,8 +80,8 @@ struct State {
 }
 
 impl ReplicaFetchers {
-    /// Creates the fetchers. No thread runs until a partition is followed. Without threads, the caller calls `step` and
-    /// supplies the links.
+    /// Creates the fetchers. No thread starts before the first call of `follow`. If `has_threads` is false, the caller
+    /// must call `step` and supply the connections.
     pub fn new(options: FetcherOptions, broker_epochs: Arc<BrokerEpochs>, has_threads: bool) -> Self {
         Self {
             options,
@@ -116,7 +116,7 @@ impl ReplicaFetchers {
         })
     }
 
-    /// Completes a link request.
+    /// Passes a requested connection, or the error from connecting, to the leader's fetcher.
     pub fn attach_link(&self, leader_id: i32, link: io::Result<Link>) {
         if let Some(shared) = lock(&self.state).leaders.get(&leader_id) {
             shared.update(|inbox| inbox.link = Some(link));
@@ -222,7 +222,7 @@ struct FetcherThread {
     requested: Option<(String, u16)>,
     started: Instant,
     last_active: Instant,
-    /// The last failure was already reported.
+    /// Set once a failure is reported, so that repeated failures cause only one warning.
     has_failed: bool,
 }
 
@@ -299,11 +299,11 @@ impl FetcherThread {
         Some(has_more)
     }
 
-    /// Sends the next request, if any. Returns how long to wait for a response or an update; `None`: indefinitely.
+    /// Sends the next request, if any. Returns how long to wait for a response or an update, or `None` for no limit.
     fn send_next(&mut self, has_more: bool) -> io::Result<Option<Duration>> {
         let (now_ms, broker_epoch) = (self.now_ms(), self.shared.broker_epochs.get(self.fetcher.node_id()));
         if !self.fetcher.is_waiting() && self.connection.as_ref().is_some_and(Link::is_expired) {
-            self.connection = None; // the fetch session continues on the next link
+            self.connection = None; // the fetch session continues on the next connection
         }
         if self.connection.is_none()
             && let Some(requests) = self.shared.link_requests.clone()
@@ -346,8 +346,8 @@ impl FetcherThread {
         Ok(true)
     }
 
-    /// Requests a link from the control plane if a fetch is due. If the next fetch is due later, returns the time to
-    /// wait.
+    /// Asks the control plane to open a connection if a fetch is due. If the next fetch is due later, returns the time
+    /// to wait.
     fn request_link(&mut self, requests: &LinkRequests, now_ms: i64) -> Option<Duration> {
         let mut wait = None;
         if self.requested.is_none()

@@ -16,8 +16,8 @@ const SLICE_DURATION_MAX: Duration = Duration::from_micros(200);
 const REQUESTS_PER_STEP: usize = 8;
 /// Size of the buffer that all connections receive into.
 const SCRATCH_BYTES: usize = 256 * 1024;
-/// Maximum bytes buffered after a request that is waiting. Reading continues up to this limit so that a disconnect is
-/// detected. Above it, a delayed fetch completes early.
+/// Maximum bytes buffered after a request that is still pending. Reading continues up to this limit so that a
+/// disconnect is detected. Above the limit, a delayed fetch completes early.
 const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a time slice ended.
@@ -27,7 +27,7 @@ enum SliceEnd {
     Done,
     /// The slice's time is used up.
     Again,
-    /// The socket's send buffer is full. A client that does not read its responses is not read from either.
+    /// The socket's send buffer is full. The broker stops reading from a client that does not read its responses.
     WaitsToSend,
     /// The connection is closed.
     Over,
@@ -54,7 +54,8 @@ impl Connections {
         }
     }
 
-    /// Sends what is ready, and leaves the rest to a time slice. Returns whether nothing is left.
+    /// Sends the responses that are ready, and schedules a time slice for any other work. Returns true if no work is
+    /// left.
     pub(crate) fn send_ready(&mut self, session_id: SessionId, now: Now) -> bool {
         let end_of_slice = self.send(session_id, now);
         let session = self.core.session(session_id);

@@ -1,4 +1,4 @@
-//! TLS between a connection and its socket: what arrives is decrypted into the session's buffers, and its output encrypted.
+//! TLS for accepted connections: decrypts input into the session's buffers, and encrypts the session's output.
 
 use std::io::{self, IoSlice, Write};
 use std::os::fd::OwnedFd;
@@ -29,13 +29,13 @@ pub struct Tls {
     /// Encrypted bytes read from the socket. Without this buffer, rustls would read only 4 KiB per call. An idle
     /// connection releases the buffer.
     encrypted: Vec<u8>,
-    /// How many of those bytes rustls has consumed.
+    /// The number of bytes of `encrypted` that rustls has consumed.
     taken: usize,
     /// The last attempt to receive found the socket empty.
     is_drained: bool,
     /// The number of decrypted bytes not yet read.
     unread: usize,
-    /// The peer sent its last byte.
+    /// The peer has closed its side of the connection.
     is_over: bool,
 }
 
@@ -108,7 +108,7 @@ impl Tls {
                 break;
             }
         }
-        // A peer that disconnects without sending anything is a health check, so it is not reported as a failure.
+        // A peer that disconnects without sending anything is probably a health check, so do not report a failure.
         if self.is_over && self.connection.is_handshaking() && self.connection.protocol_version().is_some() {
             return Err(io::Error::other("the peer disconnected during the handshake"));
         }

@@ -1,4 +1,4 @@
-//! Builds the TLS configuration of listeners and of links between nodes.
+//! Builds the TLS configuration of listeners and of outgoing connections to other nodes.
 
 use std::sync::Arc;
 
@@ -17,21 +17,21 @@ pub type ConfigError = Box<dyn std::error::Error + Send + Sync>;
 /// Whether a listener requests certificates from its clients (`ssl.client.auth`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// It requests none.
+    /// The listener does not request a certificate.
     None,
-    /// It verifies a certificate if the client presents one.
+    /// The listener verifies a certificate if the client presents one.
     Requested,
-    /// It rejects clients without a valid certificate.
+    /// The listener rejects clients without a valid certificate.
     Required,
 }
 
-/// The settings that both ends of a connection have. Keys and certificates are DER.
+/// TLS settings that are common to servers and clients. Keys and certificates are DER-encoded.
 pub struct TlsOptions {
     /// This node's certificate chain, leaf first.
     pub certificates: Vec<Vec<u8>>,
     /// The private key of the leaf certificate. A client without a certificate leaves it empty.
     pub key: Vec<u8>,
-    /// The certificates that a peer's chain may end in.
+    /// The trusted root certificates for verifying a peer's chain.
     pub trusted: Vec<Vec<u8>>,
     /// `TLSv1.2`, `TLSv1.3` or both. Other names are ignored.
     pub protocols: Vec<String>,
@@ -64,7 +64,7 @@ impl TlsOptions {
         Ok(builder.with_single_cert(chain, PrivateKeyDer::try_from(self.key)?)?)
     }
 
-    /// Builds the configuration of links to other nodes.
+    /// Builds the configuration of outgoing connections to other nodes.
     pub fn into_client_config(self, check_hostname: bool) -> Result<ClientConfig, ConfigError> {
         let provider = Arc::new(provider(&self.cipher_suites)?);
         let algorithms = provider.signature_verification_algorithms;
@@ -85,12 +85,13 @@ impl TlsOptions {
             let chain = self.certificates.into_iter().map(CertificateDer::from).collect();
             builder.with_client_auth_cert(chain, PrivateKeyDer::try_from(self.key)?)?
         };
-        config.resumption = Resumption::disabled(); // links are few, and each verifies the certificates again
+        config.resumption = Resumption::disabled(); // nodes connect rarely, so verify the certificates every time
         Ok(config)
     }
 }
 
-/// Checks a server's chain and signatures, but not its name: an empty `ssl.endpoint.identification.algorithm`.
+/// Verifies a server's certificate chain and signatures, but not its host name. Used when
+/// `ssl.endpoint.identification.algorithm` is empty.
 #[derive(Debug)]
 struct AnyHostname {
     roots: RootCertStore,

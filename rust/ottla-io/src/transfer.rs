@@ -18,8 +18,8 @@ pub enum Received {
 pub enum Sent {
     /// Everything is sent.
     All,
-    /// The kernel's buffer is full.
+    /// The socket's send buffer is full.
     WouldBlock,
-    /// This range must be read from the disk first.
+    /// This file range is not in the page cache, and must be read from disk first.
     Cold(FileSlice),
 }

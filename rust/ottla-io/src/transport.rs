@@ -18,7 +18,7 @@ use crate::transfer::{Received, Sent};
 
 /// The maximum number of buffers per send call.
 const BUFFERS_MAX: usize = 64;
-/// A shorter file range is copied and sent with the adjacent buffers, which saves a system call over `sendfile`.
+/// A file range up to this size is copied and sent with the adjacent buffers, which saves a `sendfile` call.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
 /// A range of a file is looked up in the page cache and sent in pieces of this size.
 const PIECE_BYTES: usize = 1024 * 1024;
@@ -52,7 +52,7 @@ impl Transport {
         }
     }
 
-    /// Takes the TLS state out for a handshake thread, unless it is already lent.
+    /// Moves the TLS state out for a handshake thread. Returns `None` if there is none, or it was already moved out.
     pub fn lend(&mut self) -> Option<(Weak<OwnedFd>, Box<Tls>)> {
         let Self::Tls(socket, _) = self else { return None };
         let lent = Self::Lent(Arc::clone(socket));
@@ -82,7 +82,7 @@ impl Transport {
         }
     }
 
-    /// Ends the output. Nothing may be sent afterwards.
+    /// Sends TLS `close_notify` if the connection is encrypted. Nothing may be sent afterwards.
     pub fn close(&mut self) {
         if let Self::Tls(socket, tls) = self {
             tls.close(socket);

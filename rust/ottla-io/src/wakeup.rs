@@ -32,7 +32,7 @@ impl Wakeup {
 
     /// Interrupts the thread's current or next wait.
     pub fn ring(&self) {
-        // This fails only if the counter is full, which also ends the wait.
+        // This fails only if the waker's event counter is full, and a full counter also ends the wait.
         let _ = self.waker.wake();
     }
 

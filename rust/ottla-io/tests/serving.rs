@@ -101,7 +101,7 @@ impl Broker {
         Client(socket)
     }
 
-    /// Waits for notifications for which `look` returns a value.
+    /// Passes incoming notifications to `look` until it returns a value, and returns that value.
     fn find<T>(&self, mut look: impl FnMut(Notifications) -> Option<T>) -> T {
         let started = Instant::now();
         loop {

@@ -133,7 +133,8 @@ pub fn notifications_tuple(py: Python<'_>, notifications: Notifications) -> Noti
     )
 }
 
-/// Returns a response to cache, and Python's handle to it. Raises `ValueError` if it has no correlation id.
+/// Returns a response to cache, and a handle to it for Python. Raises `ValueError` if the response is too short to hold
+/// a correlation id.
 pub fn cached_response(
     py: Python<'_>,
     request: RequestTuple,

@@ -1,4 +1,4 @@
-//! `DataPlane`: the Python binding of `ottla_plane::data_plane`, which it calls under the I/O thread's lock.
+//! `DataPlane`: the Python binding of `ottla_plane::data_plane`. Calls into it hold the I/O thread's lock.
 
 #![allow(clippy::needless_pass_by_value)] // arguments come from Python as owned values
 

@@ -1,4 +1,4 @@
-//! The results of produced records: one outcome per batch, and deliveries that refer to it.
+//! The results of produced records. Each batch has one `Outcome`, which the `Delivery` objects of its records share.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,14 +11,15 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 pub enum State {
-    /// Holds the event that tasks wait on, if any are waiting.
+    /// The batch has no result yet. Holds the event that tasks wait on, if any task is waiting.
     Waiting(Option<Py<PyAny>>),
     Acknowledged {
         base_offset: i64,
         log_append_time_ms: i64,
     },
     Failed(Py<PyAny>),
-    /// The batch was too large for the broker and was split: the index where the second half begins, and both halves.
+    /// The batch was too large for the broker and was split. Holds the index of the second half's first record, and the
+    /// outcomes of both halves.
     Split(i32, [Arc<Outcome>; 2]),
 }
 
@@ -28,7 +29,7 @@ pub struct Outcome {
     pub partition: i32,
     pub wait: Arc<Py<PyAny>>,
     pub state: Mutex<State>,
-    /// The number of records whose deliveries were awaited.
+    /// The number of this batch's records for which the application has waited on the `Delivery`.
     pub awaited: AtomicI64,
 }
 
@@ -56,7 +57,8 @@ impl Outcome {
 pub struct Delivery {
     outcome: Arc<Outcome>,
     index: i32,
-    /// The number of records: more than one after `append_many`, in which case `index` refers to the last.
+    /// The number of records that this delivery covers. After `append_many` it may be more than one, and `index` then
+    /// refers to the last record.
     #[pyo3(get)]
     count: i32,
     timestamp_ms: i64,
@@ -84,7 +86,8 @@ impl Delivery {
         }
     }
 
-    /// Returns the record's current outcome and index. The halves of a split batch have separate outcomes.
+    /// Returns the outcome of the batch that now holds the record, and the record's index in it. Both change when a
+    /// batch is split.
     fn resolve(&self) -> (Arc<Outcome>, i32) {
         let (mut outcome, mut index) = (Arc::clone(&self.outcome), self.index);
         loop {
@@ -152,7 +155,8 @@ impl Delivery {
         let State::Split(second_at, halves) = &*state else {
             return Vec::new();
         };
-        // The exact records are no longer known, so cover the whole batch and report an error in any part.
+        // It is not known which half holds which of this delivery's records, so return one delivery for each whole
+        // half. An error in either half is then reported.
         let part = |half: &Arc<Outcome>, last: i32| Self::new(Arc::clone(half), last, i32::MAX / 2, -1);
         vec![part(&halves[0], second_at - 1), part(&halves[1], 0)]
     }

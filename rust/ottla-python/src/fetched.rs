@@ -29,7 +29,7 @@ impl AsRef<FetchedBatch> for Batch {
 pub struct ConsumerRecord {
     pub(crate) batch: Arc<Batch>,
     index: u32,
-    /// Key and value as deserializers returned them.
+    /// The deserialized key and value.
     decoded: Option<(Py<PyAny>, Py<PyAny>)>,
 }
 

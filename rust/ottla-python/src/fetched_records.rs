@@ -1,4 +1,4 @@
-//! `FetchedRecords`: one partition's share of a Fetch response, which the consumer takes in slices.
+//! `FetchedRecords`: one partition's records from a Fetch response. The consumer takes them in slices.
 
 use std::sync::{Arc, Mutex};
 
@@ -13,7 +13,7 @@ use crate::delivery::lock;
 use crate::fetched::{Batch, ConsumerRecord};
 use crate::record_slice::RecordSlice;
 
-/// How much one call decompresses by default, apart from its last batch.
+/// The default limit on the bytes that one call decompresses. The call's last batch may exceed it.
 const STEP_BYTES: usize = 8 << 20;
 
 #[pyclass(frozen, module = "ottla._native")]
@@ -47,7 +47,7 @@ impl FetchedRecords {
         aborted: Vec<(i64, i64)>,
         ahead_bytes: usize,
     ) -> Self {
-        // Parsing small uncompressed data is faster than reacquiring the GIL from a busy application.
+        // Keep the GIL for small uncompressed data: parsing it takes less time than reacquiring a contended GIL.
         let is_quick = data.len() < 2 << 20 && !is_compressed(&data);
         let read = || {
             let fetched = Fetched::new(data, fetch_offset, &aborted, EXPANSION_LIMIT_BYTES);

@@ -1,5 +1,5 @@
 //! `ottla._native`: converts arguments, calls the other crates, and converts results.
-#![allow(missing_docs)] // the documentation of every item is in python/ottla/_native.pyi
+#![allow(missing_docs)] // the documentation of every item is in the stubs in python/ottla/_native/
 
 mod connections;
 mod data_plane;

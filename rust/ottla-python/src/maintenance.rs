@@ -1,4 +1,4 @@
-//! `LogMaintenance`: retention and compaction of one log directory, for a worker thread.
+//! `LogMaintenance`: runs retention and compaction for one log directory. A worker thread calls it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -42,7 +42,7 @@ struct Class {
     target: Py<PyType>,
     /// The names and default values of the fields on the wire.
     fields: Vec<(Py<PyString>, Py<PyAny>)>,
-    /// Fields that may be absent, and those that this version does not have.
+    /// The names and default values of the fields that a message may omit, and of those that this version lacks.
     optional: Vec<(Py<PyString>, Py<PyAny>)>,
 }
 

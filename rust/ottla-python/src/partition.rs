@@ -1,4 +1,4 @@
-//! `Partition`: one partition for coordinators and admin handlers.
+//! `Partition`: gives coordinators and admin request handlers access to one partition's log.
 
 use std::sync::Arc;
 

@@ -5,8 +5,9 @@ use ottla_plane::session::admission::Admission;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-/// Decodes an admission. 0: full access; 1 or more: the permissions of this principal; -1: no access; -2: no access,
-/// and SASL tokens follow; -3: the principal is not identified yet.
+/// Decodes a connection's access level. 0 is full access, and a positive number identifies the principal whose
+/// permissions apply. -1 is no access, -2 is no access while SASL tokens are expected, and -3 means that the principal
+/// is not identified yet.
 pub fn admission(number: i64) -> PyResult<Admission> {
     match number {
         0 => Ok(Admission::Everything),

@@ -1,7 +1,7 @@
-//! The record path of `ottla.client`'s producer: one call appends a record, and one response completes a batch.
+//! The per-record work of `ottla.client`'s producer: appending records, and completing batches from responses.
 //!
-//! No Python code runs while the accumulator is locked. It could switch to another thread, which would block on the
-//! lock.
+//! No Python code may run while the accumulator is locked. The interpreter could otherwise switch to another thread,
+//! which would block on the lock.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -69,7 +69,7 @@ pub struct RecordAccumulator {
     wait: Arc<Py<PyAny>>,
 }
 
-/// An appended record's batch, index and timestamp, or the condition that the caller must resolve first.
+/// An appended record's batch outcome, index and timestamp, or the reason why the record was not appended.
 type Taken = Result<(Arc<Outcome>, i32, i64), &'static str>;
 
 #[derive(IntoPyObject)]
@@ -254,7 +254,7 @@ impl RecordAccumulator {
         })
     }
 
-    #[allow(clippy::type_complexity)] // the stub has names for it
+    #[allow(clippy::type_complexity)] // the Python stub documents the parts of the result
     fn append_many<'py>(
         &self,
         topic: Option<&Bound<'py, PyString>>,
@@ -330,7 +330,7 @@ impl RecordAccumulator {
             transactional,
             ..lock(&self.sequences).number(&mut batch)
         };
-        // Computing a checksum is faster than reacquiring the GIL from a busy application.
+        // Keep the GIL if only a checksum is needed: computing it takes less time than reacquiring a contended GIL.
         let sealed = if matches!(self.compression.codec, Codec::None) {
             Ok(())
         } else {
@@ -350,7 +350,7 @@ impl RecordAccumulator {
     }
 
     fn lend(&self, node_id: i32, socket: i32, prefix: &[u8]) {
-        // SAFETY: the lender calls `reclaim` before it closes the socket, and needs the GIL for that.
+        // SAFETY: the caller calls `reclaim`, which needs the GIL, before it closes the socket.
         let loan = unsafe { Loan::new(node_id, socket, prefix.to_vec()) };
         lock(&self.loans).push(loan);
     }
@@ -454,7 +454,8 @@ impl RecordAccumulator {
         };
         let (second_at, halves) = lock(&self.inner).split(&taken, half);
         for half in &halves {
-            // It is unknown which half holds the awaited records, so both halves inherit the whole count.
+            // `awaited` counts the records whose result the application has waited for. It is unknown which half holds
+            // those records, so copy the original batch's count to both halves.
             half.awaited
                 .store(outcome.awaited.load(Ordering::Relaxed), Ordering::Relaxed);
         }

@@ -1,4 +1,5 @@
-//! Fetched records without a Python object each, and their columns through the Arrow C data interface.
+//! `RecordSlice`: holds fetched records without creating a Python object for each record. It exports them as columns
+//! through the Arrow C data interface.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -18,7 +19,7 @@ use crate::fetched::{Batch, ConsumerRecord};
 
 #[pyclass(frozen, module = "ottla._native")]
 pub struct RecordSlice {
-    /// The records, as batches with non-empty ranges of record indexes.
+    /// Each batch, with the non-empty range of its record indexes that belongs to this slice.
     pub runs: Vec<(Arc<Batch>, Range<usize>)>,
 }
 
@@ -142,7 +143,7 @@ impl RecordSlice {
         py: Python<'py>,
         requested_schema: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<(Bound<'py, PyCapsule>, Bound<'py, PyCapsule>)> {
-        let _ = requested_schema; // the interface lets a producer keep its own schema
+        let _ = requested_schema; // the Arrow interface allows the exporter to ignore the requested schema
         let invalid = |error: ArrowError| PyValueError::new_err(error.to_string());
         let columns = self.columns().map_err(invalid)?;
         let metadata = HashMap::from([("topic".to_owned(), self.topic(py).bind(py).to_str()?.to_owned())]);
@@ -177,7 +178,7 @@ impl Binary {
         self.ends.len() - 1
     }
 
-    #[allow(clippy::inline_always)] // a call costs as much as a short record
+    #[allow(clippy::inline_always)] // a function call would cost as much as copying a short record
     #[inline(always)]
     fn push(&mut self, bytes: Option<&[u8]>) {
         if let Some(bytes) = bytes {

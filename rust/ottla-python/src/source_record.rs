@@ -1,5 +1,5 @@
-//! Records for `ottla.streams`. Streams reads every field of a record, so one call creates all fields. A record owns
-//! its fields, so caching the record does not keep its batch alive.
+//! Records for `ottla.streams`. Streams reads every field of a record, so all fields are created eagerly in one call. A
+//! record owns its fields, so caching the record does not keep its batch alive.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};

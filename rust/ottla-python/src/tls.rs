@@ -1,4 +1,4 @@
-//! TLS settings for listeners and for links between nodes. Python reads the key stores, and passes keys and
+//! TLS settings for listeners and for connections between nodes. Python reads the key stores, and passes keys and
 //! certificates as DER.
 
 use std::io;
@@ -97,7 +97,7 @@ impl TlsClientSettings {
     }
 }
 
-/// One end of a TLS connection, without a socket. Empty once it has been transferred to a fetcher.
+/// The TLS state of one end of a connection, without the socket. `None` once a replica fetcher has taken it over.
 #[pyclass(frozen, module = "ottla._native")]
 #[derive(Debug)]
 pub struct TlsSession(Mutex<Option<Connection>>);

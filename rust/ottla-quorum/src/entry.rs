@@ -72,8 +72,8 @@ pub fn control_batch(base_offset: i64, epoch: i32, timestamp_ms: i64, kind: Cont
     Bytes::from(build_batch(options, [record]).expect("nothing is compressed"))
 }
 
-/// Builds the first batch of a leader's epoch, which is raft's empty entry of a new leader. Raft does not keep track of
-/// which voters granted their votes, so the batch lists all of them.
+/// Builds the first batch of a leader's epoch, which stands for the empty entry that a new raft leader appends. Raft
+/// does not keep track of which voters granted their votes, so the batch lists all voters as granting.
 pub fn leader_change_batch(base_offset: i64, epoch: i32, timestamp_ms: i64, leader_id: i32, voters: &[i32]) -> Bytes {
     let change = LeaderChange {
         leader_id,
@@ -86,7 +86,7 @@ pub fn leader_change_batch(base_offset: i64, epoch: i32, timestamp_ms: i64, lead
 /// Checks that a batch from disk or from another voter is complete, intact and allowed in this log.
 ///
 /// # Errors
-/// The first defect found.
+/// The first check that fails.
 pub fn check(batch: &BatchView<'_>) -> Result<(), EntryError> {
     batch.verify_crc()?;
     let shape = |ok: bool, what: &'static str| if ok { Ok(()) } else { Err(EntryError::Shape(what)) };

@@ -14,16 +14,16 @@ pub enum QuorumError {
         /// The current epoch.
         epoch: i32,
     },
-    /// A proposal does not fit a batch, or is empty.
+    /// A proposal is too large for one batch, or is empty.
     #[error(
         "invalid proposal of {records} records in {size_bytes} bytes: a batch needs 1 or more records and at most {limit_bytes} bytes"
     )]
     ProposalSize {
-        /// Records proposed.
+        /// The number of records proposed.
         records: usize,
         /// The size of their batch in bytes.
         size_bytes: usize,
-        /// The limit.
+        /// The maximum size of a batch in bytes.
         limit_bytes: usize,
     },
     /// A message from another voter has an unknown format or is inconsistent.

@@ -74,7 +74,7 @@ pub(crate) enum Op {
     },
 }
 
-/// Work for [`LogWriter::run`], in order.
+/// A list of disk operations for [`LogWriter::run`] to execute in order.
 #[derive(Debug, Clone)]
 pub struct PersistJob {
     pub(crate) ops: Vec<Op>,
@@ -138,7 +138,8 @@ impl LogWriter {
             failed: None,
         };
         if known != Some(end_offset) {
-            // A crashed process may have left the tail only in the page cache, and from now on it counts as persisted.
+            // A crashed process may have left the log's tail only in the page cache. Sync it, because raft will treat
+            // it as persisted.
             if let Some(segment) = last_segment {
                 writer.open(segment, false)?;
                 writer.unsynced = true;
@@ -273,7 +274,7 @@ impl LogWriter {
         if end < self.recovery_point {
             self.set_recovery_point(end, true)?;
         }
-        // Remove from the end backwards, so that a crash leaves no gap.
+        // Remove the newest segments first, so that a crash leaves no gap in the log.
         for segment in removed.iter().copied() {
             self.remove(&segment_file_name(segment))?;
             if self.active.as_ref().is_some_and(|(open, _)| *open == segment) {

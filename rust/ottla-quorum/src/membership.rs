@@ -1,8 +1,8 @@
 //! Changes of the voter set (KIP-853; Ongaro's thesis, chapter 4).
 //!
-//! A node uses the latest voter set in its log, committed or not. A leader changes one voter at a time, and only after it
-//! has committed a batch of its own epoch and the change before. Other controllers are observers (raft: learners): they
-//! receive the log and do not count.
+//! A node uses the latest voter set in its log, committed or not. A leader changes one voter at a time, and only after
+//! it has committed both a batch of its own epoch and the previous change. Other controllers are observers (raft:
+//! learners): they receive the log, but do not count toward a majority.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +23,8 @@ impl Quorum {
         self.raft.store().history.latest()
     }
 
-    /// Records that a controller connected with this directory, or disconnected (`None`). Call this before passing its
-    /// messages to `step`.
+    /// Records a connected controller's directory id, or with `None` that the controller has disconnected. Call this
+    /// before passing the controller's messages to `step`.
     pub fn set_peer(&mut self, node_id: i32, directory_id: Option<DirectoryId>) {
         match directory_id.filter(|_| voters::are_valid(&[node_id, self.own_id])) {
             Some(directory_id) => self.peers.insert(node_id, directory_id),
@@ -32,10 +32,10 @@ impl Quorum {
         };
     }
 
-    /// Proposes the next voter set: one voter more or fewer, or the same voters with directory ids or new endpoints.
+    /// Proposes the next voter set. It may add or remove one voter, or update the voters' directory ids or endpoints.
     ///
     /// # Errors
-    /// `NotLeader`; `InvalidConfig` for any other change, or while the last one is not committed; `Failed`.
+    /// `NotLeader`; `InvalidConfig` for any other change, or while the previous change is not committed; `Failed`.
     pub fn propose_voters(&mut self, next: &[Voter], wall_ms: i64) -> Result<Proposed, QuorumError> {
         self.wall_ms = wall_ms;
         let epoch = self.active_epoch()?;
@@ -109,13 +109,13 @@ impl Quorum {
         let is_leaving = self.is_changing_voters()
             && self.is_among(history.at(history.changed_at() - 1))
             && self.voters().iter().all(|voter| voter.node_id != self.own_id);
-        // A sole voter wins at once, and raft requires that a new leader's log is on disk.
+        // A sole voter wins an election immediately, but raft requires that a new leader's log is on disk.
         let wins_too_early = self.voters().len() == 1 && log.persisted < log.last_index();
         (self.is_voter() || is_leaving) && !wins_too_early && !self.is_installing()
     }
 
-    /// Handles a tick for a follower that raft must not make a candidate by itself. Raft does not know directory ids,
-    /// so `may_campaign` decides whether an election starts.
+    /// Handles a tick on a follower for which raft's own timer must not start an election. Raft does not know directory
+    /// ids, so `may_campaign` decides whether an election starts.
     pub(crate) fn tick_observer(&mut self) -> Result<(), QuorumError> {
         self.raft.raft.election_elapsed += 1;
         if !self.raft.raft.pass_election_timeout() {
@@ -129,8 +129,8 @@ impl Quorum {
         self.campaign()
     }
 
-    /// Returns whether to ignore a vote or acknowledgement, because it comes from a voter's id with another directory.
-    /// Requests are never ignored, because this node's voter set may be out of date.
+    /// Returns whether to ignore a vote or acknowledgement, because its sender has a voter's node id but a different
+    /// directory id. Vote and append requests are never ignored, because this node's voter set may be out of date.
     pub(crate) fn ignores(&self, message: &Message) -> bool {
         let from = node_id(message.from);
         match message.get_msg_type() {
@@ -147,13 +147,14 @@ impl Quorum {
         }
     }
 
-    /// Brings raft's configuration in line with the log and the connected controllers.
+    /// Updates raft's voters and learners to match the log's voter set and the connected controllers.
     pub(crate) fn apply_membership(&mut self) -> Result<(), QuorumError> {
         if self.voters() != self.reported_voters {
             self.reported_voters = self.voters().to_vec();
             self.out.events.push(Event::VotersChanged);
         }
-        // Raft picks a new random election timeout at each role change. Replace it with one based on the voter's rank.
+        // Raft picks a new random election timeout at each role change. Replace it with this voter's deterministic
+        // timeout.
         let ticks = self.config.own_election_ticks(self.voters());
         self.raft.raft.set_randomized_election_timeout(ticks);
         let voters: BTreeSet<u64> = self.voters().iter().map(|voter| raft_id(voter.node_id)).collect();

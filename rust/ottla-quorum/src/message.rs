@@ -27,7 +27,7 @@ const CONTEXT_BYTES_MAX: usize = 64;
 
 /// Converts a node id to a raft id. Raft's ids start at 1, Kafka's node ids at 0.
 pub fn raft_id(node_id: i32) -> u64 {
-    // node ids are not negative: checked when the quorum is configured and when a message is decoded
+    // Node ids are never negative. That is checked when the quorum is configured and when a message is decoded.
     node_id as u64 + 1
 }
 
@@ -68,7 +68,7 @@ fn type_of(code: u8) -> Option<MessageType> {
     })
 }
 
-/// Encodes a message; None for the kinds that never leave a node. Every entry must hold its batch.
+/// Encodes a message. Returns `None` for raft's node-local message types. Every entry must contain its batch.
 ///
 /// A snapshot's file is carried in `Snapshot::data`, after its id (see [`snapshot_data`]).
 pub fn encode(message: &Message) -> Option<Bytes> {

@@ -43,8 +43,8 @@ pub(crate) struct SnapshotTimer {
     pub(crate) failures: u32,
 }
 
-/// One voter. It has no writable file, clock or task. The runtime passes it ticks, messages and proposals, runs the
-/// jobs that it returns, and sends its messages.
+/// One voter's state machine. It writes no files, reads no clock and starts no tasks. The runtime passes it ticks,
+/// messages and proposals, runs the jobs that it returns, and sends its messages.
 pub struct Quorum {
     pub(crate) raft: RawNode<Store>,
     pub(crate) own_id: i32,
@@ -66,7 +66,7 @@ pub struct Quorum {
     pub(crate) config: QuorumConfig,
     /// The connected controllers.
     pub(crate) peers: BTreeMap<i32, DirectoryId>,
-    /// The directory that raft's progress for each node refers to.
+    /// For each node, the directory id that it had when raft's replication progress for it was recorded.
     pub(crate) tracked_directories: BTreeMap<i32, DirectoryId>,
     pub(crate) reported_voters: Vec<Voter>,
     pub(crate) snapshot_timers: BTreeMap<u64, SnapshotTimer>,
@@ -238,7 +238,7 @@ impl Quorum {
             return Ok(());
         }
         if message.get_msg_type() == MessageType::MsgSnapshot {
-            // raft rejects a snapshot whose configuration lacks the receiver
+            // Raft rejects a snapshot whose configuration lacks the receiver, so add this node as a learner.
             let members = message.mut_snapshot().mut_metadata().mut_conf_state();
             if !members.voters.contains(&raft_id(self.own_id)) {
                 members.learners.push(raft_id(self.own_id));
@@ -250,7 +250,7 @@ impl Quorum {
         })
     }
 
-    /// Validates the fields that raft trusts, and would panic on.
+    /// Validates the message fields that raft does not check, and whose invalid values would make it panic.
     fn check_sender(&self, message: &Message) -> Result<(), QuorumError> {
         if message.to != raft_id(self.own_id) || message.from == message.to {
             return Err(QuorumError::malformed(format!(
@@ -263,7 +263,7 @@ impl Quorum {
         let log = &self.raft.raft.raft_log;
         let known = message.term >= self.raft.raft.term;
         if known && message.get_msg_type() == MessageType::MsgHeartbeat && message.commit > log.last_index() {
-            // This node acknowledged more than it has now, so its disk lost synced data.
+            // This node once acknowledged more entries than its log has now, so its disk has lost synced data.
             return Err(QuorumError::malformed(format!(
                 "heartbeat commits entry {}, the log ends at {}",
                 message.commit,
@@ -374,8 +374,8 @@ impl Quorum {
         Ok(true)
     }
 
-    /// Returns the pending work. After any other call, call this until the result is empty. It returns a job only while
-    /// no other job is running.
+    /// Returns the pending work. After calling any other method, call this one until the result is empty. The result
+    /// includes a job only while no other job is running.
     ///
     /// # Errors
     /// `Failed`.
@@ -438,7 +438,7 @@ impl Quorum {
         Ok(led)
     }
 
-    /// Starts an election now, unless this node knows a leader. Voters that still hear from a leader reject it.
+    /// Starts an election now, unless this node knows a leader. Voters that still hear from a leader deny their vote.
     ///
     /// # Errors
     /// `Failed`.

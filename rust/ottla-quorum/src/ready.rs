@@ -172,7 +172,8 @@ impl Quorum {
 
     pub(crate) fn handle(&mut self, mut ready: Ready) -> Result<(), QuorumError> {
         let messages = ready.take_messages();
-        // A sole voter leads before its epoch is on disk. After a crash it would use that epoch again, for other batches.
+        // A sole voter becomes leader before its epoch is on disk. Delay its messages until the epoch is durable,
+        // because after a crash it would reuse the epoch for different batches.
         self.next.term = self.raft.raft.term;
         self.encode_into(messages, self.next.term > self.durable_term);
         let persisted = ready.take_persisted_messages();
@@ -213,7 +214,8 @@ impl Quorum {
         Ok(())
     }
 
-    /// Caps the index that the running job will report as persisted, because later entries are being replaced.
+    /// Caps the index that the running job will report as persisted, because the entries after `index` are being
+    /// replaced.
     pub(crate) fn cap_in_flight(&mut self, index: u64) {
         if let Some(batch) = &mut self.in_flight {
             batch.last_index = batch.last_index.min(index);

@@ -38,11 +38,11 @@ pub struct RecoveryReport {
     pub torn_bytes: u64,
     /// Snapshots that were unreadable and not needed.
     pub corrupt_snapshots: Vec<String>,
-    /// Batches in the log that was read.
+    /// The number of batches read from the log.
     pub batches_read: usize,
 }
 
-/// A directory's content.
+/// The state that recovery read from a metadata log directory.
 pub(crate) struct Recovered {
     pub state: Option<VoterState>,
     pub table: Table,
@@ -82,7 +82,7 @@ struct Recovery<'a> {
     /// Another program wrote the log: there is no recovery point.
     is_foreign: bool,
     replacing: bool,
-    /// Where the newest snapshot ends.
+    /// The end offset of the newest snapshot.
     snapshot_end: i64,
     history: VoterHistory,
     table: Table,
@@ -119,7 +119,7 @@ pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result
     segments.sort_unstable();
     let recovery_point = read_recovery_point(fs, dir)?;
     if recovery_point.is_none() {
-        // The directory may be new, and its files are not durable until its own entry is synced.
+        // The directory may be new, and its files are not durable until the parent directory is synced.
         let parent = dir
             .parent()
             .filter(|parent| !parent.as_os_str().is_empty())
@@ -165,7 +165,8 @@ pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result
 type Loaded = Option<(SnapshotMeta, Vec<Bytes>)>;
 
 impl Recovery<'_> {
-    /// Returns the newest readable snapshot, and the newest one if it is unreadable. At most one may be unreadable.
+    /// Loads the newest readable snapshot. If a newer snapshot is unreadable, also returns its id and error. Fails if
+    /// the two newest snapshots are both unreadable.
     fn load_newest_snapshot(
         &mut self,
         snapshots: &mut Vec<SnapshotId>,
@@ -266,8 +267,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Decides whether invalid bytes in another program's log are a torn write. There is no recovery point, so the
-    /// bytes themselves must prove it.
+    /// Decides whether invalid bytes in a log that another program wrote are a torn write or corruption. Such a log has
+    /// no recovery point, so only the bytes themselves can show that the write was torn.
     fn classify(&self, base_offset: i64, content: &Bytes, position: u64) -> Result<Verdict, QuorumError> {
         if BatchView::parse(&content[position as usize..]).is_ok_and(|batch| batch.verify_crc().is_ok()) {
             return Ok(Verdict::Corrupt("its checksum is good".to_owned()));
@@ -380,8 +381,8 @@ impl Recovery<'_> {
                     corrupt(meta.id.file_name(), 0, reason)
                 })?;
                 if log_start > 0 {
-                    // Raft needs the epoch before the first entry, which is no longer known, so the first batch becomes
-                    // the base.
+                    // Raft needs the epoch of the entry before its first one. That entry was deleted, so hide the first
+                    // batch from raft and use it as the preceding entry.
                     self.table.start_after_first();
                 }
                 Ok(())

@@ -63,9 +63,9 @@ impl SnapshotId {
 pub struct SnapshotMeta {
     /// End offset and epoch.
     pub id: SnapshotId,
-    /// Raft's index of the last batch in it.
+    /// Raft's index of the last batch that the snapshot covers.
     pub index: u64,
-    /// The voters at that point.
+    /// The voters as of the snapshot's end offset.
     pub voters: Vec<i32>,
     /// Timestamp of the last record that it covers, in Unix ms.
     pub last_contained_log_timestamp_ms: i64,
@@ -78,7 +78,7 @@ pub struct SnapshotMeta {
 pub struct KraftRecords(Vec<(ControlType, Bytes)>);
 
 impl KraftRecords {
-    /// Stores a control record if it is of one of these types.
+    /// Stores a control record if it holds the `kraft.version` or the voter set.
     pub(crate) fn record(&mut self, kind: ControlType, value: &Bytes) {
         if matches!(kind, ControlType::KraftVersion | ControlType::KraftVoters) {
             self.0.retain(|(known, _)| *known != kind);

@@ -292,7 +292,7 @@ impl Store {
         (!segments.is_empty() || !snapshots.is_empty()).then_some(Op::Delete { segments, snapshots })
     }
 
-    /// Returns, once, the snapshot that must be loaded for a follower.
+    /// Returns the id of the snapshot that must be loaded from disk for a follower, if any, and clears that request.
     pub fn take_wanted_snapshot(&self) -> Option<SnapshotId> {
         if !self.snapshot_wanted.take() {
             return None;

@@ -29,7 +29,7 @@ pub(crate) struct Segment {
     pub size_bytes: u64,
 }
 
-/// The log as found on disk or built since.
+/// The in-memory index of the log's batches and segments, with a cache of the newest batches.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     pub base: Base,
@@ -62,7 +62,7 @@ impl Table {
         }
     }
 
-    /// Returns the end offset of the batch at this index, which may be the base.
+    /// Returns the end offset of the batch at this raft index. The index may also be `base.index`.
     pub fn end_offset_of(&self, index: u64) -> Option<i64> {
         if index == self.base.index {
             Some(self.base.end_offset)
@@ -71,7 +71,7 @@ impl Table {
         }
     }
 
-    /// Returns the index of the batch that ends at exactly this offset, which may be the base.
+    /// Returns the raft index of the batch that ends at exactly this offset. For `base.end_offset`, it is `base.index`.
     pub fn index_ending_at(&self, end_offset: i64) -> Option<u64> {
         if end_offset == self.base.end_offset {
             return Some(self.base.index);
@@ -99,7 +99,7 @@ impl Table {
         }
     }
 
-    /// Makes the first row the base.
+    /// Removes the first row, and moves `base` to the end of that row.
     pub fn start_after_first(&mut self) {
         if let Some(row) = self.rows.pop_front() {
             self.base = Base {

@@ -1,9 +1,10 @@
 //! Taking over the metadata logs of an Apache Kafka quorum (see `docs/decisions/kafka-takeover.md`).
 //!
-//! Kafka's voters have different snapshots, so they cannot count the same raft indexes. Each voter therefore replaces its
-//! whole log by one snapshot, whose index ranks the log as Kafka's elections do: by epoch, then by end offset. A snapshot
-//! counts as committed, although the end of the log may not be. So the first leader must have the most recent log of all
-//! voters, not only of a majority. It sends its snapshot to the others.
+//! Kafka's voters have different snapshots, so counting batches would give them different raft indexes. Each voter
+//! therefore replaces its whole log by one snapshot, whose index orders the logs as Kafka's elections do: by epoch,
+//! then by end offset. Raft treats a snapshot as committed, although the end of the log may not have been. So the first
+//! leader must have the most recent log of all voters, not only of a majority. That leader sends its snapshot to the
+//! other voters.
 
 use std::path::Path;
 
@@ -23,7 +24,7 @@ use crate::voters::Voter;
 /// The low bits of a takeover snapshot's index hold its end offset, and the high bits its epoch.
 const OFFSET_BITS: u32 = 40;
 
-/// Returns the index of the snapshot that replaces a log with this end, or `None` if it is out of range.
+/// Returns the raft index of the snapshot that replaces a log ending at `id`, or `None` if `id` is out of range.
 fn takeover_index(id: SnapshotId) -> Option<u64> {
     let fits = (1..1 << (62 - OFFSET_BITS)).contains(&id.epoch) && (1..1 << OFFSET_BITS).contains(&id.end_offset);
     fits.then_some((id.epoch as u64) << OFFSET_BITS | id.end_offset as u64)
@@ -83,7 +84,7 @@ impl StoredLog {
         if let Some(&id) = self.snapshots.last() {
             let (meta, records) = snapshot::decode(id, &read(&id.file_name())?)?;
             (self.end, self.kraft, self.timestamp_ms) = (id, meta.kraft, meta.last_contained_log_timestamp_ms);
-            // The first leader copies the records of the bootstrap snapshot, at offset 0, into the log.
+            // Skip the bootstrap snapshot (end offset 0), because the first leader copies its records into the log.
             self.records = if id.end_offset > 0 { records } else { Vec::new() };
         }
         let first = self.segments.partition_point(|base| *base <= self.end.end_offset);
@@ -132,8 +133,8 @@ impl StoredLog {
         self.kraft.voters()
     }
 
-    /// Replaces the log by a takeover snapshot of `records`, which must be the state at its end. Blocking. After a
-    /// crash, repeat the call.
+    /// Replaces the log by a takeover snapshot of `records`, which must be the state at the log's end. Blocking. After
+    /// a crash, repeat the call.
     ///
     /// # Errors
     /// `Corrupt` for a log with a `defect`, `InvalidConfig` for an empty log, `Storage`, `NoSpace`.
@@ -164,8 +165,9 @@ impl StoredLog {
 }
 
 impl Quorum {
-    /// Returns whether to drop a granted pre-vote, because this node's log is only a takeover snapshot and some voter has
-    /// never granted one. A grant proves that the voter's log is not more recent than this one.
+    /// Returns whether to ignore a granted pre-vote. While this node's log is only a takeover snapshot, it needs a
+    /// pre-vote from every voter. Each pre-vote proves that the granting voter's log is not more recent than this
+    /// node's.
     pub(crate) fn awaits_all_voters(&mut self, message: &Message) -> bool {
         if message.get_msg_type() != MessageType::MsgRequestPreVoteResponse || message.reject {
             return false;

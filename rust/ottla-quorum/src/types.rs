@@ -13,23 +13,24 @@ use crate::voters::{self, ANY_DIRECTORY, DirectoryId, Voter};
 pub struct QuorumConfig {
     /// This node's id (Kafka: `node.id`). The node is an observer while it is not a voter.
     pub node_id: i32,
-    /// This node's directory. With `ANY_DIRECTORY` the voters are static, and a log with other voters is rejected.
+    /// This node's directory id. With `ANY_DIRECTORY` the voters are static, and a log with other voters is rejected.
     pub directory_id: DirectoryId,
     /// The voters to use until the log has a voter set (Kafka: `controller.quorum.voters`).
     pub voters: Vec<i32>,
     /// The seed that decides which voter starts an election first. It must be the same on every voter.
     pub seed: u64,
-    /// A follower starts an election after this many ticks without a leader (up to twice that, depending on its rank).
+    /// A follower starts an election after this many ticks without a leader. To avoid split votes, each voter adds a
+    /// different delay of up to the same number of ticks.
     pub election_ticks: usize,
     /// Ticks between a leader's heartbeats; less than a third of `election_ticks`.
     pub heartbeat_ticks: usize,
     /// A segment larger than this is rolled (Kafka: `metadata.log.segment.bytes`).
     pub segment_bytes: u64,
-    /// The newest batches kept in memory, in bytes.
+    /// Maximum bytes of the newest batches that are cached in memory.
     pub cached_bytes: usize,
-    /// The log is kept back to the oldest of this many snapshots, at least 1.
+    /// The number of snapshots to retain, at least 1. The log is retained back to the oldest of them.
     pub snapshots_kept: usize,
-    /// Bytes of entries in one append message (Kafka: `MAX_FETCH_SIZE_BYTES` of its raft client).
+    /// Maximum bytes of entries in one append message (Kafka: `MAX_FETCH_SIZE_BYTES` of its raft client).
     pub message_bytes: u64,
 }
 
@@ -85,7 +86,7 @@ impl QuorumConfig {
 /// A message for another voter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outgoing {
-    /// The voter.
+    /// The recipient's node id.
     pub to: i32,
     /// The encoded message.
     pub bytes: Bytes,
@@ -150,14 +151,14 @@ pub struct Work {
     pub job: Option<PersistJob>,
 }
 
-/// The position of a proposal in the log, if it is committed.
+/// The offsets and epoch that a proposal will have in the log if it is committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Proposed {
     /// Offset of the first record.
     pub base_offset: i64,
     /// Offset of the last record.
     pub last_offset: i64,
-    /// The epoch; a committed batch of another epoch at these offsets is not this proposal.
+    /// The leader epoch. If a batch of another epoch is committed at these offsets, the proposal was lost.
     pub epoch: i32,
 }
 
@@ -166,7 +167,7 @@ pub struct Proposed {
 pub struct VoterProgress {
     /// The voter.
     pub node_id: i32,
-    /// How far it has acknowledged the log; -1 if that is not known.
+    /// The offset up to which the voter has acknowledged the log, or -1 if unknown.
     pub log_end_offset: i64,
 }
 
@@ -185,7 +186,7 @@ pub struct QuorumStatus {
     pub log_end_offset: i64,
     /// End offset of the newest snapshot, 0 if none.
     pub snapshot_end_offset: i64,
-    /// The voters; their progress only on the leader.
+    /// The voters. Their log end offsets are known only on the leader.
     pub voters: Vec<VoterProgress>,
     /// The connected controllers that do not vote.
     pub observers: Vec<VoterProgress>,

@@ -6,7 +6,7 @@ use ottla_record::wire::{Reader, WireError, Writer};
 
 use crate::entry;
 
-/// The id of the directory that holds a node's metadata log. A node with a new disk has a new one.
+/// The id of the directory that holds a node's metadata log. A node gets a new id when its disk is replaced.
 pub type DirectoryId = [u8; 16];
 /// The directory id of a statically configured voter. It matches every directory.
 pub const ANY_DIRECTORY: DirectoryId = [0; 16];
@@ -18,7 +18,7 @@ pub(crate) const KRAFT_VERSION_1: &[u8] = &[0, 0, 0, 1, 0];
 pub struct Voter {
     /// `node.id`.
     pub node_id: i32,
-    /// Only the node with this directory votes under the id.
+    /// A node may vote as `node_id` only if it has this directory id.
     pub directory_id: DirectoryId,
     /// Listener name, host and port.
     pub endpoints: Vec<(String, String, u16)>,

@@ -234,7 +234,8 @@ class Controllers(RuleBasedStateMachine):
                     continue
                 broker = image.brokers[partition.leader]
                 others = [replica for replica in partition.isr if replica != partition.leader]
-                # A re-registered broker keeps leading partitions that have no other candidate until it is unfenced.
+                # Until a re-registered broker is unfenced, it keeps leading the partitions that have no other
+                # candidate.
                 kept = broker.fenced and not any(image.brokers[replica].is_live for replica in others)
                 assert broker.is_live or kept
 
@@ -251,7 +252,7 @@ class Controllers(RuleBasedStateMachine):
 
     @invariant()
     def names_that_collide_came_together(self) -> None:
-        # Kafka checks against existing topics only; two new ones in a single request may collide.
+        # Kafka checks a name against existing topics only, so two new topics in a single request may collide.
         collisions = Counter(map(collision_key, self.cluster.image().topic_ids))
         assert collisions["a_b"] <= 2
 

@@ -154,7 +154,7 @@ def test_a_restart_recovers_all_metadata_without_bootstrapping_again(tmp_path: P
 
     async def read(runtime: ControllerRuntime) -> None:
         assert second.image().topics == first.image().topics
-        # one leader change, and no bootstrap records
+        # The restart appends one leader change record, and does not repeat the bootstrap records.
         assert second.offset == first.offset + 1
 
     with_runtime(make_runtime(tmp_path, first), write)
@@ -245,7 +245,7 @@ def test_a_stall_that_ends_at_a_deadline_does_not_fence(tmp_path: Path, monkeypa
 
     async def work(runtime: ControllerRuntime) -> None:
         await start_broker(runtime)
-        for seconds in [0.05] * 190:  # the watch begins within one session, and a heartbeat then starts a new one
+        for seconds in [0.05] * 190:  # wait over one session timeout, so that the fencing timer sees the broker
             await trio.testing.wait_all_tasks_blocked()
             jump(seconds)
             epoch = follower.delta.brokers[1].broker_epoch

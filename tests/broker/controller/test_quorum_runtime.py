@@ -117,7 +117,7 @@ def test_snapshots_are_created_after_enough_bytes_and_loaded_at_restart(tmp_path
 
     with_quorum(settings, listener, write)
     checkpoints = [name for name in os.listdir(tmp_path) if name.endswith(".checkpoint")]
-    assert 2 <= len(checkpoints) <= 3  # stopping may come between a new snapshot and the deletion of an old one
+    assert 2 <= len(checkpoints) <= 3  # shutdown may occur after a snapshot, before an old one is deleted
     restarted = Recorder()
 
     async def read(runtime: QuorumRuntime) -> None:
@@ -163,7 +163,7 @@ def test_a_snapshot_is_due_after_an_hour_if_anything_changed(tmp_path: Path) -> 
             await trio.testing.wait_all_tasks_blocked()
 
     with_quorum(lone_settings(tmp_path), listener, work)
-    assert len(list(tmp_path.glob("*.checkpoint"))) == 1  # in the second hour nothing changed
+    assert len(list(tmp_path.glob("*.checkpoint"))) == 1  # no snapshot in the second hour, which had no changes
 
 
 def test_nothing_is_proposed_without_a_running_quorum(tmp_path: Path) -> None:

@@ -206,7 +206,7 @@ def test_failed_log_reads_are_retried_with_backoff() -> None:
         shell.log.read_error = OSError("dead")
         shell.runtime.start(0, shell.log)
         await shell.runtime.wait_loaded()
-        await trio.sleep(3 * LOAD_RETRY_S + 1)  # two attempts more
+        await trio.sleep(3 * LOAD_RETRY_S + 1)  # two more load attempts fail
         shell.log.read_error = None
         await trio.sleep(4 * LOAD_RETRY_S - 2)
         assert shell.error() is ErrorCode.COORDINATOR_NOT_AVAILABLE

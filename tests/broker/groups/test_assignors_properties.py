@@ -156,7 +156,7 @@ def test_uniform_moves_no_more_than_it_must(
     found = assign_uniform(members, cluster)
     before = {m: given_to(spec.current) for m, spec in members.items()}
     kept = sum(len(before[m] & given_to(found[m])) for m in members)
-    # The maximum that can be kept: the larger quotas go to the members that own the most.
+    # Compute how many partitions can stay with their owners at most: the members that own most get the larger quotas.
     quota, extra = divmod(sum(cluster.partition_count(t) for t in common), len(members))
     had = sorted((len(partitions) for partitions in before.values()), reverse=True)
     assert kept == sum(min(n, quota + (i < extra)) for i, n in enumerate(had))

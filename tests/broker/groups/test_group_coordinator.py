@@ -211,7 +211,7 @@ def test_the_coordinator_follows_partition_leadership() -> None:
         world.publish(led(leader=9, leader_epoch=2))
         assert not runtime.is_ready(0)
         assert runtime.is_ready(1)
-        lost = await world.call(ApiKey.FIND_COORDINATOR, 4, find(""))  # the empty id is in partition 0
+        lost = await world.call(ApiKey.FIND_COORDINATOR, 4, find(""))  # the empty group id maps to partition 0
         assert lost.coordinators[0].error_code is ErrorCode.COORDINATOR_NOT_AVAILABLE
         world.partitions[0] = None
         world.publish(led(leader_epoch=3))

@@ -64,7 +64,7 @@ class GroupCoordinatorModel(GroupModel):
             group_initial_rebalance_delay_ms=delay_ms, newcomers_wait_ms=wait_ms, group_max_size=size_max
         )
         self.group = GroupContext(config=config)
-        # Three static clients: two of them are incarnations of the same instance id.
+        # Three of the clients are static members, and two of those share an instance id.
         self.clients = [Client(None), Client(None), Client("one"), Client("two"), Client("one")]
         self.owners: dict[tuple[int, int], str] = {}
         self.acknowledged: dict[int, int] = {}
@@ -233,7 +233,7 @@ class GroupCoordinatorModel(GroupModel):
             if client.joining in self.group.replies:
                 reply, client.joining = self.group.replies.pop(client.joining), None
                 response = reply.response
-                if reply.error is not ErrorCode.NONE:  # the group's creation was not committed, or not in time
+                if reply.error is not ErrorCode.NONE:  # the write that creates the group failed or timed out
                     response = JoinGroupResponse(error_code=coordinator_error(reply.error))
                 assert isinstance(response, JoinGroupResponse)
                 self.on_joined(client, response)
@@ -269,7 +269,7 @@ class GroupCoordinatorModel(GroupModel):
             return
         client.is_synced = True
         client.owned = frozenset(response.assignment)
-        # A static member's identity outlives its member ids.
+        # Identify a static member by its instance id, because its member id changes when it rejoins.
         place = client.instance_id or client.member_id
         for partition in client.owned:
             assert self.owners.setdefault((client.generation_id, partition), place) == place

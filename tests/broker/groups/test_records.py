@@ -151,7 +151,7 @@ def as_kafka_reads(data: Any) -> Any:
 
 
 def test_values_of_older_kafka_versions_are_read() -> None:
-    # Built by hand from the schemas: a 4.3 broker no longer writes these.
+    # Built by hand from the schemas, because Kafka 4.3 no longer writes these versions.
     legacy = b"\0\0" + (7).to_bytes(8, "big") + b"\0\1m" + (9).to_bytes(8, "big")
     assert records.decode_offset_commit_value(legacy) == OffsetCommitValue(7, -1, "m", 9)
     version_3 = b"\0\3" + (7).to_bytes(8, "big") + (2).to_bytes(4, "big") + b"\0\1m" + (9).to_bytes(8, "big")

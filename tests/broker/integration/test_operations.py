@@ -68,7 +68,7 @@ def test_a_node_that_lost_its_disk_is_rejected_and_then_replaced(tmp_path: Path)
         ottla("cluster", "remove-controller", 3, "-b", one.bootstrap_servers)
         assert voters(one) == {1, 2}
         three.start()
-        quorum = [*OTTLA, "cluster", "quorum", "-b", one.bootstrap_servers]  # fails while one of two voters stalls
+        quorum = [*OTTLA, "cluster", "quorum", "-b", one.bootstrap_servers]  # may fail if a voter stalls, so retry
         wait_until(lambda: b"observer" in subprocess.run(quorum, capture_output=True, check=False).stdout)
         ottla("cluster", "add-controller", 3, "-b", one.bootstrap_servers)
         assert voters(one) == {1, 2, 3}
@@ -98,7 +98,8 @@ def test_a_standalone_broker_grows_into_a_cluster_and_its_controller_is_replaced
             assert admin.replicas.reassign({TopicPartition("t", 0): [2]}) == {}
             wait_in_sync(broker, "t", [2])
             assert one.terminate() == 0
-        # The broker's configuration names only node 1: it knows the new controller from the log.
+        # The broker's configuration names only node 1, so the broker must learn the new controller from the metadata
+        # log.
         ottla("cluster", "unregister", 1, "-b", broker.bootstrap_servers)
         wait_values(broker, "t", VALUES + written)
         assert {"active_controller": 1, "active_brokers": 1, "fenced_brokers": 0}.items() <= metrics(controller).items()
@@ -112,7 +113,8 @@ def test_a_controller_applies_acls_to_admin_requests(tmp_path: Path) -> None:
     node.settings |= {"process.roles": "controller", "listeners": node.settings["listeners"].split(",")[1]}
 
     def refusal() -> ErrorCode | None:
-        with Wire(node.port) as wire, contextlib.suppress(ClosedByBroker):  # closed until it has loaded the ACLs
+        # The node closes connections until it has loaded the ACLs.
+        with Wire(node.port) as wire, contextlib.suppress(ClosedByBroker):
             return wire.ask(ApiKey.UNREGISTER_BROKER, 0, UnregisterBrokerRequest(broker_id=9)).error_code
         return None
 

@@ -60,7 +60,7 @@ def test_every_version_is_read_and_written_back_at_its_level(kind: str, version:
     record = decode_record(bytes.fromhex(value))
     assert type(record).__name__ == kind
     written = {encode_record(record, level).hex() for level in LEVELS}
-    # Kafka writes no RegisterBrokerRecord 0 at any level that it still reads
+    # Kafka writes version 0 of RegisterBrokerRecord at no metadata version that it still supports.
     assert value in written or (kind, version) == ("RegisterBrokerRecord", "0")
 
 

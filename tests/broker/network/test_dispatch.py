@@ -81,7 +81,7 @@ class Quick:
         self.outcome: Any = HeartbeatResponse()
         self.metrics = Metrics()
         self.dispatcher = dispatcher_of(ApiKey.HEARTBEAT, self._handle, self.metrics)
-        assert self.begin() is NEEDS_TASK  # its handler module is imported in the background
+        assert self.begin() is NEEDS_TASK  # the first request imports the handler module in the background
         assert heartbeat_code(trio.run(self.dispatcher, CLIENT, self.request())) is ErrorCode.NONE
         self.outcome = outcome
 

@@ -27,7 +27,7 @@ def test_unread_output_is_dropped_and_counted(pipe: tuple[int, int], caplog: pyt
     output = Output(pipe[1], queued_bytes_max=200_000)
     for _ in range(1000):
         print("x" * 999, file=output)
-    output.finish(time.monotonic())  # the deadline is over: returns at once
+    output.finish(time.monotonic())  # the deadline has passed, so this returns at once
     os.set_blocking(pipe[0], False)
     found, deadline_s = b"", time.monotonic() + 10
     while not caplog.records and time.monotonic() < deadline_s:
@@ -35,7 +35,7 @@ def test_unread_output_is_dropped_and_counted(pipe: tuple[int, int], caplog: pyt
             found += os.read(pipe[0], 1 << 20)
         except BlockingIOError:
             time.sleep(0.001)
-    with contextlib.suppress(BlockingIOError):  # everything was read before the notification
+    with contextlib.suppress(BlockingIOError):  # the pipe is empty if the loop above has read everything
         found += os.read(pipe[0], 1 << 20)
     left_out = caplog.records[0].ottla_fields["lines"]  # type: ignore[attr-defined]
     assert (found.count(b"\n") + left_out, left_out >= 700) == (1000, True)

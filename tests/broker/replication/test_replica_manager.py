@@ -253,7 +253,7 @@ def test_a_replica_that_may_be_in_an_offline_directory_is_not_recreated_on_a_lea
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
         await commit(TopicRecord(name="t", topic_id=TOPIC), partition_record(0))
         await commit(TopicRecord(name="new", topic_id=NAMESAKE), partition_record(0, NAMESAKE))
-        for leader in (-1, NODE):  # as at startup: registered, then unfenced
+        for leader in (-1, NODE):  # as at startup, when a broker first registers and then is unfenced
             await commit(PartitionChangeRecord(partition_id=0, topic_id=TOPIC, leader=leader))
             assert list(plane.served) == [("new", 0)]
             assert publisher.missing_error("t", 0) is ErrorCode.KAFKA_STORAGE_ERROR

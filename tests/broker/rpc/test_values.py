@@ -57,7 +57,7 @@ def test_every_controller_message_is_serializable() -> None:
         try:
             empty = cls()
         except TypeError:
-            continue  # it has fields without a default
+            continue  # this class has fields without a default
         assert decode_value(cls, encode_value(empty)) == empty
     request = CreateTopicsRequest(topics=(CreatableTopic(name="t", num_partitions=3),))
     assert decode_value(CreateTopicsRequest, encode_value(request)) == request

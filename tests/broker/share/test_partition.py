@@ -180,7 +180,7 @@ def test_offsets_below_the_start_may_be_acknowledged_repeatedly() -> None:
     ("ranges", "is_refused"),
     [
         (((0, 1), (2, 3)), False),
-        (((0, 1), (1, 2)), False),  # the partition detects this overlap later
+        (((0, 1), (1, 2)), False),  # accepted here; the share partition detects this overlap later
         (((0, 0), (0, 0)), False),
         (((0, 1), (0, 1)), True),
         (((0, 3), (2, 4)), True),
@@ -229,7 +229,7 @@ def test_a_rejected_record_is_finished_once_it_has_a_dead_letter() -> None:
     acquire(machine, range(3))
     say(machine, AcknowledgeType.REJECT, 0, 0)
     say(machine, AcknowledgeType.ACCEPT, 1, 2)
-    assert machine.dead_letters() == []  # not before the archiving state is persisted
+    assert machine.dead_letters() == []  # no dead letter until the archiving state is persisted
     first = write(machine)
     assert (first.start_offset, first.batches[0].state) == (0, RecordState.ARCHIVING)
     coordinator.keep(first)
@@ -244,7 +244,7 @@ def test_a_rejected_record_is_finished_once_it_has_a_dead_letter() -> None:
     machine.on_dead_letters([run])
     lost = write(machine)
     machine.on_written(lost, is_kept=False, now_ms=0)
-    assert machine.dead_letters() == []  # already written; only the state write is repeated
+    assert machine.dead_letters() == []  # the dead letter is already written; only the state write is retried
     deadline_ms = machine.next_deadline_ms()
     assert deadline_ms is not None
     machine.on_tick(deadline_ms)

@@ -118,7 +118,8 @@ class ShareCoordinatorModel(RuleBasedStateMachine):
     def prune(self) -> None:
         self.lab.prune(self.lab.machine.prunable())
         for key, known in self.known.items():
-            # Leader epochs from before a reinitialization were only in the records that are now pruned.
+            # The highest known leader epoch may drop, because pruning removes the records from before a
+            # reinitialization.
             state = self.lab.machine._states.get(key)
             assert state is not None
             assert known.leader_epoch <= state.leader_epoch_max <= self.fences[key][0]

@@ -285,7 +285,7 @@ def test_only_unused_idle_ids_expire() -> None:
     _, producer_id, epoch = bench.init("open")
     bench.send_add((producer_id, epoch), name="open")
     bench.advance(TIMEOUT_MS)
-    (completion,) = bench.completions  # timed out, and its markers cannot be written
+    (completion,) = bench.completions  # the transaction timed out, and its markers cannot be written
     bench.send_init("young")
     bench.advance(50_000)
     assert {name for name, _ in bench.machine.transactions()} == {"open", "young"}

@@ -91,7 +91,7 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
     def on_initialised(self, client: Client, error: ErrorCode, producer_id: int, epoch: int) -> None:
         if error is ErrorCode.NONE:
             producer = (producer_id, epoch)
-            # A retry may get the same epoch again, but only from the holder of the previous epoch.
+            # A retry may get the same epoch again, but no two clients may have the same producer id and epoch.
             assert producer not in self.given or all(c.producer != producer for c in self.clients.values())
             self.given.add(producer)
             client.producer = producer

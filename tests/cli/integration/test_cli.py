@@ -341,7 +341,7 @@ def test_members_of_a_consumer_group_are_described_while_they_reconcile(ottla: O
         wire.ask(ApiKey.FIND_COORDINATOR, 6, FindCoordinatorRequest(coordinator_keys=("moving",)))
         assert wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, first).error_code is ErrorCode.NONE
         entered = wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, second)
-        # A later heartbeat assigns the topics that match an expression.
+        # Topics that match the subscription's regex are assigned in a later heartbeat.
         again = ConsumerGroupHeartbeatRequest(group_id="moving", member_id="second", member_epoch=entered.member_epoch)
         assert wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, again).error_code is ErrorCode.NONE
     described = ottla("groups", "describe", "moving", "--json").json
@@ -437,7 +437,7 @@ def test_consume_exits_in_time_when_the_broker_dies_and_the_directory_is_intact(
         assert sorted(reader.stdout.readline() for _ in range(2)) == [b"1\n", b"2\n"]
         return reader
 
-    # The slowest to start comes first, so that no reader reaches its timeout while the broker is alive.
+    # Start the slowest reader first, so that no reader reaches its timeout while the broker is alive.
     forever = start(*words[:-2], "-g", "g2")
     readers = [start(*words, "-g", "g"), start(*words)]
     mortal.kill()

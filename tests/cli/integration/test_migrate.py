@@ -143,5 +143,5 @@ def test_mirror_source_copies_a_recreated_topic_from_its_beginning(pair: tuple[s
                                 offsets[0] = record.source_offset
                 assert values == [b"%d of %d" % (number, wanted) for number in range(wanted)]
 
-    trio.run(copy, 10, count)  # while the task runs
-    trio.run(copy, 30)  # while it is stopped
+    trio.run(copy, 10, count)  # the topic is recreated while the task runs
+    trio.run(copy, 30)  # the topic is recreated while the task is stopped

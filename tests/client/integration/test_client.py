@@ -152,7 +152,7 @@ async def test_committing_does_not_wait_for_a_fetch(servers: str, topic: str) ->
         await producer.send_and_wait(topic, b"v")
         await consumer.subscribe([topic])
         await read(consumer, 1)
-        await consumer.poll(50)  # a fetch waits at the broker now
+        await consumer.poll(50)  # a fetch request is now pending at the broker
         started = time.monotonic()
         await consumer.commit()
         assert time.monotonic() - started < 2

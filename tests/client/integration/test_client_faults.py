@@ -70,7 +70,7 @@ async def test_heartbeats_fetches_and_batches_continue_while_the_loop_is_blocked
         await values(consumer, 3)
         before = heartbeats(consumer)
         delivery = await producer.send(topic, b"3", partition=0)
-        wait_until(lambda: delivery.is_done)  # these block the event loop
+        wait_until(lambda: delivery.is_done)  # these waits block the application's event loop
         wait_until(lambda: consumer.lag(TopicPartition(topic, 0)) == 1)
         wait_until(lambda: heartbeats(consumer) >= before + 3)
         assert [record.value for record in await consumer.poll(0)] == [b"3"]

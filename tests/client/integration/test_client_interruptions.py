@@ -48,7 +48,7 @@ def test_the_error_of_a_cancelled_wait_is_raised_once(broker: EmbeddedBroker, to
             task.cancel()
             await asyncio.wait([task])
             await producer._sender.flush()
-            await asyncio.sleep(0.002)  # `send` checks for such errors once per millisecond
+            await asyncio.sleep(0.002)  # `send` checks for unreported delivery errors only once per millisecond
             with pytest.raises(KafkaError, match=r"max\.message\.bytes"):
                 await {"flush": producer.flush, "send": lambda: producer.send(topic, b"x"), "wait": sent.wait}[then]()
 
@@ -101,7 +101,8 @@ def test_ctrl_c_in_a_send_does_not_leave_the_sender_asleep(broker: EmbeddedBroke
 def test_a_signal_handler_that_would_deadlock_raises(broker: EmbeddedBroker, topic: str) -> None:
     with sync.Producer(broker.bootstrap_servers, linger_ms=NEVER_MS) as producer:
         for wait in (producer.send(topic, b"a").wait, producer.flush):
-            with client_thread().lock, pytest.raises(RuntimeError, match="signal handler"):  # as inside of `poll`
+            # Hold the lock, as `poll` would when a signal handler interrupts it.
+            with client_thread().lock, pytest.raises(RuntimeError, match="signal handler"):
                 wait()
     broker.assert_records(topic, "a", timeout_s=60)
 

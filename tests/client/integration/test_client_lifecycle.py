@@ -199,7 +199,7 @@ def test_run_uses_the_dead_letter_topic_of_the_consumer(broker: EmbeddedBroker, 
 @pytest.mark.anyio
 async def test_clients_start_and_close_without_a_block(broker: EmbeddedBroker) -> None:
     topic, producer = create(broker, 0), Producer(broker.bootstrap_servers, linger_ms=10_000)
-    await producer.close()  # it is not open yet
+    await producer.close()  # the producer has not been started yet
     await (await producer.start()).send(topic, b"flushed")
     await producer.close()
     await producer.close()

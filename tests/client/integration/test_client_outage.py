@@ -17,11 +17,11 @@ def test_attempts_follow_each_other_and_do_not_nest(tmp_path: Path, monkeypatch:
     refresh, depths = Network.refresh, [0]
 
     async def counted(*arguments: object, **options: object) -> None:
-        if arguments[0] is not admin._core._network:  # a client of another fixture
+        if arguments[0] is not admin._core._network:  # do not count calls from other fixtures' clients
             await refresh(*arguments, **options)
             return
         depths.append(depths[-1] + 1)
-        admin._core.network._lost_nodes.add(1)  # as a producer does when it retries its leader concurrently
+        admin._core.network._lost_nodes.add(1)  # simulate a producer that concurrently fails to reach its leader
         try:
             await refresh(*arguments, **options)
         finally:

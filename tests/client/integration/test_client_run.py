@@ -199,7 +199,7 @@ async def test_a_stuck_partition_with_a_backlog_blocks_no_other(servers: str, to
                 if not stuck:
                     stuck.append(record.partition)
                     await anyio.sleep_forever()
-                if record.offset == 2_999:  # only a later fetch brings this one
+                if record.offset == 2_999:  # the next record is produced only now, so it needs a later fetch
                     await producer.send(topic, b"last", partition=record.partition)
                 if record.value == b"last":
                     scope.cancel()

@@ -110,7 +110,7 @@ async def test_released_rejected_and_accepted(servers: str, queue: str) -> None:
             while len(found) < 3:
                 again = await consumer.poll()
                 found |= {int(record.value or b"") for record in again}
-                # an empty selection must not reject all records
+                # Calling `reject` with no records must not reject all records.
                 consumer.reject(*(record for record in again if record.value == b"junk"))
                 consumer.release(*again)
                 await consumer.commit()
@@ -134,7 +134,7 @@ async def test_a_lock_is_renewed_and_expires(servers: str, queue: str) -> None:
         for _ in range(4):
             await anyio.sleep(0.4)
             await consumer.renew(record)
-        await consumer.commit()  # after 1.6 s this member still holds the record
+        await consumer.commit()  # after 1.6 s this member still holds the record's acquisition lock
         (record,) = await consumer.poll(30_000, max_records=1)
         await anyio.sleep(2.5)
         with pytest.raises(KafkaError) as caught:

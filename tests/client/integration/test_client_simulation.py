@@ -86,7 +86,9 @@ class Pipeline:
     async def _feed(self) -> None:
         async with Producer(self._servers, request_timeout_ms=10_000, linger_ms=5 * (self._seed % 2)) as producer:
             while not self._is_calm:
-                with suppress(KafkaError):  # no metadata in time; the final check detects an accepted but lost record
+                # `send` may time out waiting for metadata. The final check still detects a record that was accepted
+                # but lost.
+                with suppress(KafkaError):
                     await producer.send("in", b"%d" % self.sent, key=b"%d" % (self.sent % KEYS))
                     self.sent += 1
                 await anyio.sleep(0.02)

@@ -47,7 +47,7 @@ def compare(sides: tuple[World, World], draws: Draws, *, steps: int) -> tuple[in
         name, arguments = step = draws.step()
         expected = getattr(one, name)(**arguments)
         if not one.settle():
-            break  # the first side is stuck, so there is no response to compare with
+            break  # the first side did not finish the step, so there is no response to compare with
         found = getattr(other, name)(**arguments)
         if not other.settle():
             return len(told), [*told[-SHOWN_STEPS:], f"{name} {arguments}: this does not end"]

@@ -129,7 +129,7 @@ def test_exactly_once_source_through_kills(servers: str, tmp_path: Path) -> None
     ) as consumer:
         consumer.subscribe("once")
         for attempt in range(3):
-            with source.open("a") as file:  # each worker has lines to write, however fast the last one was
+            with source.open("a") as file:  # give each worker new lines, however fast the previous worker was
                 file.writelines(f"{number}\n" for number in range(attempt * count // 3, (attempt + 1) * count // 3))
             with distributed(servers, tmp_path / str(attempt), **settings) as worker:
                 if attempt == 0:

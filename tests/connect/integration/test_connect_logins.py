@@ -65,7 +65,8 @@ def test_secured_workers_and_registry(servers: str, tmp_path: Path, ottla: Ottla
                 assert response.status_code in (200, 201, 409), response.text  # 409: a rebalance
                 return response.is_success
 
-            for worker, name, config in ((one, "read", source), (two, "write", sink)):  # one of them forwards
+            # One of the two workers is not the leader, and forwards its request.
+            for worker, name, config in ((one, "read", source), (two, "write", sink)):
                 wait_until(partial(put, worker.rest.address, name, config))
                 assert client.get(worker.rest.address, auth=None).status_code == 401
             wait_until(
@@ -108,8 +109,8 @@ def test_a_push_source_survives_what_it_cannot_write(servers: str, tmp_path: Pat
         wait_until(lambda: post(json=1, headers={"Authorization": "Bearer wrong"}) == 401)
         assert post(json=1, headers={"Host": "evil.example"}) == 403
         assert post(json=1, headers={"Origin": "https://evil.example"}) == 403
-        assert post(content=b"\x01" * 500_000) == 413  # JSON takes six bytes for each
-        assert post(json=["x" * 20_000]) == 413  # only the topic's limit is exceeded
+        assert post(content=b"\x01" * 500_000) == 413  # JSON escapes each of these bytes as six bytes
+        assert post(json=["x" * 20_000]) == 413  # this exceeds only the topic's message size limit
         assert post("p" * 2000, json=[1] * 10_000) == 413
         assert post(json={"id": "no integer"}) == 400
         assert post(json="last") == 204

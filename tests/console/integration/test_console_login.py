@@ -153,7 +153,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         }
         (file := directory / "console.properties").write_text(format_properties(config))
         with pytest.MonkeyPatch.context() as patched:
-            patched.setenv("OTTLA_CLIENT_CONFIG", str(client_file))  # it has the administrator's password
+            patched.setenv("OTTLA_CLIENT_CONFIG", str(client_file))  # this file has the administrator's password
             url = stack.enter_context(
                 serving("console", "-b", broker.bootstrap_servers, "--login", "--config", str(file))
             )

@@ -145,7 +145,7 @@ class World:
                 found[title] = "no answer"
                 connection.close()
                 connection = log_in(self.address, kind)
-            except MalformedMessage as error:  # kio has no value for "no time" in some responses
+            except MalformedMessage as error:  # kio cannot decode the "no timestamp" value in some responses
                 found[title] = str(error)
         connection.close()
         return found

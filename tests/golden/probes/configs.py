@@ -60,7 +60,8 @@ def describe(
     request = DescribeConfigsRequest(resources=(entry,), **fields)
     answer = lab.ask(ApiKey.DESCRIBE_CONFIGS, request, version=version)
     if kind in {TOPIC, BROKER} and answer["results"][0].get("configs"):
-        configs = answer["results"][0]["configs"]  # a cluster with eligible leader replicas sets this for all brokers
+        # Ignore min.insync.replicas, which a cluster with eligible leader replicas sets for all brokers.
+        configs = answer["results"][0]["configs"]
         answer["results"][0]["configs"] = [c for c in configs if c["name"] != "min.insync.replicas"]
     if kind == TOPIC:
         without_own_settings(answer["results"][0].get("configs", []))

@@ -72,7 +72,7 @@ def by_id(lab: Lab, version: int) -> Answer:
         "name and unknown id": MetadataRequestTopic(name=topic, topic_id=unknown),
         "no name, no id": MetadataRequestTopic(),
     }
-    if version < 12:  # a name could not be null, and an id was rejected
+    if version < 12:  # these versions require a topic name, and reject a topic id
         entries = {"name and id": MetadataRequestTopic(name=topic, topic_id=lab.topic_id(topic))}
     told = {}
     for kind, entry in entries.items():

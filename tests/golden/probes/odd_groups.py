@@ -110,7 +110,7 @@ def leave_of_a_static_member(lab: Lab, name: str) -> Any:
     return LeaveGroupRequest(group_id=name, members=(identity,))
 
 
-@odd(ApiKey.DESCRIBE_GROUPS, leave_out=["groups / empty"])  # other probes commit for the empty id
+@odd(ApiKey.DESCRIBE_GROUPS, leave_out=["groups / empty"])  # other probes commit offsets for the empty group id
 def description(lab: Lab, name: str) -> Any:
     stable(lab, stem_of(lab, name))
     return DescribeGroupsRequest(groups=(name,))

@@ -206,7 +206,7 @@ def described_configs(lab: Lab, _name: str) -> Any:
     return DescribeConfigsRequest(resources=(entry,))
 
 
-@odd(ApiKey.ALTER_CONFIGS, leave_out=["resources twice"])  # Kafka never responds to that
+@odd(ApiKey.ALTER_CONFIGS, leave_out=["resources twice"])  # Kafka never responds to a duplicate resource
 def altered_configs(lab: Lab, _name: str) -> Any:
     entry = AlterConfigsResource(
         resource_type=TOPIC_RESOURCE,

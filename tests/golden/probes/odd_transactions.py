@@ -127,7 +127,8 @@ def ended(lab: Lab, name: str) -> Any:
 
 @odd(
     ApiKey.WRITE_TXN_MARKERS,
-    leave_out=["markers / topics twice", "markers / topics / partition_indexes twice"],  # Kafka never responds to that
+    # Kafka never responds to these requests.
+    leave_out=["markers / topics twice", "markers / topics / partition_indexes twice"],
 )
 def markers(lab: Lab, name: str) -> Any:
     """For a producer unknown to the partition. Each request gets a new topic, because markers change state."""

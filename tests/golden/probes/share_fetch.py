@@ -398,7 +398,7 @@ def partitions_of_a_session(lab: Lab) -> Answer:
     for partition in (1, 2):
         sharing.produce(2, partition=partition)
     member = sharing.first
-    for partition in (1, 2):  # each state is read by the first fetch of its partition
+    for partition in (1, 2):  # the first fetch of a partition loads its share state
         member.fetch(epoch=0, partitions=(partition,), max_wait_ms=5_000)
         member.fetch(epoch=-1)
 

@@ -73,7 +73,7 @@ class Group:
             message = DescribeShareGroupOffsetsRequest(groups=(request,))
             (group,) = self.lab.call(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, message).groups
             if sum(len(topic.partitions) for topic in group.topics) >= partitions:
-                time.sleep(1.1)  # targets are computed once a second
+                time.sleep(1.1)  # target assignments are computed once per second
                 return
             time.sleep(0.05)
         raise AssertionError("the states do not begin")

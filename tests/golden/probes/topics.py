@@ -233,7 +233,7 @@ def configs_in_the_answer(lab: Lab, version: int) -> Answer:
     topic = wanted(lab.name(f"with-configs-{version}"), retention_ms="1000", cleanup_policy="compact")
     answer = lab.ask(ApiKey.CREATE_TOPICS, CreateTopicsRequest(topics=(topic,)), version=version)
     configs = answer["topics"][0]["configs"]
-    # Its source depends on the configuration of the broker.
+    # Ignore min.insync.replicas, because its config source depends on the broker's configuration.
     answer["topics"][0]["configs"] = [config for config in configs if config["name"] != "min.insync.replicas"]
     return answer
 

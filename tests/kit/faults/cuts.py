@@ -52,7 +52,7 @@ def _gap_s(hosts: list[Host], servers: str, name: str) -> float:
     victim = ordered.pop(-1 if role == "controller" else 0)
     load = Load({"bootstrap.servers": servers, **PRODUCER, **SHORT_TIMEOUTS})
     with load.running():
-        time.sleep(1 + random.random())  # librdkafka's timers tick once a second from its start
+        time.sleep(1 + random.random())  # vary the fault's phase relative to librdkafka's one-second timers
         with _cut(kind, victim, ordered):
             load.wait_served()
         wait_whole(servers)

@@ -46,7 +46,7 @@ class TransactionalContext(GroupContext):
         self._take(self.shard.finish_loading(self.now))
 
     def _append(self, batch: Batch) -> None:
-        # Kept as a loader reads it: as bytes, with the producer.
+        # Store each entry in the form that loading the log yields: as bytes, with the producer id.
         if batch.marker is not None:
             end = batch.marker
             self.entries.append(TransactionMarker(batch.base_offset, end.producer_id, end.commit))

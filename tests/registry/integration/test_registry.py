@@ -59,7 +59,7 @@ def test_two_registries_never_assign_an_id_twice(tmp_path: Path) -> None:
             assert call("GET", f"{second}/schemas/ids/{register(first, 'new', 101)}")[0] == 200
             assert call("POST", f"{second}/subjects/s/versions", {"schema": '"int"'})[0] == 409
 
-            # Another writer fences this one, and dies before it announces itself.
+            # Another producer fences the registry's writer, and exits without writing anything.
             with Producer(broker.bootstrap_servers, transactional_id="ottla-registry-_schemas") as producer:
                 producer.init_transactions()
             assert register(first, "fenced", 102) == 43

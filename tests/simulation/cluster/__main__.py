@@ -75,7 +75,7 @@ def _import_all() -> None:
         for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
             if not module.name.endswith("__main__"):
                 importlib.import_module(module.name)
-    gc.disable()  # a collection would close the descriptors of killed processes at a time that the seed does not decide
+    gc.disable()  # garbage collection would close the descriptors of killed processes at nondeterministic times
 
 
 def _live(seed: int, bug: str | None, condition: str | None, *, is_harsh: bool, is_verbose: bool) -> NoReturn:
@@ -92,7 +92,7 @@ def _live(seed: int, bug: str | None, condition: str | None, *, is_harsh: bool, 
     faulthandler.register(signal.SIGXCPU, chain=True)
     resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX + 1))
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    # Under a planted bug, a drawn condition could fail for lack of progress before any record is lost.
+    # With an injected bug, run no random scenario from `conditions`: it could time out before the bug loses any record.
     condition = condition or ("" if bug else None)
     world = World(seed, Path("data"), is_harsh=is_harsh, is_verbose=is_verbose, condition=condition, end=end)
     if bug:

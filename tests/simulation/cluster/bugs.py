@@ -33,7 +33,7 @@ def early_watermark(_: World) -> None:
 
     def lead(lead: Any, plane: Any, topic: str, index: int, **role: Any) -> None:
         node_id = current().node.node_id
-        # its epochs restart on re-creation
+        # Exclude PASSING_TOPIC, because its partition epochs restart each time it is recreated.
         is_hasty = len(role["isr"]) == len(role["replicas"]) and topic != PASSING_TOPIC
         latest = role["partition_epoch"], is_hasty
         hasty[node_id, topic, index] = max(latest, hasty.get((node_id, topic, index), latest))

@@ -97,10 +97,11 @@ class Checks:
                 compared[0] = self._compare(process, partition, compared[0], high_watermark)
             elif high_watermark < compared[0]:
                 went_back = f"the high watermark of {at} went back from {compared[0]} on {process.host}"
-                # An empty replica whose deleted records end inside a batch starts over at that batch, as in Kafka.
+                # If the log start offset is inside a batch, an empty replica restarts at that batch's base offset, as
+                # in Kafka.
                 starts_over = high_watermark == partition.offsets().log_start_offset
                 was_deleted = starts_over and compared[0] <= self.deleted_below.get(at, 0)
-                # A log that failed starts again from its checkpoint.
+                # A log that failed restarts from its checkpointed high watermark.
                 self.expect(process.node.may_fail or was_deleted, went_back)
                 compared[0] = high_watermark
 
@@ -116,9 +117,9 @@ class Checks:
                 self.expect(process.node.drops_pages, f"{at} cannot be read at {offset} on {host}")
                 break
             if not batches and high_watermark <= self.deleted_below.get(at, 0):
-                break  # a replica that starts inside a batch has its high watermark there
+                break  # a replica whose log start offset is inside a batch has its high watermark at that offset
             if not batches and process.node.world.compacts:
-                break  # the high watermark may lie in a gap; the last read of each replica shows what is missing
+                break  # compaction may have left a gap here; the final read of each replica detects missing records
             self.expect(bool(batches), f"{at} has nothing from {offset} to its high watermark on {host}")
             for batch in batches:
                 for record in batch.records:

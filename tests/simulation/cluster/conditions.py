@@ -136,7 +136,8 @@ async def recreated_topic(client: Client) -> None:
             world.checks.expect(found == ["new", "newer"], f"{node.host} has {found} in the recreated topic")
 
     await trio.sleep(1)  # until all brokers know of the deletion
-    await Client(world, "recreator").run(write_again)  # a new client, because the leader epochs start again
+    # Use a new client, because the recreated topic's leader epochs restart.
+    await Client(world, "recreator").run(write_again)
 
 
 async def replaced_coordinator(client: Client) -> None:

@@ -68,7 +68,7 @@ async def _take_once(client: Client, topic_id: uuid.UUID, partition: int, accept
     offsets = [offset for run in data.acquired_records for offset in range(run.first_offset, run.last_offset + 1)]
     for offset in offsets:
         assert (partition, offset) not in accepted, f"{at} delivers {offset} again, which was accepted"
-        value = values.get(offset, FILLER.encode())  # what the cleaner has removed was a filler
+        value = values.get(offset, FILLER.encode())  # a record that compaction has removed was a filler record
         client.world.checks.on_told("taken", at, offset, value)
         client.world.history.taken |= {value.decode()} - {FILLER}
     runs = [

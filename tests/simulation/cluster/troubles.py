@@ -54,7 +54,7 @@ def fail_power(world: World, node: Node, duration_s: float) -> None:
 def replace_disk(world: World, node: Node, _: float) -> None:
     node = world.nodes[-1]
     if world.network.aliases:
-        return  # a new node takes misrouted controllers for a wrong configuration, and exits
+        return  # a new node that is misrouted to the wrong controller assumes that it is misconfigured, and exits
     if node.settings["process.roles"] == "broker" and not world.syncs_each_write and world.may_forget(node):
         node.kill()
         node.replace_disk()

@@ -203,7 +203,8 @@ class World(logging.Handler):
 
     async def _write_through_trouble(self) -> None:
         random = self.random
-        faults = random.sample(FAULTS, random.choice((4, 8, len(FAULTS))))  # a small set makes faults repeat
+        # Choosing from a small set makes the same faults repeat.
+        faults = random.sample(FAULTS, random.choice((4, 8, len(FAULTS))))
         faults += DISK_FAULTS * self._is_harsh
         async with trio.open_nursery() as writers:
             for partition in range(PARTITIONS):
@@ -215,7 +216,8 @@ class World(logging.Handler):
                 await Client(self, "witness").run(self._live_through, self._condition)
             self.network.is_calm = False
             count = random.choice(TROUBLES) + 6 * self._is_harsh
-            for _ in range(count if self._condition is None else count // 2):  # every run takes about as long
+            # Halve the faults after an extra scenario, so that all runs take about equally long.
+            for _ in range(count if self._condition is None else count // 2):
                 running = [node for node in self.nodes if node.process is not None]
                 if random.random() < 0.2 or not running:
                     operation = random.choice(OPERATIONS)

@@ -66,7 +66,7 @@ class Replica:
                 self.progress = {node: Progress(0, now_ms, -1) for node in role.isr}
                 self.epoch_start = len(self.log)
             elif old.partition_epoch > role.partition_epoch:
-                self.role = old  # the response to a proposal arrived first
+                self.role = old  # the response to an ISR change arrived before this older metadata
                 return
             self.proposed = None
 

@@ -88,7 +88,7 @@ def in_child(broker: EmbeddedBroker, topic: str, results: multiprocessing.Simple
         broker.clock.advance(seconds=1)
     except ForkedBroker as error:
         results.put(str(error))
-    with broker:  # leaving it in a child does nothing to the broker
+    with broker:  # exiting this block in a forked child does not stop the broker
         produce(broker, topic, b"from the child")
     results.put(broker.data_dir.exists())
 

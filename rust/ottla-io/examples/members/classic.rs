@@ -62,7 +62,7 @@ impl ClassicMember {
             .frame()
     }
 
-    /// Fails if the response is truncated.
+    /// Builds the `SyncGroup` request from the rest of the `JoinGroup` response. Fails if the response is truncated.
     fn sync(&mut self, answer: &mut Answer<'_>) -> Result<Vec<u8>, String> {
         self.asked = Asked::Sync;
         let count = answer.int32()?;

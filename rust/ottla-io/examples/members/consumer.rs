@@ -49,8 +49,8 @@ impl ConsumerMember {
             request = request.compact_string(topic);
         }
         request = request
-            .compact(None) // no expression
-            .compact(None) // the broker's assignor
+            .compact(None) // no subscribed topic regex
+            .compact(None) // the broker's default assignor
             .compact(owned.map(Vec::len));
         for (topic_id, partitions) in owned.into_iter().flatten() {
             request = request.bytes(topic_id).compact(Some(partitions.len()));
@@ -82,7 +82,7 @@ impl Member for ConsumerMember {
         }
         answer.compact_string()?; // the member's id
         self.epoch = answer.int32()?;
-        answer.int32()?; // when to send the next heartbeat
+        answer.int32()?; // the heartbeat interval
         if let Some(taken) = self.taking.take() {
             self.owned = taken;
         }

@@ -13,10 +13,10 @@ const API_VERSIONS: (i16, i16) = (18, 0);
 const BEAT: Duration = Duration::from_millis(20);
 const SETTLE_MAX: Duration = Duration::from_secs(60);
 
-/// Joins all members at once, each over its own connection that has already completed a request.
+/// Joins all members to the group at once. Each member has its own connection, opened before the timing starts.
 ///
-/// Returns the time from the first request until the group is stable. Fails if a connection closes, a response is
-/// unexpected, or it takes more than a minute.
+/// Returns the time from the first join request until the group is stable. Fails if a connection closes, a response is
+/// unexpected, or the group is not stable within a minute.
 pub fn lead<M: Member>(port: u16, members: &mut [M], partitions: usize) -> io::Result<Duration> {
     let mut connections = Vec::new();
     let mut buffer = vec![0; 64 << 10];
@@ -38,7 +38,7 @@ pub fn lead<M: Member>(port: u16, members: &mut [M], partitions: usize) -> io::R
         .collect();
     // Built in advance, so that the first requests arrive together.
     let first: Vec<Vec<u8>> = members.iter_mut().map(Member::enter).collect();
-    // All members wait equally long, so a FIFO queue is ordered by deadline.
+    // Members that wait to send a heartbeat. All wait equally long, so this FIFO queue is ordered by deadline.
     let mut resting: VecDeque<(Instant, usize)> = VecDeque::new();
     let began = Instant::now();
     for (connection, frame) in connections.iter_mut().zip(first) {

@@ -31,7 +31,7 @@ pub enum Wish {
     Wait,
 }
 
-/// A member, without I/O.
+/// The protocol logic of a group member. It does no I/O.
 pub trait Member {
     /// Returns the member's first request.
     fn enter(&mut self) -> Vec<u8>;

@@ -7,7 +7,7 @@ const CLIENT_ID: &str = "bench";
 pub struct Fields(pub Vec<u8>);
 
 impl Fields {
-    /// Begins a request, which `frame` ends.
+    /// Starts a request by writing its header. Call `frame` to finish the request.
     pub fn request(api: i16, version: i16) -> Self {
         Self(vec![0; 4]).int16(api).int16(version).int32(1).string(CLIENT_ID)
     }

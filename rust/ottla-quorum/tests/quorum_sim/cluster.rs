@@ -1,4 +1,4 @@
-//! A quorum of voters on simulated disks and a simulated network, on one clock, from one seed.
+//! A quorum of voters with simulated disks, a simulated network and a shared clock. One seed determines a run.
 
 mod voters;
 
@@ -46,7 +46,7 @@ enum What {
         bytes: Bytes,
     },
     Persist(usize),
-    /// This node observes that its connection to a voter closed.
+    /// The node `at` notices that its connection to `voter` has closed.
     Lost {
         at: usize,
         voter: usize,
@@ -72,7 +72,7 @@ pub struct Node {
     running: Option<Running>,
     /// Changes with each restart, so that stale events are ignored.
     life: u64,
-    /// Data records known, with their offsets.
+    /// The committed metadata records that this node has applied.
     pub state: Vec<Bytes>,
     last_timestamp_ms: i64,
 }
@@ -256,7 +256,7 @@ impl Cluster {
         }
     }
 
-    /// Mimics the runtime: the nodes that lost the leader start elections one after another.
+    /// Mimics the runtime: nodes that lose their connection to the leader start elections one after another.
     fn lose(&mut self, at: usize, voter: usize, life: u64) {
         let mut led = false;
         self.with(at, |running| {

@@ -1,4 +1,5 @@
-//! One voter and one workload: a crash at each change of the disk, and a flipped bit in each byte of each file.
+//! Runs a fixed workload on a sole voter. Tests a crash at each disk operation that changes data, and a flipped bit in
+//! each byte of each file.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ impl Lone {
         Ok((lone, report))
     }
 
-    /// Runs all pending work. Everything committed afterwards counts as acknowledged.
+    /// Runs all pending work. Every record that is committed when this returns counts as acknowledged.
     fn settle(&mut self) -> Result<(), QuorumError> {
         loop {
             let work = self.quorum.take_work()?;

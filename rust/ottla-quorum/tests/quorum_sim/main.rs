@@ -129,6 +129,6 @@ fn a_sole_voter_survives_a_crash_at_every_disk_change() {
 fn a_flipped_bit_anywhere_is_harmless_or_reported_with_its_file() {
     let (harmless, refused) = lone::flip_everywhere();
     println!("{refused} flips refused, {harmless} harmless");
-    // Most bytes are in snapshots, and either snapshot can be replaced by the other one and the log.
+    // Many flips are harmless: most bytes are in the two snapshots, and one snapshot plus the log is enough to recover.
     assert!(refused > 2_000);
 }

@@ -46,7 +46,7 @@ def test_a_partition_is_assigned_only_after_its_owner_revoked_it() -> None:
     assert (response.member_epoch, group.assigned(response)) == (3, {})
     b.take(response)
     assert group.describe_consumers().group_state == "Reconciling"
-    # The owner is assigned two partitions. Nothing moves until it reports that it owns only those.
+    # Member a keeps two partitions. Member b gets nothing until a reports that it owns only those two.
     asked = group.beat("a", 2, owned=ALL)
     assert (asked.member_epoch, group.assigned(asked)) == (2, {"topic": (0, 1)})
     assert group.assigned(group.beat("a", 2, owned=ALL)) is None
@@ -228,7 +228,7 @@ def test_a_new_coordinator_sees_that_nothing_changed() -> None:
     assert other.beat("a", a.epoch).member_epoch == a.epoch
     assert other.beat("b", b.epoch, owned=b.owned).member_epoch == b.epoch
     assert other.describe_consumers() == group.describe_consumers()
-    # Every member gets a whole session.
+    # After loading, every member gets a full session timeout.
     other.advance(44_999)
     assert len(other.describe_consumers().members) == 2
     other.advance(1)

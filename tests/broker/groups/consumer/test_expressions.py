@@ -29,7 +29,7 @@ def test_named_topics_are_assigned_first_and_matching_topics_soon_after() -> Non
 
     response = group.enter("b", ["other"], subscribed_topic_regex="o.*")
     assert (group.assigned(response), response.heartbeat_interval_ms) == ({"other": (0,)}, 5_000)
-    # An expression that is already resolved is not resolved again.
+    # A regex that is already resolved to topics is not resolved again.
     response = group.enter("c", None, subscribed_topic_regex="top..")
     assert response.heartbeat_interval_ms == 5_000
 

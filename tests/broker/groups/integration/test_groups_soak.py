@@ -63,7 +63,7 @@ class Member(threading.Thread):
 
     def talk(self, wire: Wire) -> None:
         fetch = OffsetFetchRequest(groups=(OffsetFetchRequestGroup(group_id=self.group_id, topics=None),))
-        while True:  # also after the last crash: a group that is still loading must be checked too
+        while True:  # retry while the group is loading, so that it is checked even after the last crash
             (group,) = wire.ask(ApiKey.OFFSET_FETCH, 9, fetch).groups
             if group.error_code is ErrorCode.NONE:
                 break

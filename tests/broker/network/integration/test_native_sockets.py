@@ -135,7 +135,7 @@ def test_partitions_in_one_response_keep_their_bytes_separate(tmp_path: Path) ->
     topics = {f"t{n}": 3 for n in range(40)}
     with NativeLab(tmp_path / "data", topics) as lab:
         for n, partition in enumerate(lab.partitions.values()):
-            # From ranges small enough to be copied to ones that are sent from the file.
+            # The sizes cover both small batches, which the broker copies, and large ones, which it sends with sendfile.
             for size in (n * 10, n * 1000):
                 records = build_batch([(None, bytes([n]) * size, wall_ms(), [])])
                 partition.append_batch(records, wall_ms=wall_ms())

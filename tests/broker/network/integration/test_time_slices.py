@@ -113,7 +113,7 @@ def long_steps(directory: Path, settings: dict[str, str], apis: list[ApiKey] | N
             )
             request = filled(api, group="g", topic="t", topic_id=topic_id)
             request = replace(request, acks=1) if api is ApiKey.PRODUCE else request
-            send(port, api, version, request)  # imports the handler
+            send(port, api, version, request)  # the first request imports the handler module
             for path, wide in widened(request, message_shape(api, version, "request"), ENTRIES):
                 longest.seconds = 0
                 send(port, api, version, wide)
@@ -129,7 +129,7 @@ def long_steps(directory: Path, settings: dict[str, str], apis: list[ApiKey] | N
             finally:
                 server.stop()
 
-    gc.disable()  # a collection of the test's own objects could run in a step of the broker
+    gc.disable()  # otherwise collecting the test's own objects could count toward the broker's time
     try:
         trio.run(main, instruments=[longest])
     finally:

@@ -45,7 +45,7 @@ def test_a_leader_that_lost_a_segment_fetches_it_again(tmp_path: Path, monkeypat
         leader, other = cluster.nodes[1], cluster.nodes[2]
         create(leader, "t", (1, 2, 3), values[:10], segment_bytes=str(1 << 20), min_insync_replicas="2")
         with Producer(cluster.bootstrap_servers) as producer:
-            producer.send_and_wait("t", values[10])  # it begins the second segment, so the first is synced
+            producer.send_and_wait("t", values[10])  # starts the second segment, which syncs the first one
         wait_until(lambda: "log_recovered" in leader.output_path.read_text(), leader.output_path.read_text)
         wait_in_sync(other, "t", (1, 2, 3))
         for node in cluster.nodes.values():

@@ -67,7 +67,7 @@ def test_a_throttle_holds_back_only_the_replica_that_is_out_of_sync(cluster: Loc
 
         limit("10")
         create(one, side, [1, 2], values, **{f"{side}.replication.throttled.replicas": "0:1,0:2,0:3"})
-        partition(three, side)  # wait until this broker has the throttle
+        partition(three, side)  # wait until this broker's metadata includes the throttled topic
         assert admin.replicas.reassign({at: [3, 2]}) == {}
         copy = three.data_dir / f"{side}-0"
         wait_until(copy.exists)
@@ -145,7 +145,7 @@ def test_a_leader_whose_log_fails_transfers_leadership_and_returns(cluster: Loca
     create(one, "failing", [1, 2], values[:1], segment_bytes="1048576")
     break_disk(one.data_dir / "failing-0")
     with Producer(cluster.bootstrap_servers) as producer:
-        producer.send_and_wait("failing", values[1])  # it needs a new segment
+        producer.send_and_wait("failing", values[1])  # this record needs a new segment file
     wait_in_sync(two, "failing", [2])
     mend_disk(one.data_dir / "failing-0")
     wait_values(one, "failing", values)

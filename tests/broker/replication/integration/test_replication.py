@@ -179,7 +179,7 @@ def test_acknowledged_records_survive_their_leader(brokers: dict[int, Broker]) -
 
 def test_a_deposed_leader_truncates_unreplicated_records_and_rejoins(brokers: dict[int, Broker]) -> None:
     assert brokers[1].produce(b"kept").error_code is ErrorCode.NONE
-    # The others follow a new leader, and the old leader does not know.
+    # Broker 2 becomes the leader and broker 3 follows it, but the old leader is not told.
     brokers[2].lead(1, [2, 3], partition_epoch=1)
     brokers[3].follow(2, 1, partition_epoch=1)
     assert brokers[1].produce(b"lost", acks=1).error_code is ErrorCode.NONE
@@ -228,7 +228,7 @@ def test_a_fetch_with_a_stale_broker_epoch_is_rejected_and_commits_nothing(broke
 
 @pytest.mark.parametrize("brokers", ["watchful"], indirect=True)
 def test_a_silent_follower_leaves_the_isr_once_its_last_response_can_have_arrived(brokers: dict[int, Broker]) -> None:
-    brokers[1].produce(bytes(700_000))  # two seconds on a slow link
+    brokers[1].produce(bytes(700_000))  # a fetch response of this size takes two seconds on a slow network
     brokers[3].close()
     began_s = time.monotonic()
     assert brokers[1].fetch_as(3, brokers[3].broker_epoch, 0).records

@@ -122,7 +122,7 @@ def test_a_separate_inter_broker_listener_is_exempt_and_each_listener_has_a_limi
         first = connect("OUTSIDE")
         assert is_served(first)
         waiting = connect("OUTSIDE")
-        assert is_served(connect("PLAINTEXT"))  # it takes the slot that `waiting` may not have
+        assert is_served(connect("PLAINTEXT"))  # this listener may use the last connection, which `waiting` may not
         follower = connect("PLAINTEXT", "broker-2-fetcher")
         assert follower.call(ApiKey.FETCH, 12, FetchRequest(max_wait_ms=0)).error_code is ErrorCode.NONE
         assert is_served(connect("PLAINTEXT"))

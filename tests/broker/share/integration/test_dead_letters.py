@@ -98,7 +98,7 @@ def test_a_record_is_held_until_its_dead_letter_is_written(broker: BrokerProcess
         wire.delete("dlq.t")
         with Sharer(broker, GROUP, "t") as member:
             assert member.fetch() == [(0, 3, 1)]
-            # The group writes the dead letter, so the member's acknowledgement succeeds regardless.
+            # The acknowledgement succeeds although the dead-letter topic is missing: the dead letter is written later.
             assert member.acknowledge(0, 0, REJECT) is ErrorCode.NONE
             assert member.acknowledge(1, 3, ACCEPT) is ErrorCode.NONE
         wait_until(lambda: "there is no topic dlq.t" in broker.output_path.read_text())

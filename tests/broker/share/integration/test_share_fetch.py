@@ -90,7 +90,7 @@ def test_records_that_replace_lost_ones_are_delivered(broker: BrokerProcess, tmp
     (tmp_path / "data" / ".boot-id").unlink()
     broker.start()
     produce(broker, *[1] * 9)
-    # The group has not fetched since, and the log is longer than before.
+    # The group has not fetched since the truncation, and the log is now longer than it was before the truncation.
     broker.kill()
     broker.start()
     with member(broker) as other:

@@ -127,7 +127,7 @@ def test_group_offsets_are_altered_and_deleted_and_the_group_is_deleted(broker: 
     with Wire(broker.port) as wire:
         assert offsets(wire) == {1: (1, 2)}
         epoch, _ = beat_until_assigned(wire, "a", 0)
-        # Wait for initialization: a state that is still being initialized would survive the deletion.
+        # Wait until the share partitions are initialized. One that is still initializing would survive the deletion.
         wait_for_partitions(wire, {0, 1, 2})
         named = (DeleteShareGroupOffsetsRequestTopic(topic_name="t"),)
         forget = DeleteShareGroupOffsetsRequest(group_id=GROUP, topics=named)

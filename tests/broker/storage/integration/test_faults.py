@@ -123,7 +123,7 @@ def test_a_broker_starts_on_a_full_disk_and_serves_its_data(small_disk: Path) ->
         with contextlib.suppress(OSError), hog.open("wb", buffering=0) as file:
             while file.write(bytes(4096)):
                 pass
-        for _ in range(2):  # the second startup has only the space that the first one left
+        for _ in range(2):  # the second startup has only the disk space that the first one left
             broker.start()
             with Wire(broker.port) as again:
                 for topic in topics:
@@ -329,7 +329,8 @@ def test_a_corrupt_coordinator_log_is_reported_with_the_position(tmp_path: Path,
             assert commit_offset(wire, offset) is ErrorCode.NONE
     (segment,) = (data_dir / "__consumer_offsets-0").glob("*.log")
     content = bytearray(segment.read_bytes())
-    batch = content.index((25).to_bytes(8, "big") + bytes(2))  # the size follows
+    # base offset 25, then the first two bytes of the batch length
+    batch = content.index((25).to_bytes(8, "big") + bytes(2))
     content[batch + at] ^= 0xFF
     segment.write_bytes(content)
     with broker, Wire(broker.port) as wire:

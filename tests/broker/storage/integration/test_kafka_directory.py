@@ -39,7 +39,7 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     for topic in CONFIGS:
         ours = data_dir / f"{lab.name(topic)}-0"
         for file in ours.iterdir():
-            if file.name != "partition.metadata":  # the topic's id is the cluster's own
+            if file.name != "partition.metadata":  # keep the topic id that this cluster assigned
                 file.unlink()
         for file in (WRITTEN_BY_KAFKA / f"{topic}-0").iterdir():
             if file.name != "partition.metadata":

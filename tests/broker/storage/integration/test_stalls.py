@@ -243,7 +243,7 @@ def test_topics_are_created_and_deleted_while_a_disk_stalls(tmp_path: Path, slow
         try:
             for number, thread in enumerate(threads):
                 thread.start()
-                # The deletion first, then each creation once the previous request has completed or is blocked.
+                # Start the deletion first, then each creation once the previous request has completed or is blocked.
                 thread.join(HELD_UP_S if number else 0.2)
             answered = {name for name in made if name != "deleted"}
             assert "deleted" not in made

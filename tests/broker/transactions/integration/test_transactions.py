@@ -99,7 +99,7 @@ def test_a_silent_producer_blocks_readers_at_most_for_its_timeout(wire: Wire) ->
     assert other.produce("t", b"kept") is ErrorCode.NONE
     assert other.end(commit=True) is ErrorCode.NONE
     assert committed_values(wire, "t", until=4) == [b"kept"]
-    # The marker unblocks readers. The completion is written afterwards.
+    # Readers continue as soon as the abort marker is written, but the CompleteAbort state is written only after that.
     wait_for_state(wire, "silent", "CompleteAbort")
     assert silent.produce("t", b"late") is ErrorCode.INVALID_PRODUCER_EPOCH
     assert silent.end(commit=True) is ErrorCode.INVALID_TXN_STATE

@@ -26,7 +26,8 @@ impl Cluster {
         }
     }
 
-    /// The leader adds or removes a node, which may be down or the leader itself. Returns whether it proposed that.
+    /// Makes the leader add or remove a random node, which may be down or be the leader itself. Returns whether the
+    /// leader proposed the change.
     pub fn change_voters(&mut self) -> bool {
         let Some(at) = self.leader() else { return false };
         let chosen = self.deeds.below(self.nodes.len() as u64) as i32;
@@ -51,7 +52,7 @@ impl Cluster {
         proposed.is_ok()
     }
 
-    /// Gives a removed voter an empty disk, once every node has the whole log. Returns whether there was one.
+    /// Gives a removed voter an empty disk, once every node has the whole log. Returns whether a disk was replaced.
     pub fn replace_disk(&mut self) -> bool {
         let faults = self.faults.clone();
         self.heal();
