@@ -300,8 +300,9 @@ class SinkContext(TaskContext, Protocol):
 
     @property
     def topic_ids(self) -> Mapping[str, str]:
-        """The id of each consumed topic, by name (KIP-516). Store it with offsets: a recreated topic repeats them.
+        """The id of each consumed topic, by name (KIP-516).
 
+        Store it with each offset, because the offsets of a recreated topic start again at 0.
         When a topic is recreated, its partitions are closed and opened again.
         """
 

@@ -81,7 +81,7 @@ class UnlimitedWindows:
 
     @property
     def size_ms(self) -> int:
-        """The largest possible timestamp."""
+        """The window size in milliseconds: the largest possible value, because the window never ends."""
         return MAX_TIME
 
     @property

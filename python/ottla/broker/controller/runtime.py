@@ -282,7 +282,8 @@ class ControllerRuntime:
                 woken_ms = self._monotonic_ms()
                 if (late_ms := round((monotonic() - began_s) * 1000) - step_ms) > LATE_WAKEUP_MS:
                     until_ms = woken_ms + min(late_ms + interval_ms, session_ms)
-                    if late_ms <= STALL_THRESHOLD_MS:  # a controller that is always a little late must still fence
+                    if late_ms <= STALL_THRESHOLD_MS:
+                        # Cap the grace period, so that repeated late wakeups cannot postpone fencing indefinitely.
                         until_ms = min(until_ms, deadline_ms + 2 * session_ms)
                     grace_until_ms = max(grace_until_ms, until_ms)
                 continue
