@@ -8,6 +8,7 @@ use ottla_record::wire::Reader;
 
 use super::lookups::Cold;
 use super::permissions::TOPIC_AUTHORIZATION_FAILED;
+use super::replication::follower_fetch;
 use super::{DataPlane, Now, REQUEST_ITEMS_MAX, SessionId};
 use crate::partition::ReadResult;
 use crate::partition_table::{TopicKey, UNKNOWN_TOPIC_ID};
@@ -353,6 +354,11 @@ impl DataPlane {
                 refuse(UNKNOWN_SERVER_ERROR)
             }
             Ok(read) => {
+                if is_follower && let Some(end) = entry.partition.diverging_if_empty(follower_fetch(wanted, limits)) {
+                    let mut response = self.read_nothing(id, wanted, limits.isolation);
+                    response.diverging = Some(end);
+                    return Some((response, true));
+                }
                 let ReadResult {
                     high_watermark,
                     last_stable_offset,

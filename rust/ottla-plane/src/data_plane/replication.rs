@@ -11,7 +11,7 @@ use ottla_record::types::TopicPartition;
 use super::{DataPlane, Now};
 use crate::partition::{BrokerEpochs, FollowerFetch, FollowerRole, IsrChange, LeaderContext, LeaderRole, Silence};
 use crate::replication::Throttle;
-use crate::session::fetch::PartitionResponse;
+use crate::session::fetch::{FetchPartition, PartitionResponse};
 use crate::session::fetch_session::Fetch;
 use crate::session::waiting::FetchLimits;
 
@@ -244,15 +244,7 @@ impl DataPlane {
                 continue;
             };
             let Some(entry) = self.table.get(id) else { continue };
-            let of_follower = FollowerFetch {
-                node_id: limits.replica_id,
-                broker_epoch: limits.replica_epoch,
-                log_start_offset: wanted.log_start_offset,
-                fetch_offset: wanted.fetch_offset,
-                last_fetched_epoch: wanted.last_fetched_epoch,
-                current_leader_epoch: wanted.current_leader_epoch,
-                clean_offset: wanted.clean_offset,
-            };
+            let of_follower = follower_fetch(wanted, limits);
             // Errors are reported later, when the records are read.
             let Ok((progress, is_changing)) = entry.partition.on_follower_fetch(of_follower, now.now_ms) else {
                 continue;
@@ -264,5 +256,18 @@ impl DataPlane {
                 self.on_progress(id, progress.appends_failed, now);
             }
         }
+    }
+}
+
+/// Returns the progress that a follower reports for one partition of its fetch.
+pub(super) fn follower_fetch(wanted: &FetchPartition, limits: FetchLimits) -> FollowerFetch {
+    FollowerFetch {
+        node_id: limits.replica_id,
+        broker_epoch: limits.replica_epoch,
+        log_start_offset: wanted.log_start_offset,
+        fetch_offset: wanted.fetch_offset,
+        last_fetched_epoch: wanted.last_fetched_epoch,
+        current_leader_epoch: wanted.current_leader_epoch,
+        clean_offset: wanted.clean_offset,
     }
 }

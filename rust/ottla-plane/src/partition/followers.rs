@@ -185,6 +185,15 @@ impl Followers {
         self.all.iter().any(|follower| follower.node_id == node_id)
     }
 
+    /// Returns whether a follower is outside the ISR, and none of its fetches has matched this leader's log yet.
+    pub fn is_unverified(&self, node_id: i32) -> bool {
+        let mut unverified = self
+            .all
+            .iter()
+            .filter(|each| !each.is_in_isr && each.log_end_offset < 0);
+        unverified.any(|follower| follower.node_id == node_id)
+    }
+
     /// Returns the size of the committed ISR, including the leader.
     pub fn in_sync_count(&self) -> usize {
         1 + self.all.iter().filter(|follower| follower.is_in_isr).count()

@@ -5,7 +5,7 @@ use ottla_log::cache::lock;
 use ottla_log::error::{Error, Result};
 
 use super::followers::{Follower, Followers, IsrChange, LeaderContext, Silence};
-use super::{Partition, Progress, State, Status};
+use super::{EpochEndOffset, Partition, Progress, State, Status};
 
 /// A partition's leader and its epochs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -224,12 +224,29 @@ impl Partition {
             .is_some_and(|followers| followers.contains(node_id))
     }
 
+    /// Returns where a returning follower must restart its log, if that log is empty and starts after this one.
+    ///
+    /// An empty log has no epoch to compare. Its offset may date from before the partition was re-created, and the
+    /// follower would then join the ISR without the records below that offset. Non-blocking.
+    pub fn diverging_if_empty(&self, fetch: FollowerFetch) -> Option<EpochEndOffset> {
+        if fetch.last_fetched_epoch >= 0 || fetch.log_start_offset != fetch.fetch_offset {
+            return None;
+        }
+        let state = lock(&self.state);
+        let is_unverified = state.followers.as_ref()?.is_unverified(fetch.node_id);
+        (is_unverified && fetch.fetch_offset > state.log.log_start_offset).then_some(EpochEndOffset {
+            leader_epoch: state.leader.epoch,
+            end_offset: state.log.log_start_offset,
+        })
+    }
+
     /// Records a follower's progress from its fetch. The second value is whether an ISR change was proposed.
     /// Non-blocking.
     ///
     /// # Errors
     /// `NotLeader` (also if the sender is not a replica), `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `LogOffline`.
     pub fn on_follower_fetch(&self, fetch: FollowerFetch, now_ms: i64) -> Result<(Progress, bool)> {
+        let must_restart = self.diverging_if_empty(fetch).is_some();
         let mut state = lock(&self.state);
         self.check_online(&state)?;
         self.check_leader(&state, fetch.current_leader_epoch)?;
@@ -247,7 +264,7 @@ impl Partition {
                 .end_offset_for(fetch.last_fetched_epoch, log_end_offset);
             end.is_some_and(|(epoch, end)| epoch == fetch.last_fetched_epoch && fetch.fetch_offset <= end)
         };
-        if !is_same_history || !(log_start_offset..=log_end_offset).contains(&fetch.fetch_offset) {
+        if must_restart || !is_same_history || !(log_start_offset..=log_end_offset).contains(&fetch.fetch_offset) {
             return Ok((Progress::default(), false)); // the fetch response reports the mismatch to the follower
         }
         let visible = state.log.visible.offset;

@@ -121,8 +121,10 @@ class Broker:
         data: PartitionData = answer.responses[0].partitions[0]
         return data
 
-    def fetch_as(self, node_id: int, broker_epoch: int, offset: int) -> PartitionData:
-        wanted = FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=1 << 20)
+    def fetch_as(self, node_id: int, broker_epoch: int, offset: int, *, log_start_offset: int = -1) -> PartitionData:
+        wanted = FetchPartition(
+            partition=0, fetch_offset=offset, log_start_offset=log_start_offset, partition_max_bytes=1 << 20
+        )
         follower = ReplicaState(replica_id=node_id, replica_epoch=broker_epoch)
         request = FetchRequest(replica_state=follower, topics=(FetchTopic(topic_id=TOPIC_ID, partitions=(wanted,)),))
         data: PartitionData = self._ask(ApiKey.FETCH, 15, request).responses[0].partitions[0]
@@ -202,6 +204,37 @@ def test_a_deposed_leader_truncates_unreplicated_records_and_rejoins(brokers: di
         follower.follow(1, 2, partition_epoch=3)
     assert brokers[1].produce(b"last").error_code is ErrorCode.NONE
     assert brokers[1].read() == [b"kept", b"new", b"for all", b"last"]
+
+
+@pytest.mark.parametrize("count", [2, 3, 5])
+def test_an_empty_replica_from_before_an_accepted_loss_fetches_all_records(
+    brokers: dict[int, Broker], count: int
+) -> None:
+    returning, leader = brokers[1], brokers[2]
+    assert returning.produce(b"old", b"old", b"old").error_code is ErrorCode.NONE
+    returning.partition.delete_records(3)
+    for broker in (leader, brokers[3]):
+        broker.plane.delete_partition(TOPIC, 0, now_ms(), wall_ms())
+        broker.plane.create_partition(TOPIC, 0, topic_id=TOPIC_ID.bytes, config={}, wall_ms=wall_ms())
+    leader.lead(1, [2], partition_epoch=1)
+    values = [b"%d" % number for number in range(count)]
+    for value in values:
+        assert leader.produce(value).error_code is ErrorCode.NONE
+
+    returning.follow(2, 1, partition_epoch=1)
+    assert sorted(leader.isr_change()) == [1, 2]
+    offsets = returning.partition.offsets()
+    assert (offsets.log_start_offset, offsets.log_end_offset) == (0, count)
+    wait_until(lambda: returning.read() == values)
+
+
+def test_a_known_follower_whose_retention_ran_ahead_keeps_its_offset(brokers: dict[int, Broker]) -> None:
+    leader, epoch = brokers[1], brokers[3].broker_epoch
+    assert leader.produce(b"a", b"b").error_code is ErrorCode.NONE
+    brokers[3].close()
+    leader.lead(0, [1, 2], partition_epoch=1)
+    assert leader.fetch_as(3, epoch, 2, log_start_offset=2).diverging_epoch.end_offset == -1
+    assert sorted(leader.isr_change()) == [1, 2, 3]
 
 
 def test_a_follower_learns_the_high_watermark_that_came_with_a_truncation(brokers: dict[int, Broker]) -> None:
