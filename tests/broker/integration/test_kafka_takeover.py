@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from ottla.broker.config import InvalidConfig
+from ottla.broker.config import BrokerConfig, InvalidConfig
+from ottla.broker.controller.kafka_takeover import Takeover, inspect_directories, remove_kafka_marker
 from ottla.broker.foreground import explain
 from ottla.broker.node import Server, unwrap_error
 from ottla.broker.rpc import dialer
@@ -48,6 +49,34 @@ def test_the_first_election_waits_for_all_voters_and_nothing_is_lost(tmp_path: P
 
 def files(directory: Path) -> dict[Path, bytes]:
     return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+def takeover_of(directory: Path) -> Takeover | None:
+    config = BrokerConfig.load({"controller.quorum.voters": "1@a:9093,2@b:9093,3@c:9093"})
+    return inspect_directories(config, [str(directory)], str(directory), 1).takeover
+
+
+def test_a_member_of_an_ottla_cluster_is_not_taken_over_for_a_leftover_file_of_kafka(tmp_path: Path) -> None:
+    directory = Path(shutil.copytree(GOLDEN / "node-1", tmp_path / "data"))
+    (directory / METADATA / "recovery-point").touch()
+    (directory / "last-registration").touch()
+    assert takeover_of(directory) is None
+
+
+@pytest.mark.parametrize("ran_alone_before", [False, True])
+def test_a_restored_backup_is_taken_over_again(tmp_path: Path, ran_alone_before: bool) -> None:
+    directory = Path(shutil.copytree(GOLDEN / "node-1", tmp_path / "data"))
+    if ran_alone_before:
+        (directory / METADATA / "recovery-point").touch()
+    first = takeover_of(directory)
+    assert first is not None
+    first.run()
+    remove_kafka_marker(str(directory))
+    (directory / METADATA / "recovery-point").touch()  # as when the quorum opens the log
+    assert takeover_of(directory) is None
+    converted = (directory / METADATA).rename(tmp_path / "converted")
+    (converted / "kafka-backup").rename(directory / METADATA)
+    assert takeover_of(directory) == first
 
 
 def truncate_metadata(directory: Path) -> None:

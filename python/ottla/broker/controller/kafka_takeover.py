@@ -108,8 +108,9 @@ def inspect_directories(
     directory = Path(metadata_dir, METADATA_PARTITION)
     configured = config.names("controller.quorum.voters")
     was_member = Path(metadata_dir, last_registration.FILE).exists()
-    ran_alone = not configured and not was_member and (directory / _RECOVERY_POINT).exists()
-    is_kafkas = (directory / KAFKA_MARKER).exists() and not ran_alone
+    # A log that was opened in place keeps the marker, and may since have become part of an Ottla cluster.
+    is_ours = (directory / _RECOVERY_POINT).exists() and (was_member or not configured)
+    is_kafkas = (directory / KAFKA_MARKER).exists() and not is_ours
     if not is_kafkas and (configured or not was_member or not directory.exists()):
         return Inspection()
     _, node_id = known_identity((), node_id=node_id, metadata_dir=metadata_dir)
@@ -158,6 +159,8 @@ def _back_up(directory: Path) -> None:
     unfinished = directory / f"{BACKUP}-unfinished"
     unfinished.mkdir(exist_ok=True)
     for path in filter(Path.is_file, directory.iterdir()):
+        if path.name == _RECOVERY_POINT:
+            continue  # from an earlier run as a single node; the restored copy would count as Ottla's
         with path.open("rb") as original, (unfinished / path.name).open("wb") as copy:
             shutil.copyfileobj(original, copy)
             copy.flush()
