@@ -253,3 +253,15 @@ def test_a_failed_log_may_return_shorter_once_the_controller_knows_of_the_loss()
     report(None)
     report(DIRECTORY_LOST)
     assert must_recover_fully(), "the metadata shows an earlier loss"
+
+
+def test_a_failed_log_is_reported_again_if_the_controller_overwrites_its_directory() -> None:
+    broker = Assigning()
+    broker.log_dirs["t", 0] = 0
+    broker.publish(TopicRecord(name="t", topic_id=TOPIC), placed(0, A))
+    broker.assignments.set_failed("t", 0, TOPIC.bytes, DIRECTORY_LOST)
+    broker.run()
+    for directory, reports in ((DIRECTORY_LOST, 1), (A, 2)):
+        broker.publish(PartitionChangeRecord(partition_id=0, topic_id=TOPIC, directories=(directory,)))
+        broker.run()
+        assert broker.told == [{(TOPIC, 0): DIRECTORY_LOST}] * reports

@@ -16,7 +16,13 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration, Replica, TopicImage
-from ottla.broker.metadata.core.records import DIRECTORY_FULL, DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED
+from ottla.broker.metadata.core.records import (
+    DIRECTORY_FAILED,
+    DIRECTORY_FULL,
+    DIRECTORY_LOST,
+    DIRECTORY_MIGRATING,
+    DIRECTORY_UNASSIGNED,
+)
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.storage.partition_inventory import PartitionInventory
@@ -203,9 +209,12 @@ class DirectoryAssignments:
 
     def _moved_to(self, topic: TopicImage, index: int, registration: PartitionRegistration) -> uuid.UUID | None:
         """Return the id of a partition's directory if it differs from the metadata, else None."""
-        if self._node_id not in registration.replicas or (topic.topic_id, index) in self._failed:
+        if self._node_id not in registration.replicas:
             return None
         known = registration.directory_of(self._node_id)
+        if (failed := self._failed.get((topic.topic_id, index))) is not None:
+            # Accepting a loss overwrites the new leader's marker with a real directory.
+            return None if known in (DIRECTORY_FAILED, DIRECTORY_LOST) else failed
         if self._directory_ids == (known,) and not self._full:
             return None
         partition = self._plane.partition(topic.name, index)

@@ -8,7 +8,12 @@ from collections.abc import Mapping
 from ottla.broker.controller.core.partition_change import RECOVERED, without
 from ottla.broker.controller.core.result import Rejected
 from ottla.broker.metadata.core.image import BrokerRegistration, PartitionRegistration, TopicImage
-from ottla.broker.metadata.core.records import DIRECTORY_FAILED, DIRECTORY_UNASSIGNED, PartitionChangeRecord
+from ottla.broker.metadata.core.records import (
+    DIRECTORY_FAILED,
+    DIRECTORY_LOST,
+    DIRECTORY_UNASSIGNED,
+    PartitionChangeRecord,
+)
 from ottla.errors import ErrorCode
 
 
@@ -20,17 +25,20 @@ def has_online_log(partition: PartitionRegistration, replica: int, live: Mapping
 def restart_empty(topic: TopicImage, index: int, live: Mapping[int, BrokerRegistration]) -> PartitionChangeRecord:
     """Return the record that makes a live broker the leader of a new, empty log.
 
-    A broker that is a replica is preferred. Any other broker replaces the first replica. The remaining replicas
-    truncate their logs when they return.
+    A broker that is a replica is preferred, unless it is marked as lost. Any other broker replaces the first replica.
+    The remaining replicas truncate their logs when they return.
 
     Raises:
         Rejected: ELIGIBLE_LEADERS_NOT_AVAILABLE if no broker can create the log.
     """
     partition = topic.partitions[index]
     # A broker that is still retrying a failed log would keep that log, and not create a new one.
-    own = (r for r in partition.replicas if r in live and partition.directory_of(r) != DIRECTORY_FAILED)
+    # That may also be true of a lost one, so it is the last resort.
+    own = [r for r in partition.replicas if r in live and partition.directory_of(r) != DIRECTORY_FAILED]
+    lost = [r for r in own if partition.directory_of(r) == DIRECTORY_LOST]
     others = sorted(without(live, partition.replicas))
-    leader = next(own, others[index % len(others)] if others else None)
+    other = [others[index % len(others)]] if others else []
+    leader = next(iter((*without(own, lost), *other, *lost)), None)
     if leader is None:
         text = f"No live broker can create {topic.name}-{index}. Restart its broker without the failed log directory."
         raise Rejected(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, text)
