@@ -168,17 +168,17 @@ def create(cluster: Cluster, name: str, *assignment: tuple[int, ...]) -> None:
     assert response.topics[0].error_code is ErrorCode.NONE, response
 
 
-def started(*replicas: int, min_isr: int = 1, elr: bool = False, unclean: bool = False) -> Cluster:
-    """Live brokers that hold one partition, t-0."""
+def started(*replicas: int, min_isr: int = 1, elr: bool = False, unclean: bool = False, name: str = "t") -> Cluster:
+    """Live brokers that hold one partition, by default t-0."""
     cluster = Cluster().start(*replicas)
     cluster.take([FeatureLevelRecord(name="eligible.leader.replicas.version", feature_level=int(elr))])
     configs = {"min.insync.replicas": str(min_isr), "unclean.leader.election.enable": str(unclean).lower()}
     topic = CreatableTopic(
-        name="t",
+        name=name,
         num_partitions=-1,
         replication_factor=-1,
         assignments=(CreatableReplicaAssignment(partition_index=0, broker_ids=replicas),),
-        configs=tuple(CreatableTopicConfig(name=name, value=value) for name, value in configs.items()),
+        configs=tuple(CreatableTopicConfig(name=key, value=value) for key, value in configs.items()),
     )
     assert cluster.call(CreateTopicsRequest(topics=(topic,))).topics[0].error_code is ErrorCode.NONE
     return cluster
@@ -196,9 +196,10 @@ def propose(
     version: int = 3,
     index: int = 0,
     topic_id: uuid.UUID | None = None,
+    name: str = "t",
 ) -> AlterPartitionResponsePartitionData:
     """Propose an ISR as the leader of t-0, over the wire. Other fields default to the leader's current view."""
-    now = cluster.partition("t")
+    now = cluster.partition(name)
     leader = now.leader if leader is None else leader
     epochs = cluster.epochs | (broker_epochs or {})
     wanted = AlterPartitionRequestPartitionData(
@@ -216,7 +217,7 @@ def propose(
         broker_id=leader,
         broker_epoch=cluster.epochs[leader],
         topics=(
-            AlterPartitionRequestTopicData(topic_id=topic_id or cluster.image().topic_ids["t"], partitions=(wanted,)),
+            AlterPartitionRequestTopicData(topic_id=topic_id or cluster.image().topic_ids[name], partitions=(wanted,)),
         ),
     )
     request = decode_request(ApiKey.ALTER_PARTITION, version, encode_request(ApiKey.ALTER_PARTITION, version, request))

@@ -159,8 +159,8 @@ def forget_partition_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         IsrControl,
         "_validate",
-        lambda self, broker, partition, wanted: fault(
-            self, broker, partition, replace(wanted, partition_epoch=partition.partition_epoch)
+        lambda self, broker, topic, partition, wanted: fault(
+            self, broker, topic, partition, replace(wanted, partition_epoch=partition.partition_epoch)
         ),
     )
 

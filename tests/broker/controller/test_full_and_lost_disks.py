@@ -6,11 +6,11 @@ import uuid
 
 import pytest
 
-from ottla._common.topics import ELECTION_ACCEPT_LOSS
+from ottla._common.topics import CONSUMER_OFFSETS, ELECTION_ACCEPT_LOSS
 from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, PartitionResult, TopicPartitions
 from ottla.broker.metadata.core.records import DIRECTORY_FAILED, DIRECTORY_FULL, DIRECTORY_LOST
 from ottla.errors import ErrorCode
-from tests.kit.controller import Cluster, assign, crash, propose, started, summary
+from tests.kit.controller import Cluster, assign, come_back, crash, propose, started, summary
 
 UNCLEAN = 1
 NEW_DISK = uuid.UUID(int=900)
@@ -56,6 +56,19 @@ def test_a_partition_stays_readable_when_all_disks_are_full() -> None:
     assert summary(cluster.partition("t")) == (1, (3, 1), (), ())
 
 
+@pytest.mark.parametrize("elr", [False, True])
+@pytest.mark.parametrize("name", [CONSUMER_OFFSETS, "t"])
+def test_a_full_replica_of_an_internal_topic_is_in_the_isr_while_it_is_needed(name: str, elr: bool) -> None:
+    cluster = started(1, 2, 3, min_isr=2, elr=elr, name=name)
+    assign(cluster, 1, {(cluster.image().topic_ids[name], 0): DIRECTORY_FULL})
+    assert propose(cluster, (2, 3, 1), name=name).error_code is ErrorCode.INELIGIBLE_REPLICA
+    crash(cluster, 3)
+    propose(cluster, (2, 1), name=name)
+    assert cluster.partition(name).isr == ((2,) if name == "t" else (2, 1))
+    come_back(cluster, 3, clean=True)
+    assert propose(cluster, (*cluster.partition(name).isr, 3), name=name).isr == (2, 3)
+
+
 def test_a_full_replica_is_lost_if_its_broker_returns_without_a_directory() -> None:
     cluster = started(1, 2, 3)
     report(cluster, 1, DIRECTORY_FULL)
@@ -91,6 +104,16 @@ def test_another_broker_replaces_a_sole_replica_that_is_dead_or_failing(is_dead:
     assert elect(cluster, ELECTION_ACCEPT_LOSS).error_code is ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE
     assert elect(cluster.start(2), ELECTION_ACCEPT_LOSS).error_code is ErrorCode.NONE
     assert (cluster.partition("t").leader, cluster.partition("t").replicas) == (2, (2,))
+
+
+def test_a_replica_that_is_reported_lost_is_the_last_resort() -> None:
+    cluster = started(1)
+    for leader in (1, 2):
+        report(cluster, 1, DIRECTORY_LOST)
+        if leader == 2:
+            cluster.start(2)
+        assert elect(cluster, ELECTION_ACCEPT_LOSS).error_code is ErrorCode.NONE
+        assert cluster.partition("t").replicas == (leader,)
 
 
 def test_an_accepted_loss_prefers_an_out_of_sync_replica_to_an_empty_one() -> None:

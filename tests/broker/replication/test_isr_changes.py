@@ -7,20 +7,29 @@ import uuid
 from collections.abc import Sequence
 from typing import Any
 
+import pytest
 import trio
 
+from ottla._common.topics import CONSUMER_OFFSETS
 from ottla._protocol.messages.alter_partition import (
     AlterPartitionRequest,
     AlterPartitionResponse,
     AlterPartitionResponsePartitionData,
     AlterPartitionResponseTopicData,
 )
+from ottla.broker.config import BrokerConfig
 from ottla.broker.metadata.core.delta import MetadataDelta
-from ottla.broker.metadata.core.records import PartitionRecord, RemoveTopicRecord, TopicRecord
+from ottla.broker.metadata.core.records import (
+    DIRECTORY_FAILED,
+    DIRECTORY_FULL,
+    PartitionRecord,
+    RemoveTopicRecord,
+    TopicRecord,
+)
 from ottla.broker.replication.runtime import IsrChanges
 from ottla.errors import ErrorCode, KafkaError
 
-TOPIC = uuid.UUID(int=5)
+TOPIC, DISK = uuid.UUID(int=5), uuid.UUID(int=100)
 
 
 class Plane:
@@ -54,13 +63,22 @@ class Plane:
         self.settled.set()
 
 
-def outcome(*answers: ErrorCode, topic: str = "t", is_made_again: bool = False) -> tuple[list[Any], int]:
+def outcome(
+    *answers: ErrorCode, topic: str = "t", is_made_again: bool = False, directory: uuid.UUID = DISK, min_isr: int = 1
+) -> tuple[list[Any], int]:
     """Return the outcome reported to the data plane and the number of requests, given these responses."""
     image = MetadataDelta().replay_all(
         [
-            TopicRecord(name="t", topic_id=TOPIC),
+            TopicRecord(name="t" if topic == "deleted" else topic, topic_id=TOPIC),
             PartitionRecord(
-                partition_id=0, topic_id=TOPIC, replicas=(1, 2), isr=(1,), leader=1, leader_epoch=3, partition_epoch=7
+                partition_id=0,
+                topic_id=TOPIC,
+                replicas=(1, 2),
+                isr=(1,),
+                leader=1,
+                leader_epoch=3,
+                partition_epoch=7,
+                directories=(DISK, directory),
             ),
         ]
     )
@@ -94,8 +112,14 @@ def outcome(*answers: ErrorCode, topic: str = "t", is_made_again: bool = False) 
 
     async def main() -> list[Any]:
         plane: Any = Plane()
+        config = BrokerConfig.load({"min.insync.replicas": str(min_isr)})
         changes = IsrChanges(
-            plane, Controller(), node_id=1, broker_epoch=lambda: 10, image=lambda: later if asked else found
+            plane,
+            Controller(),
+            node_id=1,
+            broker_epoch=lambda: 10,
+            image=lambda: later if asked else found,
+            config=lambda: config,
         )
         with trio.fail_after(20):
             async with trio.open_nursery() as nursery:
@@ -135,3 +159,16 @@ def test_a_response_for_a_deleted_topic_does_not_affect_its_recreated_successor(
 
 def test_a_deleted_topic_needs_no_controller() -> None:
     assert outcome(topic="deleted") == ([("refused", "deleted", 0, 7)], 0)
+
+
+def test_a_full_replica_that_an_internal_topic_needs_is_proposed() -> None:
+    found = outcome(ErrorCode.NONE, topic=CONSUMER_OFFSETS, directory=DIRECTORY_FULL, min_isr=2)
+    assert found == ([("lead", CONSUMER_OFFSETS, 0, (1, 2), 8)], 1)
+
+
+@pytest.mark.parametrize(
+    ("topic", "directory", "min_isr"),
+    [(CONSUMER_OFFSETS, DIRECTORY_FULL, 1), (CONSUMER_OFFSETS, DIRECTORY_FAILED, 2), ("t", DIRECTORY_FULL, 2)],
+)
+def test_no_other_unwritable_replica_is_proposed(topic: str, directory: uuid.UUID, min_isr: int) -> None:
+    assert outcome(topic=topic, directory=directory, min_isr=min_isr) == ([("refused", topic, 0, 7)], 0)

@@ -22,8 +22,8 @@ from ottla._protocol.messages.alter_partition import (
     BrokerState,
 )
 from ottla.broker.clock import now_ms, wall_ms
+from ottla.broker.config import TOPIC_KEYS, BrokerConfig, ResourceType, topic_setting
 from ottla.broker.metadata.core.image import MetadataImage
-from ottla.broker.metadata.core.records import DIRECTORIES_UNWRITABLE
 from ottla.broker.observability.event_log import EventLog
 from ottla.errors import ErrorCode, KafkaError
 
@@ -56,12 +56,14 @@ class IsrChanges:
         node_id: int,
         broker_epoch: Callable[[], int],
         image: Callable[[], MetadataImage],
+        config: Callable[[], BrokerConfig],
     ) -> None:
         self._plane = plane
         self._controller = controller
         self._node_id = node_id
         self._broker_epoch = broker_epoch
         self._image = image
+        self._config = config
         self.changes = 0
         """The number of ISR changes that this broker proposed and the controller accepted."""
 
@@ -83,11 +85,13 @@ class IsrChanges:
 
         Such a replica may keep fetching, and the controller would write a record for each rejection.
         """
-        image, proposals = self._image(), []
+        image, config, proposals = self._image(), self._config(), []
         for proposal in self._plane.take_isr_changes():
             topic, index, _, partition_epoch, isr = proposal
             known = image.partition(topic, index)
-            if known and any(n not in known.isr and known.directory_of(n) in DIRECTORIES_UNWRITABLE for n, _ in isr):
+            overrides = image.config(ResourceType.TOPIC, topic)
+            min_isr, _ = topic_setting(TOPIC_KEYS["min.insync.replicas"], overrides, config)
+            if known and not known.directories_allow((n for n, _ in isr), topic=topic, min_isr=min_isr):
                 self._plane.reject_isr_change(topic, index, partition_epoch)
             else:
                 proposals.append(proposal)

@@ -50,7 +50,12 @@ class Replication:
         )
         self.leaders = PartitionLeaders(plane, peers, node_id=node_id, image=lambda: metadata.image)
         isr_changes = IsrChanges(
-            plane, controller, node_id=node_id, broker_epoch=broker_epoch, image=lambda: metadata.image
+            plane,
+            controller,
+            node_id=node_id,
+            broker_epoch=broker_epoch,
+            image=lambda: metadata.image,
+            config=lambda: metadata.broker_config,
         )
         if credentials is not None:
             credentials.config = lambda: metadata.broker_config

@@ -20,12 +20,12 @@ from ottla._protocol.messages.alter_partition import (
     BrokerState,
 )
 from ottla.broker.controller.core.cluster_control import ClusterControl
-from ottla.broker.controller.core.partition_change import RECOVERED, RECOVERING, Target, change_partition, without
+from ottla.broker.controller.core.partition_change import RECOVERED, RECOVERING, Target, change_partition
 from ottla.broker.controller.core.partition_control import PartitionControl
 from ottla.broker.controller.core.result import ControllerResult
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import PartitionRegistration, TopicImage
-from ottla.broker.metadata.core.records import DIRECTORIES_UNWRITABLE, NO_LEADER_CHANGE, PartitionChangeRecord
+from ottla.broker.metadata.core.records import NO_LEADER_CHANGE, PartitionChangeRecord
 from ottla.errors import ErrorCode, KafkaError
 
 
@@ -58,7 +58,7 @@ class IsrControl:
                 if partition is None:
                     results.append(_error_result(wanted, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
                     continue
-                error = self._validate(request.broker_id, partition, wanted)
+                error = self._validate(request.broker_id, topic, partition, wanted)
                 if error is ErrorCode.INELIGIBLE_REPLICA:
                     # The replica may become eligible again while a duplicate of this proposal is in flight and the
                     # leader no longer expects it to succeed. Bumping the partition epoch invalidates the duplicate.
@@ -97,7 +97,11 @@ class IsrControl:
         )
 
     def _validate(
-        self, broker_id: int, partition: PartitionRegistration, wanted: AlterPartitionRequestPartitionData
+        self,
+        broker_id: int,
+        topic: TopicImage,
+        partition: PartitionRegistration,
+        wanted: AlterPartitionRequestPartitionData,
     ) -> ErrorCode:
         if wanted.leader_epoch > partition.leader_epoch or wanted.partition_epoch > partition.partition_epoch:
             return ErrorCode.NOT_CONTROLLER  # the leader has newer epochs: another controller has taken over
@@ -120,9 +124,7 @@ class IsrControl:
             return ErrorCode.INVALID_REQUEST
         if not all(map(self._may_be_in_sync, _new_isr(wanted))):
             return ErrorCode.INELIGIBLE_REPLICA
-        if any(partition.directory_of(new) in DIRECTORIES_UNWRITABLE for new in without(isr, partition.isr)):
-            # The joining replica cannot write to its disk. If its log has failed, the recovered log may be shorter than
-            # the leader believes.
+        if not partition.directories_allow(isr, topic=topic.name, min_isr=self._partitions.min_isr(topic)):
             return ErrorCode.INELIGIBLE_REPLICA
         return ErrorCode.NONE
 

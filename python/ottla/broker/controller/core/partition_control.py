@@ -67,6 +67,10 @@ class PartitionControl:
         """Return the type of election to hold when a partition of this topic loses its leader."""
         return self._rules(topic).election
 
+    def min_isr(self, topic: TopicImage) -> int:
+        """Return the topic's min.insync.replicas, capped at its number of replicas."""
+        return self._rules(topic).min_isr
+
     def _rules(self, topic: TopicImage) -> _Rules:
         overrides, config = self._metadata.config(2, topic.name), self._configuration.effective_config()
         min_isr, _ = topic_setting(TOPIC_KEYS["min.insync.replicas"], overrides, config)

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from ottla.broker.metadata.core.held_records import KeyedRecord
 from ottla.broker.metadata.core.records import (
+    DIRECTORIES_UNWRITABLE,
     DIRECTORY_FAILED,
     DIRECTORY_FULL,
     DIRECTORY_LOST,
@@ -91,6 +92,17 @@ class PartitionRegistration(Struct, frozen=True, kw_only=True):
             if replica == broker_id:
                 return directory or DIRECTORY_MIGRATING
         return DIRECTORY_UNASSIGNED
+
+    def directories_allow(self, isr: Iterable[int], *, topic: str, min_isr: int) -> bool:
+        """Return whether the log directories of the replicas that `isr` adds let them join the ISR.
+
+        A failed log may recover shorter than the leader believes, and a full one cannot append. Internal topics (`__*`)
+        can still append to the reserved space, so their full replicas may join an ISR that is smaller than `min_isr`.
+        """
+        barred = set(DIRECTORIES_UNWRITABLE)
+        if topic.startswith("__") and len(self.isr) < min_isr:
+            barred.remove(DIRECTORY_FULL)
+        return not any(replica not in self.isr and self.directory_of(replica) in barred for replica in isr)
 
     @classmethod
     def of(cls, record: PartitionRecord) -> PartitionRegistration:

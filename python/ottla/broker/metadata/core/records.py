@@ -50,7 +50,7 @@ DIRECTORY_FAILED: Final = uuid.UUID(int=3)
 DIRECTORY_FULL: Final = uuid.UUID(int=4)
 """Another extension: the replica cannot take writes, because its disk is full or its log could not be created."""
 DIRECTORIES_UNWRITABLE: Final = (DIRECTORY_LOST, DIRECTORY_FAILED, DIRECTORY_FULL)
-"""A replica with one of these may not join the ISR."""
+"""A replica with one of these may not join the ISR, except as `PartitionRegistration.directories_allow` says."""
 
 
 class MalformedRecord(Exception):
