@@ -88,7 +88,9 @@ class Forwarding:
         return response
 
     async def _forward(self, request: Request, writer: Writer) -> Response | None:
-        """Return the writer's response, or None if there is none."""
+        """Return the writer's response, or None if this registry must take over."""
+        if "authorization" in request.headers and not writer.url.startswith("https:"):
+            return None  # without TLS, the credentials could reach whichever program has the writer's port by now
         headers = {name: request.headers[name] for name in FORWARDED_HEADERS if name in request.headers}
         url = writer.url + request.scope["path"] + (f"?{request.url.query}" if request.url.query else "")
         # Plain HTTP never uses the TLS context. An empty context avoids loading the system's CA certificates.

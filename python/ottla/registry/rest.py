@@ -19,6 +19,7 @@ from starlette.types import ASGIApp
 
 from ottla._http.asgi import Handler, KeepEncodedPaths, flag, routes
 from ottla.registry import changes
+from ottla.registry.bounded import run_bounded
 from ottla.registry.changes import Change, SchemaRequest
 from ottla.registry.contexts import ANY_CONTEXT, DEFAULT_CONTEXT, context_of, has_prefix, qualify, split
 from ottla.registry.errors import CONTENT_TYPE, RegistryError, invalid_schema
@@ -97,15 +98,15 @@ class Resources:
     def _state(self) -> Subjects:
         return self._topic.subjects
 
-    def _text(self, request: Request, record: SchemaRecord) -> str:
+    async def _text(self, request: Request, record: SchemaRecord) -> str:
         wanted = request.query_params.get("format", "")
         if (wanted, record.schema_type) == ("serialized", "PROTOBUF"):
-            return str(getattr(self._state.parsed_record(record), "serialized", ""))
+            return await run_bounded(lambda: str(getattr(self._state.parsed_record(record), "serialized", "")))
         if (wanted, record.schema_type) == ("resolved", "AVRO"):
-            return self._state.parsed_record(record).resolved
+            return await run_bounded(lambda: self._state.parsed_record(record).resolved)
         return record.schema  # as in Confluent's registry, a format that does not apply is ignored
 
-    def _described(self, request: Request, record: SchemaRecord) -> dict[str, object]:
+    async def _described(self, request: Request, record: SchemaRecord) -> dict[str, object]:
         found: dict[str, object] = {"subject": record.subject, "version": record.version, "id": record.id}
         found |= {"guid": record.guid} | _schema_type(record)
         if record.references:
@@ -113,7 +114,7 @@ class Resources:
         return (
             found
             | record.extra
-            | {"schema": self._text(request, record)}
+            | {"schema": await self._text(request, record)}
             | ({"deleted": True} if record.deleted else {})
         )
 
@@ -148,8 +149,10 @@ class Resources:
     async def lookup(self, request: Request) -> Response:
         wanted = SchemaRequest.from_dict(await _body(request))
         deleted, normalize = flag(request, "deleted"), flag(request, "normalize")
-        found = changes.lookup(self._state, self._subject(request), wanted, normalize=normalize, deleted=deleted)
-        return json_response(self._described(request, found))
+        found = await run_bounded(
+            partial(changes.lookup, self._state, self._subject(request), wanted, normalize=normalize, deleted=deleted)
+        )
+        return json_response(await self._described(request, found))
 
     async def delete_subject(self, request: Request) -> Response:
         subject, permanent = self._subject(request), flag(request, "permanent")
@@ -164,7 +167,7 @@ class Resources:
         subject, normalize = self._subject(request), flag(request, "normalize")
         wanted = SchemaRequest.from_dict(await _body(request))
         # Producers send this request at every startup. It needs no write if the schema is already registered.
-        record = changes.registered(self._state, subject, wanted, normalize=normalize)
+        record = await run_bounded(partial(changes.registered, self._state, subject, wanted, normalize=normalize))
         if record is None:
             record = await self._topic.change(lambda s: changes.register(s, subject, wanted, normalize=normalize))
         # Omit the schema text: confluent-kafka would cache it instead of the serialized form that it needs for
@@ -176,10 +179,10 @@ class Resources:
         return self._state.version(self._subject(request), wanted, deleted=flag(request, "deleted"))
 
     async def version(self, request: Request) -> Response:
-        return json_response(self._described(request, self._version(request)))
+        return json_response(await self._described(request, self._version(request)))
 
     async def version_schema(self, request: Request) -> Response:
-        return Response(self._text(request, self._version(request)), media_type=CONTENT_TYPE)
+        return Response(await self._text(request, self._version(request)), media_type=CONTENT_TYPE)
 
     async def referenced_by(self, request: Request) -> Response:
         record = self._version(request)
@@ -196,17 +199,17 @@ class Resources:
         found = [r for r in self._state.records(deleted=flag(request, "deleted")) if has_prefix(r.subject, prefix)]
         if latest:
             found = list({r.subject: r for r in found}.values())
-        return json_response([self._described(request, r) for r in _page(request, found)])
+        return json_response([await self._described(request, r) for r in _page(request, found)])
 
     def _with_id(self, request: Request) -> list[SchemaRecord]:
         subject = self._subject_parameter(request)
         found = self._state.with_id(_parse_int(request.path_params["id"]), subject)
         return [r for r in found if r.subject == subject] or found
 
-    def _by_id(self, request: Request, record: SchemaRecord) -> dict[str, object]:
+    async def _by_id(self, request: Request, record: SchemaRecord) -> dict[str, object]:
         found = {
             k: v
-            for k, v in self._described(request, record).items()
+            for k, v in (await self._described(request, record)).items()
             if k not in ("subject", "version", "id", "deleted")
         }
         return found | (
@@ -214,13 +217,13 @@ class Resources:
         )
 
     async def schema_by_id(self, request: Request) -> Response:
-        return json_response(self._by_id(request, self._with_id(request)[0]))
+        return json_response(await self._by_id(request, self._with_id(request)[0]))
 
     async def schema_text_by_id(self, request: Request) -> Response:
-        return Response(self._text(request, self._with_id(request)[0]), media_type=CONTENT_TYPE)
+        return Response(await self._text(request, self._with_id(request)[0]), media_type=CONTENT_TYPE)
 
     async def schema_by_guid(self, request: Request) -> Response:
-        return json_response(self._by_id(request, self._state.with_guid(request.path_params["guid"])[0]))
+        return json_response(await self._by_id(request, self._state.with_guid(request.path_params["guid"])[0]))
 
     async def ids_of_guid(self, request: Request) -> Response:
         ids = sorted({(context_of(r.subject), r.id) for r in self._state.with_guid(request.path_params["guid"])})
@@ -244,9 +247,8 @@ class Resources:
         body = await _body(request)
         try:
             wanted = SchemaRequest.from_dict(body)
-            problems = changes.test_compatibility(
-                self._state, self._subject(request), wanted, version and unquote(version)
-            )
+            subject, version = self._subject(request), version and unquote(version)
+            problems = await run_bounded(partial(changes.test_compatibility, self._state, subject, wanted, version))
         except RegistryError as error:
             if error.code != 42201 or not flag(request, "verbose"):
                 raise

@@ -11,6 +11,7 @@ import contextlib
 import logging
 import uuid
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -18,6 +19,7 @@ import trio
 
 from ottla.client import Admin, Consumer, NewTopic, Producer, TopicPartition
 from ottla.errors import ErrorCode, FencedError, KafkaError
+from ottla.registry.bounded import run_bounded
 from ottla.registry.changes import Change, Records
 from ottla.registry.errors import RegistryError
 from ottla.registry.records import NOOP, encode_key
@@ -115,6 +117,7 @@ class SchemasTopic:
             except KafkaError as error:
                 if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                     raise
+            await admin.network.refresh_until_known([self._topic])  # another registry may still be creating it
             (view,) = await admin.topics.describe([self._topic])
             if len(view.partitions) != 1:
                 raise KafkaError(
@@ -165,8 +168,10 @@ class SchemasTopic:
         async with self._lock:
             if not self.is_writer:
                 raise NotWriterError
-            change = decide(self.subjects)
+            change = await run_bounded(partial(decide, self.subjects))
             if change.records:
+                if not self.is_writer:
+                    raise NotWriterError
                 await self._write(change.records)
             return change.response
 

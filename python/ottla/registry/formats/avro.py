@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final
 
-from ottla.registry.formats.base import ParsedSchema, SchemaError
+from ottla.registry.formats.base import DIFFERENCES_MAX, ParsedSchema, SchemaError
 from ottla.registry.records import from_json, to_json
 
 PRIMITIVES: Final = frozenset({"null", "boolean", "int", "long", "float", "double", "bytes", "string"})
@@ -302,7 +302,7 @@ class _Comparison:
     def differences(self, reader: Type, writer: Type, path: str) -> list[str]:
         if (reader, writer) not in self._found:
             self._found[reader, writer] = []
-            self._found[reader, writer] = list(dict.fromkeys(self._compare(reader, writer, path)))
+            self._found[reader, writer] = list(dict.fromkeys(self._compare(reader, writer, path)))[:DIFFERENCES_MAX]
         return self._found[reader, writer]
 
     def _compare(self, reader: Type, writer: Type, path: str) -> Iterator[str]:

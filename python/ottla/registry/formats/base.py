@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Final, Protocol
+
+DIFFERENCES_MAX: Final = 20
+"""Per pair of types. With references, the number of paths to one difference can be exponential."""
 
 
 class SchemaError(ValueError):

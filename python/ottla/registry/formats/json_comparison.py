@@ -15,6 +15,7 @@ from typing import Any, Final
 from referencing._core import Resolver
 
 from ottla._common.expressions import pattern
+from ottla.registry.formats.base import DIFFERENCES_MAX
 
 ALL, ANY, ONE = "allOf", "anyOf", "oneOf"
 KEYWORDS: Final = {
@@ -127,7 +128,7 @@ class Comparison:
         if pair not in self._known:
             self._alive += (old.schema, new.schema)
             self._known[pair] = []
-            self._known[pair] = self._compare(old, new, path)
+            self._known[pair] = self._compare(old, new, path)[:DIFFERENCES_MAX]
         return self._known[pair]
 
     def _part(self, old: Subschema | Node, new: Subschema | Node, path: str) -> list[str]:
