@@ -117,7 +117,8 @@ class SchemasTopic:
             except KafkaError as error:
                 if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                     raise
-            await admin.network.refresh_until_known([self._topic])  # another registry may still be creating it
+            # Another registry may still be creating the topic.
+            await admin.network.refresh_until_known([self._topic], auto_create=False, timeout_ms=30_000)
             (view,) = await admin.topics.describe([self._topic])
             if len(view.partitions) != 1:
                 raise KafkaError(
