@@ -39,7 +39,7 @@ def test_instances_log_in_to_each_other(lab: Lab, tmp_path: Path) -> None:
 
         def keys() -> list[str]:
             response = client.get(url, headers=login, timeout=60)
-            return [row["key"] for row in response.json()] if response.is_success else []
+            return [row["key"] for row in response.json()["rows"]] if response.is_success else []
 
         until(lambda: keys() == words)
         assert client.get(url, timeout=60).status_code == 401
