@@ -87,9 +87,10 @@ def settings_of(
     if host and "listeners" in settings:
         names = "|".join(map(re.escape, _controller_names(settings)))
         settings["listeners"] = re.sub(rf"(?i)\b({names})://(0\.0\.0\.0|\[::\]):", r"\1://:", settings["listeners"])
-    for key in ("listeners", "ottla.http.listeners"):
-        if host and key in settings:  # an empty host would mean all interfaces
-            settings[key] = settings[key].replace("://:", f"://[{host}]:" if ":" in host else f"://{host}:")
+    # An empty host would mean all interfaces. Without `host`, only `listeners` keeps that meaning, as in Kafka.
+    for key, bound in (("listeners", host), ("ottla.http.listeners", host or HOST_DEFAULT)):
+        if bound and key in settings:
+            settings[key] = settings[key].replace("://:", f"://[{bound}]:" if ":" in bound else f"://{bound}:")
     return _secured(settings) if secure else settings
 
 

@@ -30,3 +30,9 @@ def test_listeners_without_a_host_get_it() -> None:
 def test_every_controller_listener_follows_the_host() -> None:
     names = ["--set", "controller.listener.names=C1,C2", "--set", "listeners=A://:1,C1://0.0.0.0:2,C2://[::]:3"]
     assert parse(["--host", "127.0.0.1", *names])["listeners"] == "A://127.0.0.1:1,C1://127.0.0.1:2,C2://127.0.0.1:3"
+
+
+def test_the_metrics_port_follows_the_default_host() -> None:
+    settings = parse(["--set", "ottla.http.listeners=HTTP://:4,HTTPS://0.0.0.0:5", "--set", "listeners=A://:1"])
+    assert settings["ottla.http.listeners"] == "HTTP://127.0.0.1:4,HTTPS://0.0.0.0:5"
+    assert settings["listeners"] == "A://:1"
