@@ -165,7 +165,8 @@ def test_the_query_port_rejects_web_sites_and_invalid_requests(lab: Lab) -> None
         assert client.get("/status", headers={"host": "rebound.test"}).status_code == 403
         assert client.get("/status", headers={"origin": "http://other.test"}).status_code == 403
         assert client.get("/stores/missing").status_code == client.get("/other").status_code == 404
-        assert client.post("/stores/counts?partition=0", content=b"x").status_code == 400
+        for body in (b"x", b"1", b"[" * 500_000):
+            assert client.post("/stores/counts?partition=0", content=body).status_code == 400
         assert client.post("/stores/counts?partition=0", content=bytes(2 << 20)).status_code == 413
         with pytest.raises(OSError, match=rf"cannot listen on {address}: .*application\.server"):
             Streams(word_count(lines, counts), config).start()

@@ -157,8 +157,8 @@ def encode_query(store: Any, query: Query) -> bytes:
 
 
 def decode_query(store: Any, data: bytes) -> Query:
-    """Raises ValueError, KeyError or TypeError if the data is not a valid query."""
-    fields = json.loads(data)
+    """Raises ValueError, KeyError, TypeError, OverflowError or RecursionError if the data is not a valid query."""
+    fields = dict(json.loads(data))
     kind = KINDS[fields.pop("kind")]
     fields["position_bound"] = {TopicPartition(*p): int(offset) for p, offset in fields.get("position_bound", ())}
     for name in ("key", "first", "last"):

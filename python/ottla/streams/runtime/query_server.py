@@ -82,7 +82,7 @@ class QueryServer:
             )
         except StreamsError as error:
             return PlainTextResponse(str(error), 404)
-        except (ValueError, KeyError, TypeError, ClientDisconnect) as error:
+        except (ValueError, KeyError, TypeError, OverflowError, RecursionError, ClientDisconnect) as error:
             return PlainTextResponse(f"invalid query: {error}", 400)
         return Response(content, media_type="application/json")
 
@@ -111,7 +111,7 @@ def _query_of(shape: Any, key: str | None, options: dict[str, str]) -> Query:
     def typed(text: str | None) -> Any:
         if text is None:
             return None
-        with suppress(ValueError, TypeError, AttributeError):  # a number, or a key that is JSON
+        with suppress(ValueError, TypeError, AttributeError, RecursionError):  # a number, or a key that is JSON
             if shape.key_serde.deserialize(shape.key_serde.serialize(parsed := json.loads(text))) == parsed:
                 return parsed
         return shape.key_serde.deserialize(text.encode())
