@@ -103,3 +103,12 @@ def test_a_running_client_reads_replaced_files_at_its_next_connection(
         assert "keeping the previous TLS certificates" in caplog.text
         (wrong / "client-ann.pem").write_bytes((right / "client-ann.pem").read_bytes())
         assert admin.cluster.features()
+
+
+@pytest.mark.parametrize(("before", "after"), [(0o777, 0o700), (0o770, 0o700), (0o750, 0o750), (0o1777, 0o1777)])
+def test_other_users_cannot_write_to_a_new_ca(ottla: Ottla, tmp_path: Path, before: int, after: int) -> None:
+    (directory := tmp_path / "ca").mkdir()
+    directory.chmod(before)
+    is_created = ottla("certs", "ca", "--dir", directory).status == 0
+    assert is_created == (directory / "ca-key.pem").exists() == (before != 0o1777)
+    assert directory.stat().st_mode & 0o1777 == after

@@ -9,6 +9,7 @@ from __future__ import annotations
 import datetime
 import ipaddress
 import re
+import stat
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, Literal
@@ -21,7 +22,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec import Struct
 
-from ottla._common.private_files import check_owner, write_private
+from ottla._common.private_files import check_owner, make_private, write_private
 
 CA_FILE: Final = "ca.pem"
 CA_KEY_FILE: Final = "ca-key.pem"
@@ -77,7 +78,11 @@ class Authority:
 
     @classmethod
     def create(cls, directory: Path, *, days: int = CA_DAYS) -> Authority:
-        """Create an authority, and its directory if needed. An existing one raises `CertificateError`."""
+        """Create an authority, and its directory if needed. A directory that others can write to is made private.
+
+        Raises:
+            CertificateError: The directory already has an authority, or is shared like `/tmp`.
+        """
         directory.mkdir(0o700, parents=True, exist_ok=True)
         check_owner(directory)
         if (directory / CA_FILE).exists():
@@ -85,6 +90,10 @@ class Authority:
                 f"{directory / CA_FILE} exists, and a new CA would invalidate its certificates. "
                 "Use `ottla certs renew`, or another directory."
             )
+        if (mode := directory.stat().st_mode) & (stat.S_IWGRP | stat.S_IWOTH):
+            if mode & stat.S_ISVTX:  # closing it would lock its other users out
+                raise CertificateError(f"{directory} is shared with other users. Use a new directory below it.")
+            make_private(directory)
         key = ec.generate_private_key(ec.SECP256R1())
         write_private(directory / CA_KEY_FILE, _key_pem(key))
         certificate = _self_signed(_subject("Ottla CA"), key, days)
