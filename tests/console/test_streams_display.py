@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import itertools
+import json
 import random
 import struct
+from contextlib import nullcontext
+from types import SimpleNamespace
+from typing import Any
 
 import anyio
 import pytest
@@ -12,7 +16,8 @@ import pytest
 import ottla
 from ottla.client import Admin, Producer
 from ottla.console.markup import key_line
-from ottla.console.topology import BOX_HEIGHT, Box, lay_out
+from ottla.console.pages import streams
+from ottla.console.topology import BOX_HEIGHT, ELEMENTS_MAX, TASKS_MAX, Application, Box, lay_out
 from ottla.console.watch import Watcher
 
 NOON_MS = 1_767_268_800_000
@@ -47,6 +52,60 @@ def test_edges_neither_share_a_point_nor_pass_under_a_box(seed: int) -> None:
             1 for x, y in edge.points[1:-1] for at, top in graph.places.values() if y == top and abs(x - at) < 112
         ]
     assert all(0 <= x <= graph.width and 0 <= y <= graph.height for x, y in points)
+
+
+def chain(number: int, length: int) -> dict[str, Any]:
+    """Return a subtopology whose nodes each have the previous and the first node as parents."""
+    node = {"kind": "processor", "stores": [], "topics": []}
+    nodes = [node | {"name": str(i), "parents": [str(i - 1), "0"] if i else []} for i in range(length)]
+    return {"id": number, "nodes": nodes}
+
+
+def test_the_graphs_and_tasks_of_a_page_are_limited() -> None:
+    app = Application()
+    for instance in range(50):
+        app.on_status(str(instance), {"subtopologies": [chain(0, 20)], "tasks": []})
+    assert not app.is_truncated
+    app.on_status("a", {"subtopologies": [chain(1, 200)], "tasks": []})
+    assert (list(app.graphs), app.is_truncated) == (["0"], True)
+
+    app = Application()
+    app.on_status("a", {"subtopologies": [chain(i, 0) for i in range(ELEMENTS_MAX + 1)], "tasks": []})
+    assert len(app.graphs) == ELEMENTS_MAX
+
+    app, restore = Application(), dict.fromkeys(("restored_records", "remaining_records", "remaining_ms"))
+    task = {"id": "0_0", "state": "running", "restore": restore, "records": {}}
+    app.on_status("a", {"subtopologies": [], "tasks": [task] * (TASKS_MAX + 2)})
+    assert (len(app.tasks), app.is_truncated) == (TASKS_MAX, True)
+
+
+@pytest.mark.parametrize(("user", "unlisted"), [(None, []), ("ann", ["other:2"])])
+def test_a_console_with_logins_queries_only_listed_instances(user: str | None, unlisted: list[str]) -> None:
+    requested: set[tuple[str, int]] = set()
+
+    async def describe(*_: object) -> Any:
+        hosts = [json.dumps({"host": host}).encode() for host in ("listed:1", "other:2")]
+        members = [SimpleNamespace(member_metadata=struct.pack(">hii", 0, 0, len(host)) + host) for host in hosts]
+        return SimpleNamespace(groups=[SimpleNamespace(members=members)])
+
+    async def rest(url: str, path: str, *, max_bytes: int) -> Any:
+        requested.add((url + path, max_bytes))
+        return {"application_id": "app", "subtopologies": [], "tasks": []}
+
+    site: Any = SimpleNamespace(
+        user=user,
+        admin=SimpleNamespace(network=SimpleNamespace(send_to_coordinator=describe)),
+        snapshot=SimpleNamespace(groups={"app": SimpleNamespace(kind="classic")}),
+        options=SimpleNamespace(streams={"listed:1": "https://listed:1"}),
+        request_slot=nullcontext,
+        rest=rest,
+        page=lambda *_, **values: values,
+    )
+    request: Any = SimpleNamespace(path_params={"name": "app"}, query_params={})
+    shown: Any = anyio.run(streams.application, site, request, backend="trio")
+    assert shown["unlisted"] == unlisted
+    urls = ["https://listed:1/status", *([] if unlisted else ["http://other:2/status"])]
+    assert requested == {(url, 1 << 20) for url in urls}
 
 
 @pytest.mark.anyio

@@ -70,5 +70,5 @@ def request_token(
     try:
         body = response.json()
         return {**body, "access_token": str(body["access_token"]), "expires_in": float(body.get("expires_in", 0))}
-    except (ValueError, KeyError, TypeError) as error:
+    except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, f"the response of {url} has no token") from error

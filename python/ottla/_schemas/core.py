@@ -106,7 +106,7 @@ class Registry:
             if status < 300:
                 try:
                     return dict(json.loads(content))
-                except (ValueError, TypeError):
+                except (ValueError, TypeError, RecursionError):
                     problem = f"the response to {method} {path} is not a JSON object"
                     continue
             text = content[:1_000].decode(errors="replace")

@@ -85,7 +85,7 @@ class Provider:
                     raise ValueError(f"it names the issuer {document['issuer']!r}")
                 if not all(map(is_protected, endpoints.values())):
                     raise ValueError("its endpoints do not use HTTPS")
-            except (OSError, ValueError, KeyError, TypeError) as error:
+            except (OSError, ValueError, KeyError, TypeError, RecursionError) as error:
                 text = f"Cannot use {url}: {error}. Check oidc.issuer."
                 raise KafkaError(ErrorCode.NETWORK_EXCEPTION, text) from error
             self._endpoints = endpoints

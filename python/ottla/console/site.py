@@ -63,7 +63,7 @@ class Options:
     registry: str | None = None
     allowed_hosts: Sequence[str] = ()
     streams: Mapping[str, str] = field(default_factory=dict)
-    """The URLs of Streams instances that have HTTPS or a login, by their `application.server`."""
+    """The URLs in `streams.urls`, by `application.server`. For a logged-in user, no other instance is queried."""
     services: Services = field(default_factory=Services)
 
 
@@ -231,7 +231,9 @@ class Site:
             raise PageError(503, "The cluster does not respond.")
         return self._request_slots
 
-    async def rest(self, base: str | None, path: str, method: str = "GET", body: Any = None) -> Any:
+    async def rest(
+        self, base: str | None, path: str, method: str = "GET", body: Any = None, *, max_bytes: int | None = None
+    ) -> Any:
         """Return the JSON response of a Connect worker, a registry or an application, or raise `PageError`."""
         import httpx
 
@@ -239,13 +241,13 @@ class Site:
             raise PageError(404, "The console was not given the address of this service. See ottla console --help.")
         name = base.rpartition("@")[2]  # without credentials
         try:
-            response = await self.options.services.request(base, method, path, body)
+            response = await self.options.services.request(base, method, path, body, max_bytes)
             if response.status_code == 401:
                 raise PageError(502, f"{name} rejects the console's login. Set its credentials in the --config file.")
             found = response.json() if response.content else None
         except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
             raise PageError(503, f"{name} does not respond: {str(error) or type(error).__name__}.") from error
-        except ValueError as error:
+        except (ValueError, RecursionError) as error:
             raise PageError(502, f"{name} does not respond to {path} with JSON.") from error
         if not response.is_success:
             message = found.get("message") if isinstance(found, dict) else None

@@ -23,6 +23,8 @@ ASSIGNORS: Final = ("ottla-streams", "stream")
 """The assignor names of Streams applications in classic groups: Ottla's and Java's."""
 INSTANCES_MAX: Final = 50
 STATUS_TIMEOUT_S: Final = 3.0
+STATUS_BYTES_MAX: Final = 1 << 20
+_BAD_STATUS: Final = (PageError, LookupError, TypeError, ValueError, OverflowError, RecursionError)
 _ADDRESS: Final = re.compile(r"([a-zA-Z0-9._-]+|\[[0-9a-fA-F:]+\]):[0-9]{1,5}")
 """Only `host:port` is accepted, so that a group member cannot choose the path that the console requests."""
 
@@ -51,17 +53,21 @@ async def application(site: Site, request: Request) -> Response:
                     addresses.add(str(json.loads(decode_subscription(member.member_metadata).user_data or b"")["host"]))
     if addresses or group.state == "Empty":  # a classic group hides its subscriptions during a rebalance
         group.instances = sorted(filter(_ADDRESS.fullmatch, addresses))[:INSTANCES_MAX]
-    found, unresponsive = Application(), set(group.instances)
+    # Any user with Read on a group can join it and advertise any address. Users who log in are not trusted with the
+    # console's network, so only the operator's list counts for them.
+    queried = [address for address in group.instances if site.user is None or address in site.options.streams]
+    found, unresponsive = Application(), set(queried)
 
     async def query(address: str) -> None:
-        with anyio.move_on_after(STATUS_TIMEOUT_S), suppress(PageError, LookupError, TypeError, ValueError):
-            status = await site.rest(site.options.streams.get(address, f"http://{address}"), "/status")
+        with anyio.move_on_after(STATUS_TIMEOUT_S), suppress(*_BAD_STATUS):
+            url = site.options.streams.get(address, f"http://{address}")
+            status = await site.rest(url, "/status", max_bytes=STATUS_BYTES_MAX)
             if status["application_id"] == name:
                 found.on_status(address, status)
                 unresponsive.discard(address)
 
     async with anyio.create_task_group() as tasks:
-        for address in group.instances:
+        for address in queried:
             tasks.start_soon(query, address)
     if described is not None and not found.graphs:
         found.on_described(described)
@@ -72,6 +78,7 @@ async def application(site: Site, request: Request) -> Response:
         group=group,
         app=found,
         unresponsive=sorted(unresponsive),
+        unlisted=[address for address in group.instances if address not in queried],
         rows=paged(request, found.tasks),
     )
 

@@ -14,6 +14,8 @@ from ottla.streams.runtime.layout import TaskId
 from ottla.streams.runtime.store_json import kind_of
 
 TIMEOUT_S: Final = 10.0
+RESULT_BYTES_MAX: Final = 256 << 20
+"""The limit for the encoded rows that another instance returns for one partition."""
 
 Local = Callable[[str, Query, int | None, bool], list[list[Row]]]
 """A function that queries this instance's threads. It takes store, query, partition, and whether standbys count."""
@@ -97,7 +99,9 @@ class Interactive:
         security, body = self._environment.query_security, encode_query(shape, query)
         path = f"/stores/{quote(name, safe='')}?partition={partition}&standby={int(standby)}"
         url = f"{security.port.scheme}://{host}{path}"
-        response = security.credentials.request("POST", url, timeout_s=TIMEOUT_S, direct=True, content=body)
+        response = security.credentials.request(
+            "POST", url, timeout_s=TIMEOUT_S, direct=True, max_response_bytes=RESULT_BYTES_MAX, content=body
+        )
         if response.status_code == 401:
             raise StreamsError(f"{host} rejected this instance's login: check basic.auth.user.info or bearer.auth.*")
         if response.status_code != 200:

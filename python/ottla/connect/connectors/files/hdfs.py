@@ -61,7 +61,8 @@ class WebHdfs:
         self._root = posixpath.join("/", urlsplit(config.hdfs_url[0]).path, config.topics_dir.strip("/")).rstrip("/")
         token = config.hdfs_delegation_token
         self._login = {"delegation": token.reveal()} if token else {"user.name": config.hdfs_user or getpass.getuser()}
-        self._client = blocking_client(client_context(config.ssl_ca), timeout=120)
+        # A directory holds up to a million files by default, and its listing takes about 300 bytes for each.
+        self._client = blocking_client(client_context(config.ssl_ca), timeout=120, max_response_bytes=512 << 20)
 
     def _request(self, method: str, operation: str, path: str, content: bytes = b"", **more: str) -> httpx.Response:
         """Send a request, trying each NameNode.
