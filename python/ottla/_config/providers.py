@@ -8,7 +8,7 @@ placeholder that cannot be resolved is rejected instead of being used literally.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -66,6 +66,16 @@ def fill_in(
         return _VARIABLE.sub(value, text)
 
     return {key: text if key.startswith(PROVIDERS) else filled(key, text) for key, text in settings.items()}
+
+
+def without_placeholders(text: str, providers: Collection[str]) -> str:
+    """Return the part of a value that `fill_in` takes literally if `config.providers` has these names."""
+
+    def literal(found: re.Match[str]) -> str:
+        name, colon, _ = found[1].partition(":")
+        return "" if colon and found[2] and (name in providers or name in _BY_NAME) else found[0]
+
+    return _VARIABLE.sub(literal, text)
 
 
 def _provider(name: str, settings: Mapping[str, str], environment: Mapping[str, str]) -> Provider:

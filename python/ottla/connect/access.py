@@ -34,6 +34,7 @@ class Access:
         worker_files: The worker's configuration and offset files, which are denied even inside an allowed folder.
         may_use_any_path: The settings being read are the worker's own, so their files are not restricted.
         is_insecure: The worker has `--insecure`, so a source may open a port without a login beyond loopback.
+        providers: The names in the worker's `config.providers`.
     """
 
     is_operator: bool = False
@@ -43,6 +44,7 @@ class Access:
     worker_files: Sequence[str] = ()
     may_use_any_path: bool = False
     is_insecure: bool = False
+    providers: Sequence[str] = ()
 
     @contextmanager
     def applied(self) -> Iterator[None]:

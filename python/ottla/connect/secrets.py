@@ -7,6 +7,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
+from ottla._config.providers import without_placeholders
+from ottla.connect.access import current
 from ottla.connect.errors import bad_request
 from ottla.connect.plugins import UnknownPlugin, find
 from ottla.connect.settings import HIDDEN, ConfigType, keys_of
@@ -17,7 +19,7 @@ _NAME: Final = re.compile(
     re.IGNORECASE,
 )
 _VALUE: Final = re.compile(
-    r"PRIVATE KEY-----|[?&;](\w{0,20}(password|token|secret)|api_?key|sig|signature)=(?!\$\{)", re.IGNORECASE
+    r"PRIVATE KEY-----|[?&;](\w{0,20}(password|token|secret)|api_?key|sig|signature)=[^&;]", re.IGNORECASE
 )
 _DESTINATION: Final = re.compile(
     r"url|uri|host|ssl|tls|cert|sasl|proxy|endpoint|address|region|bucket|dbname|pdb\.name|connection\.string|broker"
@@ -29,14 +31,15 @@ _PART: Final = re.compile(
     r"(key|value|header)\.converter|(producer|consumer|admin)\.override|(transforms|predicates)\.[^.]*|"
 )
 """The prefix of the settings that belong together: those of a converter, a client, a transform, or the connector."""
-_URL: Final = re.compile(r"://[^/@:]*:(?!\$\{)[^/@]+@|[?&;]password=(?!\$\{)", re.IGNORECASE)
+_URL: Final = re.compile(r"://[^/@:]*:[^/@]+@")
 LENGTH_MIN: Final = 4
 """Shorter secrets are not redacted from text, because they would match ordinary words."""
 
 
 def secrets_of(config: Mapping[str, str]) -> set[str]:
     """Return the keys that hold secrets, judged by name, by type, or by a password in a URL."""
-    found = {name for name, text in config.items() if _NAME.search(name) or _URL.search(text) or _VALUE.search(text)}
+    literal = {name: without_placeholders(text, current().providers) for name, text in config.items()}
+    found = {name for name, text in literal.items() if _NAME.search(name) or _URL.search(text) or _VALUE.search(text)}
     try:
         connector = find(config.get("connector.class", ""), "source", "sink").load()
     except UnknownPlugin:
@@ -47,7 +50,13 @@ def secrets_of(config: Mapping[str, str]) -> set[str]:
 def masked(config: Mapping[str, str]) -> dict[str, str]:
     """Return the configuration with `[hidden]` for its secrets. A config provider reference is not a secret."""
     hidden = secrets_of(config)
-    return {k: HIDDEN if k in hidden and not v.startswith("${") else v for k, v in config.items()}
+    return {k: HIDDEN if k in hidden and not _is_reference(v) else v for k, v in config.items()}
+
+
+def _is_reference(text: str) -> bool:
+    """Return whether a value has only config provider references, or two of them as `user:password`."""
+    literal = without_placeholders(text, current().providers)
+    return literal != text and literal in ("", ":")
 
 
 def with_stored_secrets(config: Mapping[str, str], stored: Mapping[str, str]) -> dict[str, str]:

@@ -12,6 +12,7 @@ from ottla.connect.connector_config import ConnectorKind, read_common
 from ottla.connect.paths import client_paths
 from ottla.connect.plugins import find
 from ottla.connect.settings import ConfigError, InvalidConfig, paths_problem, read_config
+from ottla.connect.worker_config import WorkerConfig
 
 
 def resolved(config: Mapping[str, str], worker: Mapping[str, str], values: set[str] | None = None) -> dict[str, str]:
@@ -65,6 +66,7 @@ def task_configs(
 
     Raises:
         InvalidConfig: A setting is invalid.
+        ConfigError: There would be more tasks than the worker allows.
         ConnectError: The connector exceeds `tasks.max`.
     """
     plugin = find(config["connector.class"], "source", "sink")
@@ -73,10 +75,13 @@ def task_configs(
     common, errors = read_common(kind_of(connector_type), texts)
     if errors:
         raise InvalidConfig(errors)
+    limits = read_config(WorkerConfig, worker)
+    limits.check_task_count(common["tasks.max"])
     connector: Connector[Any] = connector_type(read_config(connector_type.config_type, texts))
     made, tasks_max = connector.task_configs(common["tasks.max"]), common["tasks.max"]
     if len(made) > tasks_max and common["tasks.max.enforce"]:
         raise ConnectError(f"the connector generated {len(made)} tasks, and tasks.max is {tasks_max}")
+    limits.check_task_count(len(made))
     task_class = plugin.name.removesuffix("Connector") + "Task"
     made = [{k: config[k] if text == texts.get(k) else text for k, text in own.items()} for own in made]
     return [{**config, **own, "task.class": task_class} for own in made]

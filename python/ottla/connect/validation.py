@@ -131,6 +131,7 @@ class _Validation:
         for error in refusals(self._connector.config_type, self.config):
             self.found[error.name] = Checked(ConfigKey(error.name, ConfigType.STRING, None), None, [error.message])
         self._check_overrides()
+        self._check_worker_limits()
         for error in client_path_errors(self.config):
             key = ConfigKey(error.name, ConfigType.STRING, None)
             self.found[error.name] = Checked(key, self.config[error.name], [error.message])
@@ -162,6 +163,16 @@ class _Validation:
             if setting and client in ("producer", "consumer", "admin") and not worker.allows_override(setting):
                 text = f"the worker's connector.client.config.override.policy does not allow {name}"
                 self.found[name] = Checked(ConfigKey(name, ConfigType.STRING, None), self.config[name], [text])
+
+    def _check_worker_limits(self) -> None:
+        worker, tasks = read_config(WorkerConfig, self._worker), self.found["tasks.max"]
+        try:
+            if tasks.value and not tasks.errors:
+                worker.check_task_count(int(tasks.value))
+            if self.kind == "source":
+                worker.connector_offsets_topic(self.config)
+        except ConfigError as error:
+            self.fail(error.name, error.message)
 
     def _check_converters(self) -> None:
         for name, kind in _CONVERTERS.items():

@@ -9,12 +9,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
+from ottla._config.providers import PROVIDERS
 from ottla._http.security import BASIC_EXTENSION
 from ottla.client.lowlevel import CONSUMER, PRODUCER, Table
 from ottla.connect.access import ALLOWED_PATHS, Access, is_below
 from ottla.connect.settings import ConfigError, InvalidConfig, Setting, read_config
 
 KEY_CONVERTER: Final = "org.apache.kafka.connect.storage.StringConverter"
+OFFSETS_TOPIC: Final = "offsets.storage.topic"
+TASKS_MAX: Final = "ottla.connector.tasks.max"
+REPLAY_TIMEOUT: Final = "ottla.replay.timeout.ms"
 _SECURITY: Final = ("security.", "sasl.", "ssl.")
 """The prefixes of the settings with which a Kafka client logs in and verifies the brokers."""
 _PROTECTION: Final = re.compile(r"security\.|sasl\.mechanism|.*\.url$|ssl\.(ca|truststore|endpoint)\.|enable\.ssl\.")
@@ -88,6 +92,12 @@ class WorkerConfig:
     task_restart_delay_ms: Annotated[
         int, Setting("The initial restart delay; it doubles.", name="ottla.task.restart.delay.ms", minimum=1)
     ] = 1_000
+    connector_tasks_max: Annotated[
+        int, Setting("The highest tasks.max of a connector. Each task is a process.", name=TASKS_MAX, minimum=1)
+    ] = 100
+    replay_timeout_ms: Annotated[
+        int, Setting("How long a replay of dead letters over REST may take.", name=REPLAY_TIMEOUT, minimum=1)
+    ] = 300_000
 
     def __post_init__(self) -> None:
         # Most extensions add authentication: ignoring one would leave the API open.
@@ -107,6 +117,24 @@ class WorkerConfig:
             "Principal": ("security.protocol", "sasl.jaas.config", "sasl.mechanism"),
         }
         return name in allowed.get(policy.removesuffix("ConnectorClientConfigOverridePolicy"), ())
+
+    def connector_offsets_topic(self, connector: Mapping[str, str]) -> str | None:
+        """Return a source's offsets topic, or None if it uses the worker's.
+
+        Raises:
+            ConfigError: It is the worker's config or status topic.
+        """
+        topic = connector.get(OFFSETS_TOPIC, "").strip()
+        if topic in (self.config_storage_topic, self.status_storage_topic):
+            text = f"{OFFSETS_TOPIC} is {topic}, which holds the worker's configurations or statuses: use another topic"
+            raise ConfigError(OFFSETS_TOPIC, text)
+        return None if topic in ("", self.offset_storage_topic) else topic
+
+    def check_task_count(self, count: int) -> None:
+        """Raise `ConfigError` if a connector may not have this many tasks."""
+        if count > self.connector_tasks_max:
+            text = f"{count} tasks exceed the worker's {TASKS_MAX} of {self.connector_tasks_max}"
+            raise ConfigError("tasks.max", f"{text}: lower tasks.max, or raise that limit")
 
     @property
     def is_exactly_once(self) -> bool:
@@ -151,6 +179,7 @@ class Worker:
             operator_folders=list(dict.fromkeys(map(os.path.realpath, folders))),
             worker_files=[os.path.realpath(file) for file in own if file],
             is_insecure=self.config.insecure,
+            providers=sorted(_entries(self.texts.get(PROVIDERS, "")) - {""}),
         )
 
     def own_settings(self, table: Table = CONSUMER, prefix: str = "consumer.") -> dict[str, str]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from typing import Any, Final
 
 import trio
@@ -12,6 +13,7 @@ from ottla.client import Admin, OffsetAndMetadata, TopicPartition
 from ottla.connect.errors import RestError, bad_request, not_found
 from ottla.connect.plugins import UnknownPlugin
 from ottla.connect.runtime.clients import open_admin
+from ottla.connect.runtime.storage import ConnectorTopic
 from ottla.connect.runtime.worker import Worker
 from ottla.connect.secrets import json_without_provided, masked, with_stored_secrets, without_provided
 from ottla.connect.settings import read_config
@@ -169,7 +171,8 @@ class Operations:
 
     def tasks(self, name: str) -> list[Json]:
         # Show the config provider reference instead of the task's value, which may be part of a provided list.
-        references = {key: text for key, text in self._masked(self.config(name)).items() if "${" in text}
+        stored = self.config(name)
+        references = {key: text for key, text in self._masked(stored).items() if "${" in stored[key]}
         shown = [self._masked(config) for config in self._storage.configs.tasks.get(name, ())]
         shown = [{key: references.get(key, text) for key, text in config.items()} for config in shown]
         return [{"id": {"connector": name, "task": i}, "config": config} for i, config in enumerate(shown)]
@@ -212,9 +215,19 @@ class Operations:
         except (ValueError, OSError) as error:
             raise RestError(500, without_provided(str(error), worker.provided(name))) from error
 
+    @asynccontextmanager
+    async def _offsets_topic(self, name: str) -> AsyncIterator[ConnectorTopic | None]:
+        """Yield a source's own offsets topic. Errors may quote its client settings, so provided values are hidden."""
+        try:
+            yield await self._worker.offsets_topic_of(name, self.config(name))
+        except (KafkaError, OSError, ValueError) as error:
+            reason = without_provided(str(error), self._worker.provided(name))
+            raise RestError(500, f"the offsets of {name} cannot be accessed: {reason}") from error
+
     async def offsets(self, name: str) -> Json:
         if not self._is_sink(name):
-            found = [{"partition": p, "offset": o} for p, o in await self._storage.offsets_of(name)]
+            async with self._offsets_topic(name) as own:
+                found = [{"partition": p, "offset": o} for p, o in await self._storage.offsets_of(name, own)]
             return {"offsets": await self._without_provided(name, found)}
         async with await self._admin(name) as admin:
             committed = await admin.offsets.committed(self._group(name), None)
@@ -246,7 +259,8 @@ class Operations:
         async with self._lock:
             self._check_stopped(name)
             if not self._is_sink(name):
-                known = await self._storage.offsets_of(name)
+                async with self._offsets_topic(name) as own:
+                    known = await self._storage.offsets_of(name, own)
                 await self._alter_source(name, [(partition, None) for partition, _ in known])
             else:
                 async with await self._admin(name) as admin:
@@ -271,7 +285,8 @@ class Operations:
         except Exception as error:
             reason = without_provided(str(error), worker.provided(name))
             raise RestError(500, f"the connector rejected the offsets: {reason}") from error
-        await self._storage.write_offsets(name, [offset_record(name, p, o) for p, o in offsets])
+        async with self._offsets_topic(name) as own:
+            await self._storage.write_offsets([offset_record(name, p, o) for p, o in offsets], own)
 
     async def _alter_sink(self, name: str, offsets: Offsets) -> None:
         setting: dict[TopicPartition, OffsetAndMetadata] = {}

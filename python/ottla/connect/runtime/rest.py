@@ -12,6 +12,7 @@ from importlib.metadata import version as version_of
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
+import trio
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -22,13 +23,12 @@ from starlette.types import ASGIApp
 from ottla._http.asgi import Handler, KeepEncodedPaths, flag, routes
 from ottla._http.credentials import Credentials
 from ottla.connect import plugins
-from ottla.connect.api import ConnectError
 from ottla.connect.convert.text import float_text
 from ottla.connect.errors import RestError, bad_request
 from ottla.connect.plugin_versions import version_problem
 from ottla.connect.plugins import UnknownPlugin
 from ottla.connect.runtime.loggers import LEVELS
-from ottla.connect.runtime.operations import Operations
+from ottla.connect.runtime.operations import VALIDATION_TIMEOUT_S, Operations
 from ottla.connect.runtime.worker import Worker
 from ottla.connect.secrets import masked, without_provided
 from ottla.connect.settings import HIDDEN
@@ -187,29 +187,20 @@ class Pages:
 
     async def replay(self, request: Request) -> Response:
         """Replay a connector's dead letter queue. An Ottla extension."""
-        from ottla.connect.runtime.parts import make_parts
-        from ottla.connect.runtime.replay import replay
-
-        name, settings = _name(request), self._worker.settings
+        name = _name(request)
         config = self._operations.config(name)
         if name in self._replaying:
             raise RestError(409, f"The dead letters of {name} are being replayed already.")
         self._replaying.add(name)
         try:
-            texts = await self._worker.resolve(name, config)
-            with (access := self._worker.access_of(config)).applied():
-                sent, failed, skipped = await replay(
-                    await _in_thread(make_parts, texts, settings.texts),
-                    settings.consumer_settings(texts, is_operator=access.is_operator),
-                    settings.producer_settings(texts, is_operator=access.is_operator),
-                    on_failure=lambda letter, error: log.warning("%s: a dead letter failed again: %s", name, error),
-                )
+            outcome = await self._worker.replay(name, config)
         except Exception as error:
-            status = 400 if isinstance(error, ConnectError | ValueError) else 500
-            raise RestError(status, without_provided(str(error), self._worker.provided(name))) from error
+            outcome = {"status": 400 if isinstance(error, ValueError) else 500, "error": str(error)}
         finally:
             self._replaying.discard(name)
-        return json_response({"sent": sent, "failed": failed} | ({"skipped": skipped} if skipped else {}))
+        if "error" in outcome:
+            raise RestError(outcome["status"], without_provided(outcome["error"], self._worker.provided(name)))
+        return json_response({key: count for key, count in outcome.items() if count or key != "skipped"})
 
     async def tasks(self, request: Request) -> Response:
         return json_response(self._operations.tasks(_name(request)))
@@ -294,10 +285,12 @@ class Pages:
         if not same:
             raise bad_request(f"connector.class is {class_name}, and the request is for {wanted}")
         settings = self._worker.settings
-        found = await _in_thread(
-            validate, plugin, config, settings.texts, is_exactly_once=settings.config.is_exactly_once
-        )
-        return json_response(found)
+        with trio.move_on_after(VALIDATION_TIMEOUT_S):
+            found = await _in_thread(
+                validate, plugin, config, settings.texts, is_exactly_once=settings.config.is_exactly_once
+            )
+            return json_response(found)
+        raise RestError(500, "the validation of the connector's configuration timed out")
 
     # loggers
 
@@ -338,8 +331,6 @@ def _short(class_name: str) -> str:
 
 
 async def _in_thread(function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-    import trio
-
     return await trio.to_thread.run_sync(lambda: function(*arguments, **named), abandon_on_cancel=True)
 
 

@@ -6,19 +6,21 @@ A change is written first and takes effect when it is read back (`replay`), on t
 from __future__ import annotations
 
 import logging
+import math
 import os
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 import anyio
+import msgspec
 
 from ottla.client import LATEST, Admin, Consumer, NewTopic, Producer, ResourceType, TopicPartition
 from ottla.client.lowlevel import discard_cancelled_errors
-from ottla.connect.runtime.clients import open_admin
+from ottla.connect.runtime.clients import connection_settings, open_admin
 from ottla.connect.worker.codec import StorageRecord
 from ottla.connect.worker.configs import Configs
 from ottla.connect.worker.offsets import Json, SourceOffsets, offset_record
@@ -29,6 +31,15 @@ from ottla.errors import ErrorCode, KafkaError
 log = logging.getLogger("ottla.connect.storage")
 
 WRITE_TIMEOUT_S: Final = 30.0
+READ_TIMEOUT_S: Final = 60.0
+
+
+class ConnectorTopic(msgspec.Struct, frozen=True, kw_only=True):
+    """A source's `offsets.storage.topic`. The connector chooses the name, so the worker's login must never use it."""
+
+    name: str
+    settings: Mapping[str, str]
+    """The settings of the connector's producer, whose login creates, reads and writes the topic."""
 
 
 class Storage(ABC):
@@ -42,14 +53,12 @@ class Storage(ABC):
         self.changed.set()
         self.changed = anyio.Event()
 
-    async def offsets_of(self, connector: str, *, past_transactions: bool = False) -> list[tuple[Json, Json]]:
-        """Return a source's committed offsets, or raise `KafkaError`."""
+    async def offsets_of(
+        self, connector: str, own: ConnectorTopic | None, *, past_transactions: bool = False
+    ) -> list[tuple[Json, Json]]:
+        """Return a source's committed offsets, or raise `KafkaError` or `OSError`. Those in `own` take precedence."""
         await self.catch_up(past_transactions=past_transactions)
         return self.offsets.of(connector)
-
-    def own_offsets_topics(self, connector: str) -> list[str]:
-        """Return the connector's `offsets.storage.topic`, if any. The worker's topic gets a copy of its offsets."""
-        return [name] if (name := self.configs.connectors.get(connector, {}).get("offsets.storage.topic")) else []
 
     @abstractmethod
     async def open(self, stack: AsyncExitStack) -> None:
@@ -74,7 +83,8 @@ class Storage(ABC):
     async def write_statuses(self, records: Sequence[StorageRecord]) -> None: ...
 
     @abstractmethod
-    async def write_offsets(self, connector: str, records: Sequence[StorageRecord]) -> None: ...
+    async def write_offsets(self, records: Sequence[StorageRecord], own: ConnectorTopic | None) -> None:
+        """Write offsets to the connector's topic, if it has one, and to the worker's storage."""
 
 
 class StandaloneStorage(Storage):
@@ -103,7 +113,7 @@ class StandaloneStorage(Storage):
     async def write_statuses(self, records: Sequence[StorageRecord]) -> None:
         self._replay(self.statuses.replay, records)
 
-    async def write_offsets(self, connector: str, records: Sequence[StorageRecord]) -> None:
+    async def write_offsets(self, records: Sequence[StorageRecord], own: ConnectorTopic | None) -> None:
         self._replay(self.offsets.replay, records)
         if self._file is not None:
             async with self._saving:
@@ -160,7 +170,7 @@ class KafkaStorage(Storage):
     async def open(self, stack: AsyncExitStack) -> None:
         self._admin = await stack.enter_async_context(open_admin(self._consumer_settings))
         self._partitions = [p for topic in self._topics for p in await self._make(self._admin, topic)]
-        self._consumer = await stack.enter_async_context(self._reader())
+        self._consumer = await stack.enter_async_context(_reader(self._consumer_settings))
         self._producer = await stack.enter_async_context(Producer(self._producer_settings, linger_ms=0))
         await self._consumer.assign(self._partitions)
         ends = await self._ends()
@@ -215,9 +225,12 @@ class KafkaStorage(Storage):
                     topic.replication_factor,
                 )
         except KafkaError as error:
-            if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
+            if error.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED:  # an existing topic needs no `Create`
+                if all(view.name != topic.name for view in await admin.topics.list_topics(internal=True)):
+                    raise
+            elif error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise
-            await self._check_compacted(topic.name)
+            await self._check_compacted(admin, topic.name)
         # Another worker may have just created the topic, so some brokers may not have its metadata yet.
         await admin.network.refresh_until_known({topic.name}, auto_create=False, timeout_ms=30_000)
         (view,) = await admin.topics.describe([topic.name])
@@ -226,9 +239,9 @@ class KafkaStorage(Storage):
             raise KafkaError(ErrorCode.INVALID_PARTITIONS, text)
         return [TopicPartition(topic.name, partition) for partition in range(len(view.partitions))]
 
-    async def _check_compacted(self, topic: str) -> None:
+    async def _check_compacted(self, admin: Admin, topic: str) -> None:
         try:
-            entries = await self._admin.configs.describe(ResourceType.TOPIC, topic, keys=["cleanup.policy"])
+            entries = await admin.configs.describe(ResourceType.TOPIC, topic, keys=["cleanup.policy"])
         except KafkaError as error:  # the worker may not be authorized to describe configs
             log.info("cleanup.policy of %s is not checked: %s", topic, error)
             return
@@ -242,30 +255,33 @@ class KafkaStorage(Storage):
     async def write_statuses(self, records: Sequence[StorageRecord]) -> None:
         await self._write(self._topics[1].name, records)
 
-    async def write_offsets(self, connector: str, records: Sequence[StorageRecord]) -> None:
-        for topic in self.own_offsets_topics(connector):
-            await self._make(self._admin, replace(self._topics[2], name=topic))
-            for key, value in records:
-                await self._producer.send_and_wait(topic, value, key=key)
+    async def write_offsets(self, records: Sequence[StorageRecord], own: ConnectorTopic | None) -> None:
+        if own is not None:
+            with _using(own, WRITE_TIMEOUT_S):
+                async with open_admin(own.settings) as admin:
+                    await self._make(admin, replace(self._topics[2], name=own.name))
+                async with Producer(connection_settings(own.settings), linger_ms=0) as producer:
+                    for key, value in records:
+                        await producer.send_and_wait(own.name, value, key=key)
         await self._write(self._topics[2].name, records)
 
-    async def offsets_of(self, connector: str, *, past_transactions: bool = False) -> list[tuple[Json, Json]]:
+    async def offsets_of(
+        self, connector: str, own: ConnectorTopic | None, *, past_transactions: bool = False
+    ) -> list[tuple[Json, Json]]:
         found = SourceOffsets()
-        for pair in await super().offsets_of(connector, past_transactions=past_transactions):
+        for pair in await super().offsets_of(connector, own, past_transactions=past_transactions):
             found.replay(*offset_record(connector, *pair))
-        for topic in self.own_offsets_topics(connector):
-            asked = dict.fromkeys(await self._make(self._admin, replace(self._topics[2], name=topic)), LATEST)
-            ends = await self._admin.offsets.list_offsets(asked, read_committed=not past_transactions)
-            async with self._reader() as reader:
-                await reader.assign(asked)
-                while any((reader.position(partition) or 0) < end.offset for partition, end in ends.items()):
-                    for record in await reader.poll(100):
-                        found.replay(record.key or b"", record.value)
+        if own is not None:
+            with _using(own, math.inf if past_transactions else READ_TIMEOUT_S):
+                async with open_admin(own.settings) as admin:
+                    asked = dict.fromkeys(await self._make(admin, replace(self._topics[2], name=own.name)), LATEST)
+                    ends = await admin.offsets.list_offsets(asked, read_committed=not past_transactions)
+                async with _reader(connection_settings(own.settings)) as reader:
+                    await reader.assign(asked)
+                    while any((reader.position(partition) or 0) < end.offset for partition, end in ends.items()):
+                        for record in await reader.poll(100):
+                            found.replay(record.key or b"", record.value)
         return found.of(connector)
-
-    def _reader(self) -> Consumer:
-        """Create a `read_committed` consumer, because exactly-once sources write their offsets in transactions."""
-        return Consumer(self._consumer_settings, auto_offset_reset="earliest", isolation_level="read_committed")
 
     async def _write(self, topic: str, records: Sequence[StorageRecord], partition: int | None = None) -> None:
         try:
@@ -283,3 +299,18 @@ class KafkaStorage(Storage):
             discard_cancelled_errors(self._producer)  # a later write must not raise this write's error
             text = f"{topic} did not acknowledge a record within {WRITE_TIMEOUT_S:.0f} s"
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text) from None
+
+
+def _reader(settings: Mapping[str, str]) -> Consumer:
+    """Create a `read_committed` consumer, because exactly-once sources write their offsets in transactions."""
+    return Consumer(settings, auto_offset_reset="earliest", isolation_level="read_committed")
+
+
+@contextmanager
+def _using(topic: ConnectorTopic, timeout_s: float) -> Iterator[None]:
+    """Limit the time for a connector's topic, because the connector also chooses the brokers."""
+    with anyio.move_on_after(timeout_s) as scope:
+        yield
+    if scope.cancelled_caught:
+        text = f"{topic.name} (offsets.storage.topic) did not respond within {timeout_s:.0f} s: check its brokers"
+        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text)

@@ -1,6 +1,7 @@
 """The task process: `python -m ottla.connect.runtime.task_process FD`, where FD is a socket to the worker.
 
 The worker sends the task's configuration, and the task reports its status. The process exits when the worker dies.
+A replay of dead letters runs in such a process too.
 """
 
 from __future__ import annotations
@@ -22,12 +23,15 @@ import trio
 
 from ottla.client import Consumer, Producer
 from ottla.connect.access import Access, set_default
+from ottla.connect.api import ConnectError
 from ottla.connect.runtime import sink, source
 from ottla.connect.runtime.calls import Retries, described
 from ottla.connect.runtime.channel import Channel, Message
 from ottla.connect.runtime.parts import Parts, make_parts
 from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance
+
+log = logging.getLogger("ottla.connect.tasks")
 
 PROGRESS_INTERVAL_S: Final = 1.0
 TOPICS_INTERVAL_S: Final = 0.01
@@ -144,6 +148,22 @@ async def _run_sink(start: Message, parts: Parts, tolerance: Tolerance, worker: 
         await runner.run()
 
 
+async def _replay(start: Message) -> Message:
+    from ottla.connect.runtime.replay import replay
+
+    try:
+        parts = make_parts(start["config"], start["worker"])
+        counts = await replay(
+            parts,
+            start["consumer"],
+            start["producer"],
+            on_failure=lambda letter, error: log.warning("%s: a dead letter failed again: %s", parts.name, error),
+        )
+    except Exception as error:
+        return {"status": 400 if isinstance(error, ConnectError | ValueError) else 500, "error": str(error)}
+    return counts._asdict()
+
+
 async def main(end: socket.socket) -> None:
     channel = Channel(end)
     start = await channel.receive()
@@ -151,6 +171,9 @@ async def main(end: socket.socket) -> None:
         return
     set_default(Access(**start["access"]))
     set_levels(start["loggers"])
+    if "replay" in start:
+        await channel.send(await _replay(start))
+        return
     worker = WorkerLink(channel)
     async with trio.open_nursery() as nursery:
 

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -129,15 +130,8 @@ class TaskRun:
                 await self._report(self.task, State.RUNNING, None)
         if self._is_stopping:
             return None
-        ours, theirs = socket.socketpair()
-        with theirs:
-            process = await trio.lowlevel.open_process(
-                [sys.executable, "-P", "-m", MODULE, str(theirs.fileno())],
-                stdin=None if start["access"]["is_operator"] else subprocess.DEVNULL,
-                pass_fds=[theirs.fileno()],
-                start_new_session=True,  # signals to the worker's process group must not reach its tasks
-            )
-        self._channel = channel = Channel(ours)
+        process, channel = await _open_process(start)
+        self._channel = channel
         self._process_scope = trio.CancelScope()
         trace: str | None = None
         has_ended = False
@@ -158,11 +152,7 @@ class TaskRun:
                 await process.wait()
         finally:
             self._channel = None
-            with trio.CancelScope(shield=True):
-                await channel.aclose()
-                if process.returncode is None:
-                    process.kill()
-                await process.wait()
+            await _end_process(process, channel)
         if self._process_scope.cancelled_caught:
             log.warning("%s did not stop within %d ms and was killed", self.task, self._graceful_timeout_ms)
         elif not has_ended:
@@ -183,6 +173,43 @@ class TaskRun:
         if self.is_failed:
             self.is_failed = False
             await self._report(self.task, State.RUNNING, None)
+
+
+async def _open_process(start: Message) -> tuple[trio.Process, Channel]:
+    ours, theirs = socket.socketpair()
+    with theirs:
+        process = await trio.lowlevel.open_process(
+            [sys.executable, "-P", "-m", MODULE, str(theirs.fileno())],
+            stdin=None if start["access"]["is_operator"] else subprocess.DEVNULL,
+            pass_fds=[theirs.fileno()],
+            start_new_session=True,  # signals to the worker's process group must not reach its tasks
+        )
+    return process, Channel(ours)
+
+
+async def _end_process(process: trio.Process, channel: Channel) -> None:
+    with trio.CancelScope(shield=True):
+        await channel.aclose()
+        if process.returncode is None:
+            process.kill()
+        await process.wait()
+
+
+async def run_replay(start: Message) -> Message:
+    """Replay dead letters in a task process, which is killed on cancellation.
+
+    Returns:
+        The counts `sent`, `failed` and `skipped`, or `error` with the HTTP `status`.
+    """
+    process, channel = await _open_process(start)
+    try:
+        with suppress(trio.BrokenResourceError):  # the exit status is reported below
+            await channel.send(start | {"replay": True})
+        outcome = await channel.receive()
+        status = await process.wait()
+    finally:
+        await _end_process(process, channel)
+    return outcome or {"status": 500, "error": f"the replay's process {_how(status)}: see the worker's log"}
 
 
 def _how(status: int | None) -> str:

@@ -20,8 +20,8 @@ from ottla.connect.runtime.calls import described
 from ottla.connect.runtime.channel import Message
 from ottla.connect.runtime.leave_group import remove_dead_member
 from ottla.connect.runtime.loggers import set_level
-from ottla.connect.runtime.storage import Storage
-from ottla.connect.runtime.task_run import TaskRun
+from ottla.connect.runtime.storage import ConnectorTopic, Storage
+from ottla.connect.runtime.task_run import TaskRun, run_replay
 from ottla.connect.secrets import scrubbed, secrets_of, without_provided
 from ottla.connect.worker.assignment import Assignment, Members, assignment_of
 from ottla.connect.worker.codec import StorageRecord, TaskId
@@ -29,6 +29,7 @@ from ottla.connect.worker.configs import Config, TargetState, fencing_record, ta
 from ottla.connect.worker.offsets import offset_record
 from ottla.connect.worker.restarts import Restarts
 from ottla.connect.worker.statuses import State, Status, status_record, topic_record
+from ottla.connect.worker_config import OFFSETS_TOPIC, REPLAY_TIMEOUT
 from ottla.connect.worker_config import Worker as WorkerSettings
 from ottla.errors import KafkaError
 
@@ -106,6 +107,16 @@ class Worker:
             return await trio.to_thread.run_sync(call, making.checked, config, self.settings.texts, values)
         finally:
             self._provided.setdefault(name, set()).update(values)
+
+    async def offsets_topic_of(self, name: str, config: Mapping[str, str]) -> ConnectorTopic | None:
+        """Return a source's own offsets topic, if it has one, or raise `ValueError`."""
+        if self.is_standalone or not config.get(OFFSETS_TOPIC):
+            return None
+        texts = await self.resolve(name, config)
+        if (topic := self.settings.config.connector_offsets_topic(texts)) is None:
+            return None
+        settings = self.settings.producer_settings(texts, is_operator=self.access_of(config).is_operator)
+        return ConnectorTopic(name=topic, settings=settings)
 
     def has_used_providers(self, name: str) -> bool:
         """Return whether any configuration of a connector has used a config provider since this worker started."""
@@ -405,14 +416,29 @@ class Worker:
             "loggers": self._loggers,
         }
         if self._is_transactional(task.connector):
+            own = settings.config.connector_offsets_topic(texts)
             message |= {
                 "transactional_id": f"{settings.config.group_id}-{task}",
-                "offsets_topics": [
-                    *self.storage.own_offsets_topics(task.connector),
-                    settings.config.offset_storage_topic,
-                ],
+                "offsets_topics": [*([own] if own else []), settings.config.offset_storage_topic],
             }
         return message
+
+    async def replay(self, name: str, config: Config) -> Message:
+        """Replay a connector's dead letters within the time limit. Return as `run_replay`, or raise `ValueError`."""
+        settings, access = self.settings, self.access_of(config)
+        texts = await self.resolve(name, config)
+        start = {
+            "config": texts,
+            "access": asdict(access),
+            "worker": settings.converter_settings(),
+            "producer": settings.producer_settings(texts, is_operator=access.is_operator),
+            "consumer": settings.consumer_settings(texts, is_operator=access.is_operator),
+            "loggers": self._loggers,
+        }
+        with trio.move_on_after(settings.config.replay_timeout_ms / 1000):
+            return await run_replay(start)
+        text = f"the replay was stopped after {settings.config.replay_timeout_ms} ms ({REPLAY_TIMEOUT})"
+        return {"status": 500, "error": f"{text}: repeat it to continue, or use `ottla connect replay`"}
 
     async def _handle(self, task: TaskId, message: Message) -> Message | None:
         """Handle a request or notification from a task."""
@@ -424,13 +450,14 @@ class Worker:
             return None
         kind = "read_offsets" if "read_offsets" in message else "write_offsets"
         try:
+            own = await self.offsets_topic_of(task.connector, self._task_configs[task])
             if kind == "read_offsets":
-                found = await self.storage.offsets_of(task.connector, past_transactions=True)
+                found = await self.storage.offsets_of(task.connector, own, past_transactions=True)
                 return {"response": kind, "offsets": found}
             offsets = message[kind]["offsets"]
-            await self.storage.write_offsets(task.connector, [offset_record(task.connector, p, o) for p, o in offsets])
+            await self.storage.write_offsets([offset_record(task.connector, p, o) for p, o in offsets], own)
             return {"response": kind}
-        except (KafkaError, OSError) as error:
+        except (KafkaError, OSError, ValueError) as error:
             return {"response": kind, "error": f"offsets cannot be {kind[:-8]}: {error}"}
 
     async def _on_topics(self, task: TaskId, topics: list[str]) -> None:

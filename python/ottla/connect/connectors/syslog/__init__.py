@@ -20,6 +20,7 @@ RECEIVE_BYTES = 65_536
 MESSAGES_MAX = 10_000
 """Maximum number of queued messages. Beyond it, TCP senders block and the kernel drops datagrams."""
 BATCH_MAX = 1_000
+WARNING_INTERVAL_S = 60.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,10 +29,19 @@ class SyslogConfig:
     host: Annotated[str, Setting("The address to listen on.", check=check_open_host)] = "127.0.0.1"
     port: Annotated[int, Setting("The port for TCP and UDP.", minimum=1, maximum=65_535)] = 5514
     protocols: Annotated[tuple[str, ...], Setting("tcp, udp, or both.", choices=("tcp", "udp"))] = ("tcp", "udp")
+    max_connections: Annotated[
+        int, Setting("Maximum number of open TCP connections.", name="ottla.max.connections", minimum=1)
+    ] = 256
+    connections_max_idle_ms: Annotated[
+        int, Setting("A TCP connection is closed after this time without a complete message.", minimum=1)
+    ] = 600_000
 
 
 class SyslogTask(SourceTask[SyslogConfig]):
     """A task that listens for syslog. The protocol has no acknowledgements, so a crash loses in-flight messages."""
+
+    _connections = 0
+    _warning_due = float("-inf")
 
     async def start(self) -> None:
         config = self.config
@@ -67,16 +77,27 @@ class SyslogTask(SourceTask[SyslogConfig]):
         self._ended.set()
 
     async def _serve(self, stream: trio.SocketStream) -> None:
-        frames, sender = Frames(), "a sender"
+        """Read one connection. The caller closes it afterwards."""
+        if self._connections >= self.config.max_connections:
+            if trio.current_time() >= self._warning_due:
+                self._warning_due = trio.current_time() + WARNING_INTERVAL_S
+                log.warning(
+                    "rejecting connections, because %d are open: raise ottla.max.connections", self._connections
+                )
+            return
+        frames, sender, idle_s = Frames(), "a sender", self.config.connections_max_idle_ms / 1000
+        self._connections += 1
         try:
             sender = stream.socket.getpeername()[0]
-            async for data in stream:
-                for message in frames.feed(bytes(data)):
+            while messages := await _next_messages(stream, frames, idle_s):
+                for message in messages:
                     await self._take(message, sender)
         except (trio.BrokenResourceError, OSError):
             log.info("the connection from %s broke", sender)
         except FramingError as error:
             log.warning("the connection from %s was closed: %s", sender, error)
+        finally:
+            self._connections -= 1
 
     async def _receive_datagrams(self, socket: trio.socket.SocketType) -> None:
         while True:
@@ -108,6 +129,15 @@ class SyslogTask(SourceTask[SyslogConfig]):
         if hasattr(self, "_scope"):
             self._scope.cancel()
             await self._ended.wait()
+
+
+async def _next_messages(stream: trio.SocketStream, frames: Frames, timeout_s: float) -> list[bytes]:
+    """Return the next complete messages; none at the end of the stream, or if none is complete within the timeout."""
+    with trio.move_on_after(timeout_s):
+        async for data in stream:
+            if messages := frames.feed(bytes(data)):
+                return messages
+    return []
 
 
 class SyslogSource(Connector[SyslogConfig]):

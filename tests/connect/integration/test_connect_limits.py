@@ -1,0 +1,78 @@
+"""What a REST caller cannot make a worker do: use the worker's login, or run transforms on its event loop."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from ottla._auth.jaas import PLAIN_MODULE
+from ottla.client.sync import Admin, Producer
+from ottla.testing.broker import EmbeddedBroker
+from tests.kit.connect_worker import ConnectWorker, distributed, lines_of
+from tests.kit.secure_cluster import ACLS
+
+pytestmark = pytest.mark.slow
+OFFSETS = {"offsets": [{"partition": {"filename": "f"}, "offset": {"position": 1}}]}
+
+
+def login(user: str, prefix: str = "") -> dict[str, str]:
+    found = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.username": user}
+    return {prefix + name: text for name, text in (found | {"sasl.password": "tweety"}).items()}
+
+
+def create_stopped(worker: ConnectWorker, name: str, config: dict[str, str]) -> None:
+    body = {"name": name, "config": config, "initial_state": "STOPPED"}
+    status, _, response = worker.rest.ask("POST", "/connectors", body)
+    assert status == 201, response
+
+
+def test_a_sources_offsets_topic_is_used_with_its_login(tmp_path: Path) -> None:
+    settings = ACLS | {
+        "listeners": "SASL_PLAINTEXT://127.0.0.1:0",
+        "sasl.enabled.mechanisms": "PLAIN",
+        "sasl.jaas.config": f"{PLAIN_MODULE} required user_worker=tweety user_ann=tweety user_eve=tweety;",
+        "super.users": "User:worker;User:ann",
+    }
+    source = {"connector.class": "FileStreamSource", "topic": "t", "file": str(tmp_path / "in")}
+    source |= {"offsets.storage.topic": "payroll"}
+    with (
+        EmbeddedBroker(tmp_path / "data", settings=settings) as broker,
+        distributed(servers := f"127.0.0.1:{broker.port}", tmp_path, **login("worker")) as worker,
+        Admin(login("ann") | {"bootstrap.servers": servers}) as admin,
+    ):
+        for user in ("eve", "ann"):
+            create_stopped(worker, user, source | login(user, "producer.override."))
+
+        def check_denied() -> None:
+            for method, body in (("GET", None), ("PATCH", OFFSETS), ("DELETE", None)):
+                status, _, response = worker.rest.ask(method, "/connectors/eve/offsets", body)
+                assert (status, "authorization failed" in response["message"]) == (500, True), response
+
+        check_denied()
+        assert "payroll" not in {view.name for view in admin.topics.list_topics()}
+        assert worker.rest.ask("PATCH", "/connectors/ann/offsets", OFFSETS)[0] == 200
+        assert worker.rest.ask("GET", "/connectors/ann/offsets")[2] == OFFSETS
+        assert "payroll" in {view.name for view in admin.topics.list_topics()}
+        check_denied()
+
+        (tmp_path / "in").write_text("hello\n")  # the task reads and commits its offsets in the same way
+        assert worker.rest.ask("PUT", "/connectors/ann/resume")[0] == 202
+        worker.rest.until("/connectors/ann/offsets", lambda found: len(found["offsets"]) == 2)
+
+
+def test_a_replay_runs_in_a_separate_process(servers: str, tmp_path: Path) -> None:
+    (plugins := tmp_path / "plugins").mkdir()
+    (data := tmp_path / "data").mkdir()
+    (plugins / "mine.py").write_text("import os\ndef parent(record):\n    return record.derive(value=os.getppid())\n")
+    with Producer(servers) as producer:
+        producer.send_and_wait("letters", b"x", headers=[("__connect.errors.topic", b"t")])
+    sink = {"connector.class": "FileStreamSink", "topics": "t", "file": str(data / "out")}
+    transform = {"transforms": "t", "transforms.t.type": "ottla.PythonTransform"}
+    letters = {"errors.deadletterqueue.topic.name": "letters", "transforms.t.function": "mine:parent"}
+    with distributed(servers, tmp_path, plugin_path=str(plugins), ottla_allowed_paths=str(data)) as worker:
+        create_stopped(worker, "with", sink | transform | letters)
+        create_stopped(worker, "without", sink)
+        assert worker.rest.ask("POST", "/connectors/with/replay")[2] == {"sent": 1, "failed": 0}
+        assert lines_of(data / "out") == [str(worker.process.pid)]
+        assert worker.rest.ask("POST", "/connectors/without/replay")[0] == 400

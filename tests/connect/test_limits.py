@@ -1,0 +1,93 @@
+"""Limits on what a connector's configuration, or a sender, can take from a worker."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+
+from ottla.connect.connectors.syslog import SyslogConfig, SyslogTask
+from ottla.connect.plugins import find
+from ottla.connect.runtime.source import Context
+from ottla.connect.runtime.storage import StandaloneStorage
+from ottla.connect.runtime.worker import Worker
+from ottla.connect.secrets import masked
+from ottla.connect.settings import HIDDEN, ConfigError
+from ottla.connect.tasks import task_configs
+from ottla.connect.validation import errors_of, validate
+from ottla.connect.worker_config import Worker as Settings
+
+SOURCE = {"connector.class": "FileStreamSource", "name": "n", "topic": "t"}
+
+
+def errors(config: dict[str, str], worker: dict[str, str]) -> dict[str, str]:
+    return dict(errors_of(validate(find("FileStreamSource"), SOURCE | config, worker)))
+
+
+def test_tasks_max_has_a_limit() -> None:
+    assert errors({"tasks.max": "100"}, {}) == errors({"tasks.max": "101"}, {"ottla.connector.tasks.max": "101"}) == {}
+    assert "ottla.connector.tasks.max" in errors({"tasks.max": "101"}, {})["tasks.max"]
+    with pytest.raises(ConfigError, match="101 tasks exceed"):  # a stored configuration is not validated again
+        task_configs(SOURCE | {"tasks.max": "101"}, {})
+
+
+@pytest.mark.parametrize("topic", ["connect-configs", " connect-status"])
+def test_offsets_never_go_to_the_config_or_status_topic(topic: str) -> None:
+    config = {"offsets.storage.topic": topic}
+    assert "use another topic" in errors(config, {})["offsets.storage.topic"]
+    worker = Worker(Settings({"group.id": "g"}), StandaloneStorage(None))
+    with pytest.raises(ConfigError, match="use another topic"):
+        trio.run(worker.offsets_topic_of, "n", SOURCE | config)
+
+
+def test_a_replay_has_a_time_limit() -> None:
+    worker = Worker(Settings({"ottla.replay.timeout.ms": "1"}), StandaloneStorage(None))
+    assert "ottla.replay.timeout.ms" in trio.run(worker.replay, "n", SOURCE)["error"]
+
+
+def test_only_real_provider_references_are_shown() -> None:
+    def shown(text: str) -> list[str]:
+        config = {"password": text, "a.url": f"http://ann:{text}@h", "b.url": f"http://h?token={text}"}
+        return list(Settings({"config.providers": "vault"}).access().call(masked, config).values())
+
+    for literal in ("${abc", "${abc}", "${ab:c}", "${env:A", "${env:A}abc"):
+        assert shown(literal) == [HIDDEN] * 3
+    for reference in ("${env:A}", "${vault:/a:b}"):
+        assert all(reference in text for text in shown(reference))
+
+
+def test_syslog_connections_are_limited_and_closed_when_idle() -> None:
+    class Stream:
+        """A connection that sends one more byte of an unfinished line every second."""
+
+        socket = property(lambda self: self)
+
+        def getpeername(self) -> tuple[str, int]:
+            return "127.0.0.1", 1
+
+        async def __anext__(self) -> bytes:
+            await trio.sleep(1)
+            return b"x"
+
+        def __aiter__(self) -> Stream:
+            return self
+
+    async def main() -> None:
+        config = SyslogConfig(topic="t", max_connections=2, connections_max_idle_ms=10_000)
+        task: Any = SyslogTask(config, Context("n", 0))
+        durations: list[int] = []
+
+        async def connect() -> None:
+            began = trio.current_time()
+            await task._serve(Stream())
+            durations.append(round(trio.current_time() - began))
+
+        for _ in range(2):
+            async with trio.open_nursery() as nursery:
+                for _ in range(3):
+                    nursery.start_soon(connect)
+        assert durations == [0, 10, 10] * 2
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
