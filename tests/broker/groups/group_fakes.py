@@ -98,6 +98,7 @@ async def call_handler(
         client_id=client_id,
         now=instant(),
         may_describe=lambda _topic: True,
+        may_create=lambda _topic: True,
         connection=SimpleNamespace(peer=("127.0.0.1", 4242), local=("127.0.0.1", 9092), listener_name="PLAINTEXT"),
     )
     try:

@@ -205,9 +205,9 @@ def alter(context: ShareContext, **offsets: int) -> AlteredOffsets:
 def forget(context: ShareContext, *topics: str) -> StateDeletion:
     caller = context.caller(version=0)
     context.run(context.machine.share_states.begin_offset_deletion(GROUP, topics, caller))
-    forgotten = context.reply_to(caller.token)
-    assert isinstance(forgotten, StateDeletion)
-    return forgotten
+    deletion = context.reply_to(caller.token)
+    assert isinstance(deletion, StateDeletion)
+    return deletion
 
 
 def test_offsets_can_be_altered_only_for_an_empty_group() -> None:
@@ -233,15 +233,15 @@ def test_states_are_deleted_in_two_steps() -> None:
     context = begun({"topic": 2, "other": 1})
     assert forget(context, "topic").error is ErrorCode.NON_EMPTY_GROUP
     context.beat("a", -1)
-    forgotten = forget(context, "topic", "nowhere")
-    assert {topic.name for topic in forgotten.topics.values()} == {"topic"}
-    assert [topic.error_code for topic in forgotten.refused] == [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
+    deletion = forget(context, "topic", "nowhere")
+    assert {topic.name for topic in deletion.topics.values()} == {"topic"}
+    assert [topic.error_code for topic in deletion.rejected] == [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
     assert context.states() == ({}, {"other": {0}}, {"topic"})
     assert {topic.name for topic in forget(context, "topic").topics.values()} == {"topic"}, (
         "the first try may have failed"
     )
     caller = context.caller(version=0)
-    context.run(context.machine.share_states.end_offset_deletion(GROUP, forgotten.topics.keys(), caller))
+    context.run(context.machine.share_states.end_offset_deletion(GROUP, deletion.topics.keys(), caller))
     assert context.states() == ({}, {"other": {0}}, set())
     assert not forget(context, "topic").topics
 
@@ -264,9 +264,9 @@ def test_deleting_a_group_leaves_nothing() -> None:
     context.beat("a", -1)
     caller = context.caller(version=0)
     context.run(context.machine.share_states.begin_deletion(GROUP, caller))
-    forgotten = context.reply_to(caller.token)
-    assert isinstance(forgotten, StateDeletion)
-    assert [set(topic.partitions) for topic in forgotten.topics.values()] == [{0, 1, 2, 3}]
+    deletion = context.reply_to(caller.token)
+    assert isinstance(deletion, StateDeletion)
+    assert [set(topic.partitions) for topic in deletion.topics.values()] == [{0, 1, 2, 3}]
     caller = context.caller(version=0)
     context.run(context.machine.directory.delete([GROUP], caller))
     assert context.machine.table.shares.get(GROUP) is None

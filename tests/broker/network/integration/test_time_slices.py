@@ -138,7 +138,10 @@ def long_steps(directory: Path, settings: dict[str, str], apis: list[ApiKey] | N
 
 
 def test_rejected_requests_run_in_slices(tmp_path: Path) -> None:
-    assert long_steps(tmp_path, NO_ACLS, [ApiKey.DESCRIBE_GROUPS, ApiKey.METADATA, ApiKey.PRODUCE]) == {}
+    found = long_steps(tmp_path, NO_ACLS, [ApiKey.DESCRIBE_GROUPS, ApiKey.METADATA, ApiKey.PRODUCE])
+    # The data plane receives the decisions for all topics of a Produce request in one call.
+    assert found.pop("PRODUCE topic_data", 0) < ATOMIC_STEP_S_MAX
+    assert found == {}
 
 
 def test_authorized_requests_run_in_slices(tmp_path: Path) -> None:
