@@ -21,7 +21,7 @@ from ottla._common.private_files import check_owner, make_private, write_private
 from ottla._config.properties import InvalidProperties, decode_properties, parse_properties
 from ottla.broker.config import InvalidConfig
 from ottla.broker.config.endpoints import Endpoint, parse_endpoints
-from ottla.broker.config.protection import AUTHORIZER, STANDARD_AUTHORIZER
+from ottla.broker.config.protection import AUTHORIZER, STANDARD_AUTHORIZER, super_users
 from ottla.broker.storage.data_dirs import SECURITY
 
 ADMIN: Final = "admin"
@@ -74,7 +74,7 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
         "security.inter.broker.protocol": LISTENER,
         _PLAIN_USERS: users,
         "ssl.keystore.location": _issue(directory, "server.pem", "server", "Ottla", hosts),
-        "super.users": f"User:{ADMIN}",
+        "super.users": _with_super_users(settings, f"User:{ADMIN}"),
     }
     if "advertised.listeners" in settings:
         secured["advertised.listeners"] = settings["advertised.listeners"].replace("PLAINTEXT://", f"{LISTENER}://")
@@ -107,7 +107,6 @@ def secure_nodes(data_dir: Path, nodes: Mapping[int, Mapping[str, str]]) -> dict
         "ssl.truststore.location": str(directory / CA_FILE),
         "config.providers": "file",
         _PLAIN_USERS: f"${{file:{directory / _USERS}:plain}}",
-        "super.users": f"User:{ADMIN};User:CN={NODE}",
     }
     return {
         node_id: {
@@ -115,6 +114,7 @@ def secure_nodes(data_dir: Path, nodes: Mapping[int, Mapping[str, str]]) -> dict
             **shared,
             "listeners": settings["listeners"].replace("PLAINTEXT://", f"{LISTENER}://") + f",{INTERNAL}://127.0.0.1:0",
             "ssl.keystore.location": _issue(directory, f"node-{node_id}.pem", "node", NODE, ()),
+            "super.users": _with_super_users(settings, f"User:{ADMIN}", f"User:CN={NODE}"),
         }
         for node_id, settings in nodes.items()
     }
@@ -140,6 +140,11 @@ def client_instructions(path: Path) -> str:
         f"The client settings and the password of the user {ADMIN} are in {path}. To use them:\n"
         f"  export OTTLA_CLIENT_CONFIG={shlex.quote(str(path))}"
     )
+
+
+def _with_super_users(settings: Mapping[str, str], *principals: str) -> str:
+    """Return a value for `super.users` with `principals` and the configured ones."""
+    return ";".join((*principals, *sorted(super_users(settings).difference(principals))))
 
 
 def _prepare(data_dirs: list[Path]) -> Path:

@@ -13,7 +13,7 @@ import trio
 
 from ottla._auth.tls import client_context
 from ottla._config.properties import parse_properties
-from ottla.broker.security.secured import secure
+from ottla.broker.security.secured import secure, secure_nodes
 from ottla.client._environment import security_settings
 from ottla.client.sync import Admin
 from ottla.errors import KafkaError
@@ -26,6 +26,12 @@ LISTENERS = {"listeners": "PLAINTEXT://127.0.0.1:0"}
 
 def password_in(client_file: Path) -> str:
     return str(security_settings(parse_properties(client_file.read_text()))["sasl_password"])
+
+
+def test_configured_super_users_are_kept(tmp_path: Path) -> None:
+    settings = {"log.dirs": str(tmp_path), "super.users": "User:CN=ops,O=x; User:admin", **LISTENERS}
+    assert secure(settings)[0]["super.users"] == "User:admin;User:CN=ops,O=x"
+    assert secure_nodes(tmp_path, {1: settings})[1]["super.users"] == "User:admin;User:CN=node;User:CN=ops,O=x"
 
 
 def test_other_users_have_no_access_to_any_data_directory(tmp_path: Path) -> None:
