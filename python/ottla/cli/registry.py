@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from pathlib import Path
 from typing import Annotated
 
@@ -58,6 +59,8 @@ def registry(
     from ottla.client import Admin
     from ottla.registry.settings import Settings
 
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", level=logging.INFO)
+    logging.getLogger("httpx").setLevel(logging.WARNING)  # at INFO it logs every request
     texts = read_settings(config) | ({"ottla.insecure": "true"} if insecure else {})
     try:
         settings = Settings(texts | ({"kafkastore.topic": topic} if topic else {}), host, port, allow_host or ())
