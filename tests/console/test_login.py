@@ -8,12 +8,15 @@ from typing import Any
 
 import pytest
 import trio
+from starlette.datastructures import Headers
+from starlette.responses import Response
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from ottla._config.definition import InvalidConfig
 from ottla.client import AclOperation, SecuritySettings
 from ottla.console import attempts, sessions
 from ottla.console.attempts import Attempts, limits_of
+from ottla.console.guard import Guard
 from ottla.console.login import local_path
 from ottla.console.sessions import Sessions
 from ottla.console.settings import Settings, settings_of
@@ -146,6 +149,8 @@ def settings(given: dict[str, str], address: str = "127.0.0.1", **options: Any) 
         ({}, {"address": "10.0.0.1"}, "without HTTPS"),
         ({}, {"cluster": {"security_protocol": "SSL"}}, "security.protocol=SASL_SSL"),
         ({}, {"cluster": {}}, "reaches by PLAINTEXT"),
+        ({"public.url": "https://example.test/console"}, {}, "below a path"),
+        ({"schema.registry.url": "http://ann:a/b@registry.test"}, {}, "Percent-encode"),
         ({"oidc.isuer": "x"}, {}, "did you mean 'oidc.issuer'"),
         ({"oidc.issuer": "http://login.test", "oidc.client.id": "x"}, {}, "begins with https://"),
         ({"oidc.client.id": "x"}, {"has_passwords": False}, "needs oidc.client.id, and an oidc.issuer"),
@@ -159,6 +164,13 @@ def test_an_unsafe_configuration_is_rejected(given: dict[str, str], options: dic
 def test_an_operator_can_accept_the_risk_or_use_a_proxy() -> None:
     assert settings({"ottla.insecure": "true"}, "0.0.0.0", has_passwords=False).login is None
     assert "console.test" in settings({"public.url": "https://console.test/"}, "0.0.0.0").options.allowed_hosts
+
+
+def test_the_public_origin_is_accepted_if_a_proxy_drops_the_port() -> None:
+    options = settings({"public.url": "https://Console.test:8443/"}).options
+    guard = Guard(Response(), options.allowed_hosts, options.public_origin)
+    for origin, is_accepted in (("https://console.test:8443", True), ("https://console.test:8444", False)):
+        assert (guard._rejection("GET", Headers({"host": "console.test", "origin": origin})) is None) == is_accepted
 
 
 def test_sessions_get_none_of_the_consoles_credentials_and_send_no_password_unencrypted() -> None:

@@ -42,3 +42,10 @@ def test_only_a_rejected_schema_is_a_value_error(status: int, body: bytes, kind:
     with pytest.raises(kind, match=f"registry at http://a .*with {status}") as raised:
         operation.send((status, body))
     assert raised.type is kind
+
+
+@pytest.mark.parametrize("password", ["left/right", "left#right", "left?right", "left@mid/right", "left[right"])
+def test_an_unencoded_password_is_rejected_and_not_quoted(password: str) -> None:
+    with pytest.raises(ValueError, match="Percent-encode") as raised:
+        Registry([f"http://ann:{password}@registry"])
+    assert not any(piece in str(raised.value) for piece in ("left", "right"))

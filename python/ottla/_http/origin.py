@@ -62,15 +62,18 @@ def is_known_host(host: str, names: Collection[str]) -> bool:
         return False
 
 
-def is_cross_origin(headers: Mapping[str, str], *, allow_links: bool = False, allow_local: bool = False) -> bool:
+def is_cross_origin(
+    headers: Mapping[str, str], *, allow_links: bool = False, allow_local: bool = False, public: str | None = None
+) -> bool:
     """Return whether a browser sent the request on behalf of a page from another origin.
 
-    `allow_links` ignores `Sec-Fetch-Site`, and `allow_local` accepts an `Origin` on loopback.
+    `allow_links` ignores `Sec-Fetch-Site`, and `allow_local` accepts an `Origin` on loopback. `public` is the server's
+    origin behind a reverse proxy, which may change the `Host` header.
     """
     if not allow_links and headers.get("sec-fetch-site", "none") not in ("none", "same-origin"):
         return True
     host, origin = headers.get("host", "").lower(), headers.get("origin")
-    if origin is None or origin.lower() in (f"http://{host}", f"https://{host}"):
+    if origin is None or origin.lower() in (f"http://{host}", f"https://{host}", public):
         return False
     return not (allow_local and _is_local_site(origin))
 

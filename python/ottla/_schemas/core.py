@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Generator, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
@@ -33,6 +34,18 @@ class RequestRejected(ConnectionError):
         self.status = status
 
 
+def url_problem(url: str) -> str | None:
+    """Return why the host of a URL cannot be told from its password, or None. The text never quotes the URL."""
+    with suppress(ValueError):  # the parser's errors quote parts of the URL
+        parts = urlsplit(url)
+        if "@" not in parts.path + parts.query + parts.fragment:
+            return None
+    return (
+        "the URL has a malformed host, or an @ after its host. Percent-encode special characters in the user name and "
+        "the password, such as / (%2F), # (%23), ? (%3F) and @ (%40)"
+    )
+
+
 class Registry:
     """The operations on one schema registry. Ids and schemas are immutable, so they are cached.
 
@@ -41,11 +54,17 @@ class Registry:
 
     Args:
         urls: The registry's base URLs, tried in order. `user:password@` in a URL is sent as basic authentication.
+
+    Raises:
+        ValueError: A URL is malformed.
     """
 
     def __init__(self, urls: Sequence[str]) -> None:
         self._headers_by_url: dict[str, dict[str, str]] = {}
-        for parts in map(urlsplit, urls):
+        for url in urls:
+            if problem := url_problem(url):
+                raise ValueError(f"the schema registry's address is invalid: {problem}")
+            parts = urlsplit(url)
             credentials, _, address = parts.netloc.rpartition("@")
             headers = {"Content-Type": CONTENT_TYPE, "Accept": CONTENT_TYPE}
             if user := unquote(credentials):

@@ -7,9 +7,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, TypeVar
 
+from ottla._config.definition import ConfigError
 from ottla._http.credentials import Credentials
 from ottla._schemas.client import run
-from ottla._schemas.core import Operation, Registry, RequestRejected
+from ottla._schemas.core import Operation, Registry, RequestRejected, url_problem
 from ottla._schemas.framing import split_id, with_id
 from ottla.connect.api import DataError, RetriableError, Secret, Setting
 from ottla.connect.convert.json_values import decoder, encoder, read_json, write_json
@@ -57,6 +58,9 @@ class RegistryConfig:
     schema_registry_ssl_key_password: Annotated[Secret | None, Setting("The private key's password.")] = None
 
     def __post_init__(self) -> None:
+        for url in self.schema_registry_url:
+            if problem := url_problem(url):  # not in `_check_urls`, whose error quotes the value
+                raise ConfigError("schema.registry.url", f"schema.registry.url is invalid: {problem}")
         self.credentials()
 
     def credentials(self) -> Credentials:

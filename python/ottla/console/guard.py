@@ -24,9 +24,9 @@ _HEADERS: Final = (
 
 
 class Guard:
-    def __init__(self, app: ASGIApp, hosts: Collection[str]) -> None:
+    def __init__(self, app: ASGIApp, hosts: Collection[str], public_origin: str | None = None) -> None:
         """Wrap `app`. The Host header may be one of `hosts`, localhost, or an IP address, which DNS cannot rebind."""
-        self._app, self._hosts = app, hosts
+        self._app, self._hosts, self._public_origin = app, hosts, public_origin
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def send_with_headers(message: Message) -> None:
@@ -44,7 +44,7 @@ class Guard:
         if not is_known_host(host, self._hosts):
             return PlainTextResponse("The console does not serve this host name. See --allow-host.\n", 403)
         is_link = is_read and headers.get("sec-fetch-dest") == "document"
-        if is_cross_origin(headers, allow_links=is_link):
+        if is_cross_origin(headers, allow_links=is_link, public=self._public_origin):
             return PlainTextResponse("The console rejects requests from other origins.\n", 403)
         if is_read:
             return None

@@ -55,7 +55,7 @@ def application(pages: Site | Login, options: Options) -> Starlette:
             routes.append(Route(path, partial(pages.handle, handler), methods=[method]))
     routes.append(Route("/{rest:path}", partial(pages.handle, _missing)))
     middleware = [
-        Middleware(Guard, hosts=options.allowed_hosts),
+        Middleware(Guard, hosts=options.allowed_hosts, public_origin=options.public_origin),
         Middleware(KeepEncodedPaths),
         Middleware(GZipMiddleware, minimum_size=1000, compresslevel=1),
     ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final, cast
 from urllib.parse import urlsplit
@@ -14,6 +15,7 @@ from ottla._config.reader import did_you_mean, read
 from ottla._http import credentials, security
 from ottla._http.origin import is_loopback
 from ottla._http.tls import TLS_KEYS, Tls
+from ottla._schemas.core import url_problem
 from ottla.client import Admin, SecuritySettings
 from ottla.console.login import LoginOptions
 from ottla.console.services import Services
@@ -78,6 +80,9 @@ def settings_of(
     for name, url in (*urls, *(("streams.urls", url) for url in instances)):
         if not url.startswith(("http://", "https://")):
             raise InvalidConfig(f"{name} must begin with http:// or https://")
+        if problem := url_problem(url):
+            raise InvalidConfig(f"{name} is invalid: {problem}")
+    public_origin = _origin(values["public.url"]) if "public.url" in values else None
     port = security.PortSecurity(given)
     login = _login(given, values, has_passwords, cluster) if has_passwords or _below(given, "oidc.") else None
     public_url = values.get("public.url", "")
@@ -102,10 +107,21 @@ def settings_of(
         connect=values.get(CONNECT_URL),
         registry=values.get(REGISTRY_URL),
         allowed_hosts=(*port.allowed_hosts, urlsplit(public_url).hostname or ""),
+        public_origin=public_origin,
         streams={urlsplit(url).netloc: url for url in instances},
         services=Services(logins),
     )
     return Settings(options=options, port=port, login=login)
+
+
+def _origin(url: str) -> str:
+    """Return the origin of `public.url`, in lowercase and without a default port, or raise `InvalidConfig`."""
+    if not re.fullmatch(r"https?://[^/?#@]+/*", url):
+        raise InvalidConfig(
+            "public.url must have only a scheme, a host and a port, such as https://console.example.org:8443. "
+            "The console cannot be served below a path: give it a separate host name or port."
+        )
+    return url.rstrip("/").lower().removesuffix(":443" if url.startswith("https:") else ":80")
 
 
 def _below(given: Mapping[str, str], prefix: str) -> dict[str, str]:

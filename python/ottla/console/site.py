@@ -62,6 +62,8 @@ class Options:
     connect: str | None = None
     registry: str | None = None
     allowed_hosts: Sequence[str] = ()
+    public_origin: str | None = None
+    """`public.url` as browsers send it in the `Origin` header."""
     streams: Mapping[str, str] = field(default_factory=dict)
     """The URLs in `streams.urls`, by `application.server`. For a logged-in user, no other instance is queried."""
     services: Services = field(default_factory=Services)
