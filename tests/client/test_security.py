@@ -85,12 +85,16 @@ class Tokens(BaseHTTPRequestHandler):
         """Suppress request logging."""
 
 
-def test_tokens_are_fetched_once_for_their_lifetime() -> None:
+def test_tokens_are_fetched_once_for_their_lifetime_or_after_a_rejection(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla._http.oauth.REPLACEMENT_PAUSE_S", 3600)
     with HTTPServer(("127.0.0.1", 0), Tokens) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}/token"
         get_token = ClientCredentials(url, "ann", "secret", scope="kafka")
         assert [get_token(), get_token()] == ["token-1", "token-1"]
+        assert [get_token.discard("token-1"), get_token()] == [True, "token-2"]
+        assert get_token.discard("token-1"), "a concurrent login with the old token is retried too"
+        assert [get_token.discard("token-2"), get_token()] == [False, "token-2"]
         with pytest.raises(KafkaError, match=r"returned no token: 401 Unauthorized .*invalid_client"):
             ClientCredentials(url, "ben", "secret", scope="kafka")()
         server.shutdown()

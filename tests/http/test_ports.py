@@ -9,6 +9,7 @@ import ssl
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -153,6 +154,36 @@ def test_a_client_fetches_its_token_with_the_client_credentials_grant(tmp_path: 
             Credentials(grant | {"bearer.auth.client.secret": "wrong"}).headers()
     with pytest.raises(InvalidConfig, match=r"needs bearer\.auth\.client\.secret"):
         Credentials(grant)
+
+
+def test_a_port_without_the_providers_keys_is_unavailable(tmp_path: Path) -> None:
+    with served({"oauthbearer.jwks.endpoint.url": (tmp_path / "missing").as_uri()}) as url:
+        assert get(url, {"bearer.auth.token": "any"}).status_code == 503
+
+
+@pytest.mark.parametrize(("new", "status"), [("valid", 200), ("wrong", 401)])
+def test_a_client_replaces_a_rejected_token_once(monkeypatch: pytest.MonkeyPatch, new: str, status: int) -> None:
+    responses = [{"access_token": text, "expires_in": 3600} for text in ("stale", new)]
+    monkeypatch.setattr("ottla._http.oauth.request_token", lambda *_, **__: responses.pop(0))
+    monkeypatch.setattr("ottla._http.oauth.REPLACEMENT_PAUSE_S", 3600)
+    grant = {"issuer.endpoint.url": "https://issuer.example", "client.id": "job", "client.secret": "secret"}
+    credentials = Credentials({f"bearer.auth.{name}": value for name, value in grant.items()})
+    with served({"ottla.bearer.token": "valid"}) as url:
+        for _ in range(2):
+            assert credentials.request("GET", url, timeout_s=60, direct=True).status_code == status
+    assert not responses
+
+
+@pytest.mark.parametrize(("days", "warnings"), [(-1, ["has expired"]), (3, ["expires soon"]), (60, [])])
+def test_a_port_warns_once_of_an_expiring_certificate(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, days: int, warnings: list[str]
+) -> None:
+    store = Authority(tmp_path).issue("node", not_after=datetime.now(UTC) + timedelta(days=days))
+    tls = PortSecurity({"ssl.keystore.location": store}).tls
+    assert tls is not None
+    tls.refresh()
+    logged = [text.partition(f"{store} ")[2] for text in caplog.messages if text.startswith("certificate_expires")]
+    assert logged == [f"{text}. Renew it." for text in warnings]
 
 
 def test_mutual_tls_and_renewed_certificates(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from ottla._auth.scram import AuthenticationFailed
+from ottla._auth.scram import AuthenticationFailed, AuthenticationUnavailable
 from ottla._auth.tls import urlopen  # noqa: TID251
 from ottla._auth.tokens import Bearer, TokenRules, check_token, read_keys
 from ottla._common.backoff import backoff
@@ -55,9 +55,9 @@ class IdentityProvider:
         self._is_wanted = trio.Event()
 
     def check(self, token: str, *, now_s: int) -> Bearer:
-        """Validate a bearer token, or raise `AuthenticationFailed`."""
+        """Validate a bearer token, or raise `AuthenticationFailed`. Without keys, raise `AuthenticationUnavailable`."""
         if self._keys is None:
-            raise AuthenticationFailed("the identity provider's keys are not known yet")
+            raise AuthenticationUnavailable("the identity provider's keys are not known yet")
         try:
             return check_token(token, self._keys, self._rules, now_s=now_s)
         except AuthenticationFailed:

@@ -51,7 +51,9 @@ async def log_in(name: str, mechanism: str, exchange: Exchange, ask: Callable[[A
         )
         if response.error_code is not ErrorCode.NONE:
             text = response.error_message or response.error_code.name
-            raise KafkaError(response.error_code, f"{name} rejected this client: {text}")
+            error = KafkaError(response.error_code, f"{name} rejected this client: {text}")
+            exchange.throw(error)  # lets the mechanism react to the rejection
+            raise error
         try:
             message = exchange.send(response.auth_bytes)
         except StopIteration:
@@ -112,11 +114,21 @@ def _attributes(message: bytes) -> dict[str, str]:
     return {part[:1]: part[2:] for part in parts if part[1:2] == "="}
 
 
-def oauthbearer(token: str, extensions: Mapping[str, str]) -> Exchange:
-    """Authenticate with OAUTHBEARER (RFC 7628), with Kafka's SASL extensions (KIP-342)."""
+def oauthbearer(
+    token: str, extensions: Mapping[str, str], on_rejected: Callable[[str], object] | None = None
+) -> Exchange:
+    """Authenticate with OAUTHBEARER (RFC 7628), with Kafka's SASL extensions (KIP-342).
+
+    `on_rejected` is called with the token if the broker rejects it. An exception that it raises replaces the error.
+    """
     more = "".join(f"{name}={value}\x01" for name, value in extensions.items())
-    challenge = yield f"n,,\x01auth=Bearer {token}\x01{more}\x01".encode()
-    if challenge:
-        # The broker sent an error, and fails the exchange once the client acknowledges it.
-        yield b"\x01"
-        raise refused(f"the broker rejected the token: {challenge.decode(errors='replace')}")
+    try:
+        challenge = yield f"n,,\x01auth=Bearer {token}\x01{more}\x01".encode()
+        if challenge:
+            # The broker sent an error, and fails the exchange once the client acknowledges it.
+            yield b"\x01"
+            raise refused(f"the broker rejected the token: {challenge.decode(errors='replace')}")
+    except KafkaError as error:
+        if on_rejected is not None and error.code is ErrorCode.SASL_AUTHENTICATION_FAILED:
+            on_rejected(token)
+        raise

@@ -44,6 +44,10 @@ class AuthenticationFailed(Exception):
     """A peer failed to authenticate. The message is for the log and is not sent to the peer."""
 
 
+class AuthenticationUnavailable(Exception):
+    """The server cannot check credentials yet. The peer must get a retriable failure, and not a rejection."""
+
+
 class ScramCredential(Struct, frozen=True, kw_only=True):
     """The stored form of a password, from which the password cannot be recovered."""
 

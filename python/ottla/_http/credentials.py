@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from ottla._config.definition import PASSWORD, STRING, ConfigError, ConfigKey, InvalidConfig, by_name, one_of
@@ -14,6 +14,8 @@ from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     import httpx
+
+    from ottla._http.oauth import ClientCredentials
 
 USER_INFO: Final = "basic.auth.user.info"
 _TOKEN_URL: Final = "bearer.auth.issuer.endpoint.url"
@@ -65,14 +67,14 @@ class Credentials:
                     raise InvalidConfig([ConfigError(name, f"The credentials source {source} needs {name}: set it.")])
         self._tls = None if given.keys().isdisjoint(TLS_KEYS) else Tls(given, is_server=False)
         self._headers = {header: values[name] for name, header in _HEADERS.items() if values.get(name)}
-        self._token: Callable[[], str] | None = None
+        self._token: ClientCredentials | None = None
         if values.get(_TOKEN_URL) and sources[1] != "STATIC_TOKEN":
-            from ottla._http.oauth import ClientCredentials
+            from ottla._http import oauth
 
             if not values[_TOKEN_URL].startswith(("https://", "http://")):
                 raise InvalidConfig([ConfigError(_TOKEN_URL, f"{_TOKEN_URL} must begin with https:// or http://")])
             grant = (values[name] for name in _NEEDS["OAUTHBEARER"])
-            self._token = ClientCredentials(*grant, scope=values.get("bearer.auth.scope"))
+            self._token = oauth.ClientCredentials(*grant, scope=values.get("bearer.auth.scope"))
         elif token := values.get("bearer.auth.token"):
             if not (token.isascii() and token.isprintable()):  # the HTTP library's error would quote the token
                 raise InvalidConfig([ConfigError("bearer.auth.token", "bearer.auth.token must be printable ASCII")])
@@ -97,10 +99,23 @@ class Credentials:
             is_rejected = error.code == ErrorCode.SASL_AUTHENTICATION_FAILED
             raise (PermissionError if is_rejected else ConnectionError)(str(error)) from error
 
+    def discard_token(self, headers: Mapping[str, str]) -> bool:
+        """Drop the fetched token in the headers of a request that got a 401. Return whether to retry the request."""
+        scheme, _, token = headers.get("Authorization", "").partition(" ")
+        return self._token is not None and scheme == "Bearer" and self._token.discard(token)
+
     def request(
         self, method: str, url: str, *, headers: Mapping[str, str] | None = None, **options: Any
     ) -> httpx.Response:
-        """Call `ottla._http.client.request` with these credentials. Blocking. `headers` take precedence."""
+        """Call `ottla._http.client.request` with these credentials. Blocking. `headers` take precedence.
+
+        If the server rejects a fetched token, the request is retried once with a new one.
+        """
         from ottla._http.client import request
 
-        return request(method, url, context=self.context(), headers=self.headers() | dict(headers or {}), **options)
+        sent = self.headers() | dict(headers or {})
+        response = request(method, url, context=self.context(), headers=sent, **options)
+        if response.status_code == 401 and self.discard_token(sent):
+            sent = self.headers() | dict(headers or {})
+            response = request(method, url, context=self.context(), headers=sent, **options)
+        return response

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import ssl
 import threading
 import time
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import quote_plus
 
@@ -15,6 +17,16 @@ from ottla.errors import ErrorCode, KafkaError
 TIMEOUT_S: Final = 10.0
 REFRESH_AFTER: Final = 0.8
 """The fraction of a token's lifetime after which a new token is fetched."""
+REPLACEMENT_PAUSE_S: Final = 10.0
+"""The time after the replacement of a rejected token during which another rejection is final."""
+
+
+@dataclass(slots=True)
+class _Token:
+    text: str = field(default="", repr=False)
+    refresh_at_s: float = -math.inf
+    keep_until_s: float = -math.inf
+    is_discarded: bool = False
 
 
 class ClientCredentials:
@@ -30,7 +42,7 @@ class ClientCredentials:
         self._url, self._auth = url, (quote_plus(client_id), quote_plus(client_secret))
         self._form = {"grant_type": "client_credentials"} | ({"scope": scope} if scope else {})
         self._lock = threading.Lock()
-        self._token, self._refresh_at_s = "", 0.0
+        self._token = _Token()
 
     def __call__(self) -> str:
         """Return the cached token, or fetch a new one.
@@ -39,11 +51,26 @@ class ClientCredentials:
             KafkaError: The token endpoint is unreachable or returned no token.
         """
         with self._lock:
-            if time.monotonic() >= self._refresh_at_s:
+            old = self._token
+            if old.is_discarded or time.monotonic() >= old.refresh_at_s:
                 response = request_token(self._url, self._form, auth=self._auth)
-                self._token = response["access_token"]
-                self._refresh_at_s = time.monotonic() + REFRESH_AFTER * response["expires_in"]
-            return self._token
+                now_s = time.monotonic()
+                self._token = _Token(
+                    text=response["access_token"],
+                    refresh_at_s=now_s + REFRESH_AFTER * response["expires_in"],
+                    keep_until_s=now_s + REPLACEMENT_PAUSE_S if old.is_discarded else old.keep_until_s,
+                )
+            return self._token.text
+
+    def discard(self, rejected: str) -> bool:
+        """Drop a token that a server has rejected, and return whether a retry gets another one. Does not block.
+
+        A token can become invalid before it expires, for example when the provider replaces its signing key.
+        """
+        token = self._token  # without the lock, which is held during a fetch
+        if token.text == rejected and time.monotonic() >= token.keep_until_s:
+            token.is_discarded = True
+        return token.is_discarded or token.text != rejected
 
 
 def request_token(

@@ -169,6 +169,9 @@ class PortSecurity:
 
         Returns:
             The user's name; "" if the request needs no credentials or has the static token; None if it is rejected.
+
+        Raises:
+            AuthenticationUnavailable: The identity provider's keys are not known yet. Respond with 503.
         """
         if not self.challenges or path in self._open_paths:
             return ""

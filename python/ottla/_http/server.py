@@ -15,6 +15,7 @@ from hypercorn.trio.worker_context import WorkerContext
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from ottla._auth.scram import AuthenticationUnavailable
 from ottla._http.asgi import BodyLimit, discard_body
 from ottla._http.connections import Connection, Port
 from ottla._http.origin import AllowedHosts, header_table, origin_problem
@@ -107,14 +108,19 @@ async def _guard(
         response = JSONResponse({"error_code": 403, "message": problem}, 403)
     else:
         path = scope["raw_path"].decode("latin-1")
-        user = await security.authenticate(headers.get("authorization", ""), path=path, peer=connection.peer)
-        if user is not None:
-            with connection.serving():
-                await app({**scope, "user": user}, receive, send)
-            return
-        response = JSONResponse({"error_code": 401, "message": "The credentials are missing or wrong."}, 401)
-        for challenge in security.challenges:
-            response.headers.append("www-authenticate", challenge)
+        try:
+            user = await security.authenticate(headers.get("authorization", ""), path=path, peer=connection.peer)
+        except AuthenticationUnavailable as error:
+            message = f"The token cannot be validated: {error}. Try again later."
+            response = JSONResponse({"error_code": 503, "message": message}, 503)
+        else:
+            if user is not None:
+                with connection.serving():
+                    await app({**scope, "user": user}, receive, send)
+                return
+            response = JSONResponse({"error_code": 401, "message": "The credentials are missing or wrong."}, 401)
+            for challenge in security.challenges:
+                response.headers.append("www-authenticate", challenge)
     if scope["http_version"] != "2":
         response.headers["connection"] = "close"
     await discard_body(receive)

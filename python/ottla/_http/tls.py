@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import math
 import ssl
+import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -15,6 +17,9 @@ from ottla._config.reader import read
 
 log = logging.getLogger("ottla.http")
 
+_DAY_S: Final = 24 * 3600
+_EXPIRY_WARNING_S: Final = 30 * _DAY_S
+"""A server's certificate that expires within this time causes a daily warning, as in the broker."""
 _VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 _CLIENT_AUTH: Final = {
     "none": ssl.CERT_NONE,
@@ -64,7 +69,9 @@ class Tls:
         self._is_server = is_server
         self.requires_certificate = self._values["ssl.client.auth"] == ssl.CERT_REQUIRED
         self._versions = self._file_versions()
+        self._expires_s, self._warned_s = math.inf, -math.inf
         self.context = self._load()
+        self._warn_of_expiry()
 
     def refresh(self) -> ssl.SSLContext:
         """Reload the stores if a file has changed, and return the context. A failure keeps the old one. Blocking."""
@@ -74,16 +81,29 @@ class Tls:
                 self.context = self._load()
             except InvalidConfig as error:
                 log.error("The previous certificates stay in use. %s", error)
+        self._warn_of_expiry()
         return self.context
+
+    def _warn_of_expiry(self) -> None:
+        now_s = time.time()
+        if self._is_server and self._expires_s - now_s < _EXPIRY_WARNING_S and now_s - self._warned_s > _DAY_S:
+            self._warned_s = now_s
+            log.warning(
+                "certificate_expires days=%d: the HTTPS certificate in %s %s. Renew it.",
+                (self._expires_s - now_s) // _DAY_S,
+                self._values["ssl.keystore.location"] or "ssl.keystore.certificate.chain",
+                "has expired" if self._expires_s < now_s else "expires soon",
+            )
 
     def _file_versions(self) -> object:
         return file_versions(*(self._values[name] for name in FILE_KEYS))
 
     def _load(self) -> ssl.SSLContext:
-        from ottla._auth.key_store import read_pem  # `cryptography` is slow to import
+        from ottla._auth.key_store import expiry_of, read_pem  # `cryptography` is slow to import
         from ottla._auth.store_files import own_store, trusted_certificates, use_certificate
 
         values, name = self._values, "ssl.truststore.location"
+        store = None
         try:
             context = self._new_context(b"".join(trusted_certificates(values)))
             name = "ssl.keystore.location"
@@ -91,15 +111,19 @@ class Tls:
                 if not values[name]:
                     raise ValueError("ssl.key.location is set without a certificate")
                 pem = b"\n".join(Path(values[key]).read_bytes() for key in ("ssl.key.location", name))
-                use_certificate(context, read_pem(pem, key_password=values["ssl.key.password"]))
+                store = read_pem(pem, key_password=values["ssl.key.password"])
             elif self._is_server or values[name] or values["ssl.keystore.key"]:
-                use_certificate(context, own_store(values))
+                store = own_store(values)
+            if store is not None:
+                use_certificate(context, store)
             name = "ssl.enabled.protocols"
             if not (versions := [_VERSIONS[text] for text in values[name] or _VERSIONS if text in _VERSIONS]):
                 raise ValueError(f"the supported protocols are {' and '.join(_VERSIONS)}")
         except (ValueError, OSError) as error:
             raise InvalidConfig([ConfigError(name, f"HTTPS cannot be set up: {error}. Check {name}.")]) from error
         context.minimum_version, context.maximum_version = min(versions), max(versions)
+        if self._is_server and store is not None:
+            self._expires_s = min(map(expiry_of, store.chain)) / 1000
         return context
 
     def _new_context(self, trusted: bytes) -> ssl.SSLContext:

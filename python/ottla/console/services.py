@@ -49,4 +49,9 @@ class Services:
                 context, timeout=None, limits=limits, max_response_bytes=max_bytes or RESPONSE_BYTES_MAX
             )
             self._pools[key] = context, pool
-        return await self._pools[key][1].request(method, base.rstrip("/") + path, json=body, headers=headers)
+        pool, url = self._pools[key][1], base.rstrip("/") + path
+        response = await pool.request(method, url, json=body, headers=headers)
+        if response.status_code == 401 and credentials is not None and credentials.discard_token(headers):
+            headers = await trio.to_thread.run_sync(credentials.headers, abandon_on_cancel=True)
+            response = await pool.request(method, url, json=body, headers=headers)
+        return response

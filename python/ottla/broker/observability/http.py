@@ -42,6 +42,7 @@ async def _serve(pages: Mapping[str, Page], security: PortSecurity, hosts: Allow
 
     import h11
 
+    from ottla._auth.scram import AuthenticationUnavailable
     from ottla._http.origin import header_table, origin_problem
 
     connection = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
@@ -54,13 +55,16 @@ async def _serve(pages: Mapping[str, Page], security: PortSecurity, hosts: Allow
                 return  # the peer closed the connection without a request
             method, given = request.method, header_table(request.headers)
             path = request.target.decode("latin-1").partition("?")[0]
-            if problem := await origin_problem(given, hosts, peer.local_address):
-                status, text = 403, problem + "\n"
-            elif await security.authenticate(given.get("authorization", ""), path=path, peer=peer.peer) is None:
-                status, text = 401, "the credentials are missing or wrong\n"
-            else:
-                stack.enter_context(peer.serving())
-                status, text = await _render(method, path, pages)
+            try:
+                if problem := await origin_problem(given, hosts, peer.local_address):
+                    status, text = 403, problem + "\n"
+                elif await security.authenticate(given.get("authorization", ""), path=path, peer=peer.peer) is None:
+                    status, text = 401, "the credentials are missing or wrong\n"
+                else:
+                    stack.enter_context(peer.serving())
+                    status, text = await _render(method, path, pages)
+            except AuthenticationUnavailable as error:
+                status, text = 503, f"{error}\n"
         body = text.encode()
         headers = [("Content-Type", CONTENT_TYPE), ("Content-Length", str(len(body))), ("Connection", "close")]
         headers += [("WWW-Authenticate", challenge) for challenge in security.challenges if status == 401]

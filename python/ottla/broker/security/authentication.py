@@ -22,6 +22,7 @@ from ottla._auth.scram import (
     ITERATIONS_MIN,
     MECHANISMS,
     AuthenticationFailed,
+    AuthenticationUnavailable,
     ScramCredential,
     ScramServer,
     credential_of,
@@ -281,6 +282,9 @@ class SaslAuthenticator:
             if key == ApiKey.SASL_HANDSHAKE:
                 return self._handshake(connection, version, correlation_id, body)
             raise AuthenticationFailed(f"a request with API key {key} came before authentication")
+        except AuthenticationUnavailable as failure:
+            await self._fail(connection, str(failure))
+            return CloseConnection("authentication is unavailable")  # clients retry this, but not an error response
         except (AuthenticationFailed, MalformedMessage) as failure:
             await self._fail(connection, str(failure))
             if isinstance(failure, _FailureWithResponse):
@@ -349,7 +353,7 @@ class SaslAuthenticator:
     async def _on_token(self, connection: AuthenticatingConnection, token: bytes) -> tuple[bytes, int]:
         """Return the mechanism's response and the session lifetime in ms (0 if unlimited or not yet authenticated)."""
         assert self._server is not None
-        # Clients do not retry a rejected login, so wait for the first attempt to fetch the provider's signing keys.
+        # Wait for the first attempt to fetch the provider's signing keys, without which the connection is closed.
         if self.mechanism == OAUTHBEARER:
             await self._authentication.providers[self._security.name].has_tried.wait()
         if self.mechanism == GSSAPI:

@@ -100,7 +100,7 @@ def _login(security: ListenerSecurity, config: BrokerConfig) -> tuple[str, Calla
                 needed("clientSecret", "sasl.oauthbearer.client.credentials.client.secret"),
                 scope=security.text(config, "sasl.oauthbearer.scope", mechanism) or login.options.get("scope"),
             )
-            return mechanism, lambda _: sasl.oauthbearer(get_token(), {})
+            return mechanism, lambda _: sasl.oauthbearer(get_token(), {}, get_token.discard)
         name, password = needed("username"), needed("password")
     except ValueError as error:
         raise InvalidConfig(

@@ -18,7 +18,7 @@ from ottla._common.files import file_versions
 from ottla._protocol.versions import ApiKey
 from ottla.client._network.thread import in_daemon_thread, log
 from ottla.client._network.token_source import TokenSource
-from ottla.client._security_settings import GetToken, Mechanism, Protocol, SecuritySettings
+from ottla.client._security_settings import Mechanism, Protocol, SecuritySettings
 
 _FILE_SETTINGS: Final = ("ssl_ca_location", "ssl_certificate_location", "ssl_key_location")
 
@@ -68,6 +68,7 @@ class Security:
 
         Raises:
             KafkaError: `SASL_AUTHENTICATION_FAILED` or `UNSUPPORTED_SASL_MECHANISM`.
+            ConnectionLost: The connection or the token provider failed, or a rejected token will be replaced.
         """
         assert self.mechanism is not None
         assert self.begin is not None
@@ -92,7 +93,7 @@ def security_of(settings: SecuritySettings) -> Security:
     mechanism = settings.get("sasl_mechanism") if has_sasl else None
     if has_sasl and mechanism not in get_args(Mechanism):
         raise ValueError(f"sasl_mechanism={mechanism!r}: it is one of {', '.join(get_args(Mechanism))}")
-    tokens = TokenSource(_token_source(settings)) if mechanism == "OAUTHBEARER" else None
+    tokens = _token_source(settings) if mechanism == "OAUTHBEARER" else None
     return Security(
         tls=tls,
         mechanism=mechanism,
@@ -200,18 +201,19 @@ def _exchange_factory(
     return begin
 
 
-def _token_source(settings: SecuritySettings) -> GetToken:
+def _token_source(settings: SecuritySettings) -> TokenSource:
     token = settings.get("sasl_token")
     if isinstance(token, str):
-        return lambda: token
+        return TokenSource(lambda: token)
     if token is not None:
-        return token
+        return TokenSource(token)
     if (url := settings.get("sasl_token_endpoint_url")) is None:
         raise ValueError("sasl_mechanism='OAUTHBEARER' needs sasl_token")
     from ottla._http.oauth import ClientCredentials
 
     client_id, secret = _required(settings, "sasl_client_id"), _required(settings, "sasl_client_secret")
-    return ClientCredentials(url, client_id, secret, scope=settings.get("sasl_scope"))
+    provider = ClientCredentials(url, client_id, secret, scope=settings.get("sasl_scope"))
+    return TokenSource(provider, provider.discard)
 
 
 def _required(settings: SecuritySettings, name: str) -> str:
@@ -221,4 +223,4 @@ def _required(settings: SecuritySettings, name: str) -> str:
 
 
 async def _begin_oauthbearer(tokens: TokenSource, extensions: Mapping[str, str], _host: str) -> sasl.Exchange:
-    return sasl.oauthbearer(await tokens.get(), extensions)
+    return sasl.oauthbearer(await tokens.get(), extensions, tokens.on_rejected)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import anyio.from_thread
 import anyio.lowlevel
 
@@ -15,8 +17,9 @@ from ottla.errors import KafkaError
 class TokenSource:
     """A plain provider runs in a thread. An asynchronous one runs on the event loop that opened the client."""
 
-    def __init__(self, provider: GetToken) -> None:
-        self._provider = provider
+    def __init__(self, provider: GetToken, discard: Callable[[str], bool] | None = None) -> None:
+        """`discard` drops a rejected token from the provider's cache, and returns whether a retry gets another one."""
+        self._provider, self._discard = provider, discard
         self._loop: anyio.lowlevel.EventLoopToken | None = None
 
     def use_current_loop(self) -> None:
@@ -31,6 +34,11 @@ class TokenSource:
             if isinstance(error, KafkaError) and not error.retriable:
                 raise
             raise ConnectionLost(f"the token provider (sasl_token) failed: {error!r}") from error
+
+    def on_rejected(self, token: str) -> None:
+        """Raise `ConnectionLost`, which is retriable, if the next login gets another token."""
+        if self._discard is not None and self._discard(token):
+            raise ConnectionLost("the broker rejected the OAuth token; the next attempt uses a new one")
 
     def _get(self) -> str:
         token = self._provider()

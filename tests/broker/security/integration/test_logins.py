@@ -17,6 +17,7 @@ import trio
 from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
+from ottla._auth.identity_provider import IdentityProvider
 from ottla._auth.jaas import parse_login
 from ottla._auth.scram import MECHANISMS, ScramClient, salted_password
 from ottla._config.properties import parse_properties
@@ -37,7 +38,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.broker.security.core.tokens import password_of
 from ottla.broker.security.secured import ADMIN, secure
 from ottla.client import Producer
-from ottla.errors import ErrorCode
+from ottla.errors import AuthenticationError, ErrorCode
 from ottla.testing.broker import EmbeddedBroker
 from tests.kit.waiting import wait_until
 from tests.kit.wire import ClosedByBroker, Connection
@@ -320,3 +321,41 @@ def test_our_client_retries_a_failed_token_provider(broker: EmbeddedBroker, is_a
 
     trio.run(main)
     assert len(calls) >= 2
+
+
+@pytest.mark.parametrize("audience", [AUDIENCE, "other"])
+def test_our_client_replaces_a_rejected_token_once(
+    broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch, audience: str
+) -> None:
+    new = token(aud=audience, exp=int(time.time()) + 3600).decode().partition("Bearer ")[2].rstrip("\x01")
+    responses = [{"access_token": text, "expires_in": 3600} for text in ("stale", new)]
+    monkeypatch.setattr("ottla._http.oauth.request_token", lambda *_, **__: responses.pop(0))
+    monkeypatch.setattr("ottla._http.oauth.REPLACEMENT_PAUSE_S", 3600)
+
+    async def main() -> None:
+        async with Producer(
+            f"127.0.0.1:{broker.ready.listeners['LOGIN'].port}",
+            security_protocol="SASL_PLAINTEXT",
+            sasl_mechanism="OAUTHBEARER",
+            sasl_token_endpoint_url="https://issuer.example/token",
+            sasl_client_id="dave",
+            sasl_client_secret="secret",
+        ) as producer:
+            await producer.send_and_wait("tokens", b"x")
+
+    if audience == AUDIENCE:
+        trio.run(main)
+    else:
+        with pytest.raises(AuthenticationError, match="invalid credentials"):
+            trio.run(main)
+    assert not responses
+
+
+def test_without_the_providers_keys_a_login_fails_in_a_retriable_way(
+    broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(IdentityProvider, "_keys", property(lambda _: None, lambda *_: None), raising=False)
+    with connect(broker) as connection:
+        shake_hands(connection, "OAUTHBEARER")
+        with pytest.raises(ClosedByBroker):
+            send(connection, token())
