@@ -59,6 +59,9 @@ class FakeCoordinator:
         for i, each in enumerate(self.logs):
             self.runtime.start(i, each)
 
+    def check_leadership(self, partition: int) -> None:
+        """These logs have no followers."""
+
     async def ensure_topic(self) -> None:
         return
 
