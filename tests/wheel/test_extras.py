@@ -39,11 +39,13 @@ def connector(name: str, modules: str, settings: str = "") -> Extra:
 EXTRAS = {
     "arrow": Extra("client._consumer.arrow", python("import ottla; ottla.scan('t', servers='{servers}').to_arrow()")),
     "avro": Extra(
-        "client._avro", python("from ottla.client import serializers; serializers.avro('http://r', '\"int\"')")
+        "client._avro _schemas.avro",
+        python("from ottla.client import serializers; serializers.avro('http://r', '\"int\"')"),
     ),
     "cassandra": connector("CassandraSource", "cassandra"),
     "connect": Extra(
-        "connect.runtime connect.convert connect.schema_converters connect.connectors.monitoring.otlp",
+        "connect.runtime connect.convert connect.schema_converters connect.connectors.monitoring.otlp "
+        "_schemas.protobuf_imports _schemas.protobuf_types",
         "ottla connect run lines.yaml --port 0 -b {servers}",
         "/connector-plugins",
     ),

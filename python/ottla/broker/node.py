@@ -24,7 +24,14 @@ from ottla.broker.batching import RequestBatch
 from ottla.broker.config import BrokerConfig, check_broker_config
 from ottla.broker.config.endpoints import Endpoint, parse_endpoints
 from ottla.broker.config.protection import check_protection
-from ottla.broker.config.roles import Membership, advertised_listeners, check_alone, client_listeners, membership
+from ottla.broker.config.roles import (
+    Membership,
+    advertised_listeners,
+    check_alone,
+    client_listeners,
+    membership,
+    tls_host_names,
+)
 from ottla.broker.controller.kafka_takeover import Takeover, inspect_directories, remove_kafka_marker
 from ottla.broker.controller.single_node import SingleNode
 from ottla.broker.controller.wiring import register_admin_apis
@@ -170,7 +177,7 @@ class BrokerServer:
             peers,
             cluster_id=dirs.cluster_id,
             directory_ids=dirs.directory_ids.values(),
-            advertised=advertised,
+            advertised={**tls_host_names(listeners, protocols), **advertised},
             registered=[_registered(advertised.get(n, e), protocols[n], controller.host) for n, e in listeners.items()],
         )
         lifecycle = self._metadata.lifecycle

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, TypeVar
 
 from ottla.connect.access import current
-from ottla.connect.api import ConnectRecord, Header, SinkRecord, SourceRecord, SourceValues
+from ottla.connect.api import ConnectRecord, Header, RetriableError, SinkRecord, SourceRecord, SourceValues
 from ottla.connect.convert import Converter
 from ottla.connect.plugins import Kind, find
 from ottla.connect.settings import read_config
@@ -23,6 +23,10 @@ Produced = tuple[str, int | None, bytes | None, bytes | None, int, list[tuple[st
 """Topic, partition, key, value, timestamp in ms and headers: the fastest input format for `Producer.send_many`."""
 R = TypeVar("R", bound=ConnectRecord)
 _new: Final = object.__new__
+
+
+class ServiceError(RetriableError):
+    """A service that a converter needs is unavailable, or rejects its login. No record is skipped for that."""
 
 
 class StageError(Exception):

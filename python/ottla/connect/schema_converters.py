@@ -12,10 +12,11 @@ from ottla._http.credentials import Credentials
 from ottla._schemas.client import run
 from ottla._schemas.core import Operation, Registry, RequestRejected, url_problem
 from ottla._schemas.framing import split_id, with_id
-from ottla.connect.api import DataError, RetriableError, Secret, Setting
+from ottla.connect.api import DataError, Secret, Setting
 from ottla.connect.convert.json_values import decoder, encoder, read_json, write_json
 from ottla.connect.convert.names import with_allowed_names
 from ottla.connect.paths import local_path
+from ottla.connect.pipeline import ServiceError
 from ottla.connect.schema import PerSchema, Schema
 from ottla.connect.settings import texts_of
 
@@ -105,16 +106,14 @@ class SchemaConverter:
         return read(payload)
 
     def _run(self, operation: Operation[T]) -> T:
-        """Run a registry operation. A rejection raises `DataError`, and an unavailable registry `RetriableError`."""
+        """Run a registry operation. A rejected or unknown schema raises `DataError`, and the rest `ServiceError`."""
         try:
             return run(operation, self._credentials)
-        except (ValueError, RequestRejected) as error:
+        except ValueError as error:
+            raise DataError(str(error)) from None
+        except (ConnectionError, PermissionError) as error:
             is_login = isinstance(error, RequestRejected) and error.status in (401, 403)
-            raise DataError(
-                f"{error}; check basic.auth.user.info or bearer.auth.*" if is_login else str(error)
-            ) from None
-        except ConnectionError as error:
-            raise RetriableError(str(error)) from None
+            raise ServiceError(f"{error}{'; check basic.auth.user.info or bearer.auth.*' * is_login}") from None
 
     def _writer(self, schema: Schema) -> Write:
         raise NotImplementedError

@@ -6,7 +6,8 @@ import pytest
 
 from ottla.broker.command_line import parse
 from ottla.broker.config import BrokerConfig
-from ottla.broker.config.roles import membership
+from ottla.broker.config.endpoints import parse_endpoints
+from ottla.broker.config.roles import membership, tls_host_names
 
 VOTERS = ["--quorum-voters", "1@localhost:19093,2@localhost:19094"]
 
@@ -36,3 +37,9 @@ def test_the_metrics_port_follows_the_default_host() -> None:
     settings = parse(["--set", "ottla.http.listeners=HTTP://:4,HTTPS://0.0.0.0:5", "--set", "listeners=A://:1"])
     assert settings["ottla.http.listeners"] == "HTTP://127.0.0.1:4,HTTPS://0.0.0.0:5"
     assert settings["listeners"] == "A://:1"
+
+
+def test_a_tls_listener_advertises_its_dns_name() -> None:
+    listeners = {one.name: one for one in parse_endpoints("A://vm:1,B://10.0.0.1:2,C://[::1]:3,D://:4,E://vm:5")}
+    protocols = dict.fromkeys("ABCD", "SASL_SSL") | {"E": "PLAINTEXT"}
+    assert list(tls_host_names(listeners, protocols)) == ["A"]

@@ -53,7 +53,7 @@ class World:
         self.create_error = ErrorCode.NONE
         self.config = BrokerConfig.load(settings or {})
         self.coordinator = GroupCoordinator(
-            SimpleNamespace(partition=lambda _topic, i: self.partitions[i]),  # type: ignore[arg-type]
+            SimpleNamespace(partition=lambda _topic, i: self.partitions[i], replicas=lambda *_: []),  # type: ignore[arg-type]
             node_id=NODE_ID,
             image=lambda: self.image,
             create_topics=self.create_topics,

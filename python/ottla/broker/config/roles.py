@@ -52,6 +52,15 @@ def client_listeners(config: BrokerConfig) -> tuple[Endpoint, ...]:
     return tuple(listeners)
 
 
+def tls_host_names(listeners: Mapping[str, Endpoint], protocols: Mapping[str, str]) -> dict[str, Endpoint]:
+    """Return the TLS listeners whose host is a DNS name. Their certificate may be valid only for that name."""
+    return {
+        name: endpoint
+        for name, endpoint in listeners.items()
+        if protocols[name].endswith("SSL") and ":" not in endpoint.host and endpoint.host.strip("0123456789.")
+    }
+
+
 def advertised_listeners(config: BrokerConfig) -> dict[str, Endpoint]:
     """Return the explicitly advertised addresses, by listener name.
 

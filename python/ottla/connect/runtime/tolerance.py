@@ -10,7 +10,7 @@ from typing import Any, Final
 from ottla.client import NewTopic, Producer, ProducerRecord
 from ottla.client.lowlevel import known_timestamp
 from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError, SourceRecord
-from ottla.connect.pipeline import StageError
+from ottla.connect.pipeline import ServiceError, StageError
 from ottla.connect.runtime.clients import open_admin
 from ottla.errors import ErrorCode, KafkaError
 
@@ -79,8 +79,11 @@ class Tolerance:
 
         Raises:
             ToleranceExceeded: `errors.tolerance` is `none`.
+            ConnectError: The error is not the record's own.
             KafkaError: The dead letter cannot be written.
         """
+        if isinstance(error.error, ServiceError):
+            raise ConnectError(str(error)) from error.error
         is_source = isinstance(record, SourceRecord)
         place = f"for {record.topic}" if is_source else f"{record.topic}-{record.partition}@{record.offset}"
         if self._logs:
