@@ -62,3 +62,8 @@ def test_a_transaction_marker_does_not_count_as_an_unread_record() -> None:
     marker = batch[:22] + b"\x30" + batch[23:]
     assert first_timestamp_ms(marker) is None
     assert first_timestamp_ms(marker + batch[:50]) == 1234
+
+
+def test_a_filter_has_a_limited_number_of_conditions() -> None:
+    with pytest.raises(ValueError, match="at most 10 conditions"):
+        parse_filter(" and ".join(["a != 1"] * 11))

@@ -33,6 +33,7 @@ class Connection(trio.abc.HalfCloseableStream):
         peer: The peer's IP address.
         local_address: The IP address that the peer connected to.
         has_served: Whether a request has passed the port's checks.
+        stalled: How many of the requests in flight wait for the peer to accept their response.
     """
 
     def __init__(self, transport: trio.SocketStream, idle_timeout_s: float) -> None:
@@ -41,7 +42,7 @@ class Connection(trio.abc.HalfCloseableStream):
         self.peer: str = self.socket.getpeername()[0]
         self.local_address: str = self.socket.getsockname()[0]
         self.scope = trio.CancelScope(deadline=trio.current_time() + idle_timeout_s)
-        self.requests, self.has_served = 0, False
+        self.requests, self.stalled, self.has_served = 0, 0, False
 
     @contextmanager
     def serving(self) -> Iterator[None]:
@@ -53,6 +54,18 @@ class Connection(trio.abc.HalfCloseableStream):
             self.requests -= 1
             if not self.requests:
                 self.scope.deadline = trio.current_time() + self._idle_timeout_s
+
+    @contextmanager
+    def sending(self, size_bytes: int) -> Iterator[None]:
+        """Limit a request's wait to send part of its response. Meanwhile, it does not prevent an eviction."""
+        self.stalled += 1
+        try:
+            with trio.move_on_after(WRITE_TIMEOUT_S * (1 + size_bytes // (16 * _WRITE_BYTES))) as timeout:
+                yield
+        finally:
+            self.stalled -= 1
+        if timeout.cancelled_caught:
+            self.abort()
 
     def abort(self) -> None:
         """Close the socket, which also ends a write that is shielded from cancellation, and cancel the handler."""
@@ -149,7 +162,7 @@ class Port:
 
     def _evict(self) -> bool:
         """Close the connection that has been idle longest, and return whether there was one."""
-        idle = [connection for connection in self._connections if not connection.requests]
+        idle = [connection for connection in self._connections if connection.requests <= connection.stalled]
         unproven = [connection for connection in idle if not connection.has_served]
         # If most idle connections have not served a request yet, treat them as a connection flood and evict one of
         # them. A few such connections are just new clients in their handshake.

@@ -13,7 +13,7 @@ from hypercorn.config import Config
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from starlette.responses import JSONResponse
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ottla._auth.scram import AuthenticationUnavailable
 from ottla._http.asgi import BodyLimit, discard_body
@@ -88,6 +88,12 @@ class _Server(TCPServer):
         await self.idle_task.stop()  # otherwise a closed connection keeps its descriptor until the idle timeout
 
 
+async def _send(connection: Connection, send: Send, message: Message) -> None:
+    """Send with a timeout. In HTTP/2, a response can wait without a write to the socket, which has its own."""
+    with connection.sending(len(message.get("body", b""))):
+        await send(message)
+
+
 async def _guard(
     app: ASGIApp,
     security: PortSecurity,
@@ -115,8 +121,9 @@ async def _guard(
             response = JSONResponse({"error_code": 503, "message": message}, 503)
         else:
             if user is not None:
+                respond = partial(_send, connection, send) if scope["http_version"] == "2" else send
                 with connection.serving():
-                    await app({**scope, "user": user}, receive, send)
+                    await app({**scope, "user": user}, receive, respond)
                 return
             response = JSONResponse({"error_code": 401, "message": "The credentials are missing or wrong."}, 401)
             for challenge in security.challenges:

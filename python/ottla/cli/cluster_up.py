@@ -94,11 +94,12 @@ def _signal(pid: int, number: signal.Signals) -> None:
 
 
 def run(*, brokers: int, port: int, data_dir: Path, secure: bool = False) -> None:
-    """Start a cluster, display it and execute commands until `quit` or Ctrl-C."""
+    """Start a cluster, display it and execute commands until `quit`, Ctrl-C or SIGTERM."""
     data_dir.mkdir(parents=True, exist_ok=True)
     cluster = LocalCluster(data_dir, brokers=brokers, port=port)
     client_file = _secure(cluster, data_dir) if secure else None
     console = Console()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the brokers are stopped too
     console.print(f"starting {brokers} brokers in {data_dir} ...")
     try:
         try:

@@ -7,12 +7,14 @@ import operator
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Any, Final
 
 from ottla._common.expressions import InvalidExpression, compiled
 from ottla.client import ConsumerRecord
 
 FILTER_LENGTH_MAX: Final = 1000
+CONDITIONS_MAX: Final = 10
 _COMPARISON: Final = re.compile(r"([\w.\[\]@$-]+)\s*(==|!=|>=|<=|=|>|<|~)\s*(.+)", re.DOTALL)
 _AND: Final = re.compile(r' and (?=[^"]*(?:"[^"]*"[^"]*)*$)')
 _ORDERS: Final = {">": operator.gt, "<": operator.lt, ">=": operator.ge, "<=": operator.le}
@@ -47,6 +49,8 @@ def parse_filter(text: str) -> Filter:
     if len(text) > FILTER_LENGTH_MAX:
         raise BadInput(f"A filter has at most {FILTER_LENGTH_MAX} characters.")
     conditions = [_condition(part.strip()) for part in _AND.split(text) if part.strip()]
+    if len(conditions) > CONDITIONS_MAX:
+        raise BadInput(f"A filter has at most {CONDITIONS_MAX} conditions.")
     return lambda record: all(condition(record) for condition in conditions)
 
 
@@ -85,6 +89,12 @@ def _json(text: str) -> Any:
         return text
 
 
+@lru_cache(2)
+def _document(data: bytes) -> Any:
+    """Parse a record's key or value once for all conditions."""
+    return _json(data.decode(errors="replace"))
+
+
 def _field(path: str, record: ConsumerRecord) -> Any:
     first, _, rest = path.partition(".")
     if first in ("header", "headers") and rest:
@@ -95,8 +105,7 @@ def _field(path: str, record: ConsumerRecord) -> Any:
         data, rest = record.value, rest if first == "value" else path
     if data is None:
         return None
-    text = data.decode(errors="replace")
-    at = _json(text) if rest else text
+    at = _document(data) if rest else data.decode(errors="replace")
     for step in re.findall(r"[^.\[\]]+", rest):
         if isinstance(at, dict):
             at = at.get(step)

@@ -10,9 +10,11 @@ import heapq
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from time import monotonic
 from typing import Final
 
 import anyio
+from anyio.lowlevel import checkpoint
 
 from ottla._common.topic_partition import TopicPartition
 from ottla.client import ConsumerRecord
@@ -20,6 +22,7 @@ from ottla.client.lowlevel import Network, fetch, records_of
 from ottla.console.filters import Filter
 
 SEARCH_S: Final = 3.0
+SLICE_S: Final = 0.01
 RECORDS_MAX: Final = 100_000
 BYTES_MAX: Final = 64 << 20
 FETCH_BYTES: Final = 128 << 10
@@ -116,8 +119,12 @@ async def search(
     for partition in ranges:
         if found.fetched_bytes < BYTES_MAX // 2:
             await advance(_Reader(network, partition, found, backwards=backwards, read_committed=read_committed))
+    slice_ends_s = monotonic() + SLICE_S
     with anyio.move_on_after(SEARCH_S):
         while heads and len(found.records) < limit and found.searched < RECORDS_MAX:
+            if monotonic() > slice_ends_s:  # buffered records need no request, so nothing else would yield
+                await checkpoint()
+                slice_ends_s = monotonic() + SLICE_S
             _, _, record, reader = heapq.heappop(heads)
             found.searched += 1
             if matches(record):
