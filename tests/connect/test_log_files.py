@@ -222,3 +222,8 @@ def test_a_rewrite_that_keeps_the_size_and_the_time(tmp_path: Path) -> None:
         log.write_text("33\n")
         os.utime(log, ns=(before.st_atime_ns, before.st_mtime_ns))
         assert rest(source) == ["33"]
+
+
+def test_a_counter_after_a_hyphen_ascends() -> None:
+    names = ["a.log-10", "a.log-30", "a.log-1010", "a.log"]
+    assert sorted(reversed(names), key=age_rank) == names

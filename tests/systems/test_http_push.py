@@ -77,6 +77,6 @@ def test_a_skipped_record_is_not_acknowledged(tmp_path: Path) -> None:
     with pipe:
         pipe.until(lambda: post(port, b"[]") == 204)
         assert post(port, b"\xff", "text/plain") == 400
-        assert post(port, b'["%b", 1]' % (b"x" * 2_000_000)) == 400
+        assert post(port, b'["%b", 1]' % (b"x" * 2_000_000)) == 413
         assert post(port, b"2") == 204
         pipe.until(lambda: pipe.values == [1, 2])

@@ -59,14 +59,15 @@ def log_of(path: str) -> str:
 
 @lru_cache(maxsize=_CACHED_NAMES)
 def age_rank(path: str) -> tuple[int, ...]:
-    """Return a key that sorts the files of a log from the oldest: dates ascend, and rotation numbers descend."""
+    """Return a key that sorts the files of a log from the oldest: dates and `-N` ascend, and `.N` descends."""
     if path == (log := log_of(path)):
         return (2,)
     stem, extension = os.path.splitext(log)
-    numbers = [int(digits) for digits in re.findall(r"\d+", path.removeprefix(stem).replace(extension, "", 1))]
+    added = path.removeprefix(stem).replace(extension, "", 1)
+    numbers = [int(digits) for digits in re.findall(r"\d+", added)]
     if path.endswith(".bz2"):
         numbers.pop()
-    return (1, -numbers[0]) if len(numbers) == 1 and numbers[0] < 1000 else (0, *numbers)
+    return (1, -numbers[0]) if len(numbers) == 1 and numbers[0] < 1000 and added[0] == "." else (0, *numbers)
 
 
 @lru_cache(maxsize=_CACHED_NAMES)
