@@ -226,4 +226,4 @@ def test_a_rewrite_that_keeps_the_size_and_the_time(tmp_path: Path) -> None:
 
 def test_a_counter_after_a_hyphen_ascends() -> None:
     names = ["a.log-10", "a.log-30", "a.log-1010", "a.log"]
-    assert sorted(names[::-1], key=age_rank) == names
+    assert all(age_rank(older) < age_rank(newer) for older, newer in pairwise(names))
