@@ -263,3 +263,9 @@ def test_a_slow_body_and_a_peer_that_does_not_read_time_out(monkeypatch: pytest.
         stalled.sendall(b"GET /large HTTP/1.1\r\nHost: localhost\r\n\r\n")
         stalled.recv(1)
         wait_until(is_free)
+
+
+def test_a_response_before_the_end_of_the_body_announces_the_close() -> None:
+    with served({}) as url, httpx.Client(base_url=url, trust_env=False, timeout=60) as client:
+        assert "connection" not in client.post("/", content=b"read").headers
+        assert client.put("/", content=b"unread").headers["connection"] == "close"

@@ -94,6 +94,27 @@ async def _send(connection: Connection, send: Send, message: Message) -> None:
         await send(message)
 
 
+def _closing_if_unread(receive: Receive, send: Send) -> tuple[Receive, Send]:
+    """Add `Connection: close` to a response that precedes the end of its request's body.
+
+    Hypercorn may close such a connection, and a client that has reused it would lose its next request.
+    """
+    is_read = False
+
+    async def tracked_receive() -> Message:
+        nonlocal is_read
+        message = await receive()
+        is_read = not message.get("more_body")
+        return message
+
+    async def closing_send(message: Message) -> None:
+        if message["type"] == "http.response.start" and not is_read:
+            message = {**message, "headers": [*message.get("headers", ()), (b"connection", b"close")]}
+        await send(message)
+
+    return tracked_receive, closing_send
+
+
 async def _guard(
     app: ASGIApp,
     security: PortSecurity,
@@ -121,9 +142,12 @@ async def _guard(
             response = JSONResponse({"error_code": 503, "message": message}, 503)
         else:
             if user is not None:
-                respond = partial(_send, connection, send) if scope["http_version"] == "2" else send
+                if scope["http_version"] == "2":
+                    send = partial(_send, connection, send)
+                elif headers.get("content-length", "0") != "0" or "transfer-encoding" in headers:
+                    receive, send = _closing_if_unread(receive, send)
                 with connection.serving():
-                    await app({**scope, "user": user}, receive, respond)
+                    await app({**scope, "user": user}, receive, send)
                 return
             response = JSONResponse({"error_code": 401, "message": "The credentials are missing or wrong."}, 401)
             for challenge in security.challenges:
