@@ -1,4 +1,4 @@
-"""Small input costs Connect little memory and time, whoever wrote it."""
+"""Small untrusted input costs Connect little memory and time."""
 
 from __future__ import annotations
 

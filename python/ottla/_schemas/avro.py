@@ -1,4 +1,4 @@
-"""Reads Avro with bounded memory and nesting, whoever wrote the schema and the bytes. Requires `fastavro`."""
+"""Reads Avro with bounded memory and nesting, also from untrusted schemas and data. Requires `fastavro`."""
 
 from __future__ import annotations
 
