@@ -61,3 +61,16 @@ def test_a_batch_that_cannot_be_decompressed_is_reported_when_it_is_reached() ->
 def test_a_tool_reads_a_response_in_parts() -> None:
     records, next_offset = records_of(P, 0, PartitionData(records=b"".join(batches(30))))
     assert ([record.offset for record in records], next_offset) == ([0], 1)
+
+
+def test_the_headers_of_a_batch_are_limited_in_sum() -> None:
+    def with_headers(*counts: int) -> FetchedRecords:
+        rows = [(None, b"", 0, (("h", None),) * count) for count in counts]
+        return FetchedRecords(*P, build_batch(rows, compression="zstd"), 0, [])
+
+    assert len(with_headers(*[100] * 1100).take(2000)) == 1100
+    assert [len(record.headers) for record in with_headers(50_100, 50_100).take(2)] == [50_100, 50_100]
+    assert with_headers(50_100).expanded_bytes > 5 << 20
+    rejected = with_headers(50_100, 50_101)
+    assert (rejected.take(2), rejected.position) == ([], 0)
+    assert "more than 100000 headers" in str(rejected.error)

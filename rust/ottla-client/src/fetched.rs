@@ -7,6 +7,13 @@ use ottla_record::batch::{BatchError, BatchView, Batches, TimestampType};
 use ottla_record::control::{MarkerType, TransactionMarker};
 use ottla_record::records::{Record, Records, RecordsError};
 
+/// The headers that any record may have.
+const ORDINARY_HEADERS: usize = 100;
+/// The further headers that the records of one batch may have together.
+const EXTRA_HEADERS_MAX: usize = 100_000;
+/// What a header takes as a Python object. In a batch, it can take two bytes.
+const HEADER_OBJECT_BYTES: usize = 128;
+
 /// The records of one batch, decompressed and checked.
 #[derive(Debug)]
 pub struct FetchedBatch {
@@ -19,6 +26,8 @@ pub struct FetchedBatch {
     payload: Vec<u8>,
     /// The byte position of each record in `payload`.
     starts: Vec<u32>,
+    /// The headers beyond `ORDINARY_HEADERS` of each record.
+    extra_headers: usize,
 }
 
 impl FetchedBatch {
@@ -26,10 +35,16 @@ impl FetchedBatch {
         let payload = batch.decompressed(limit_bytes)?.into_owned();
         let mut starts = Vec::with_capacity(batch.record_count().clamp(0, payload.len() as i32) as usize);
         let mut records = Records::new(&payload, batch.record_count());
+        let mut extra_headers = 0;
         // Calling `read` is faster than iterating, because the iterator's items carry a large error type.
         for index in 0..batch.record_count() {
             let start = records.position();
             let record = records.read().map_err(|what| RecordsError::Malformed { index, what })?;
+            extra_headers += record.headers.len().saturating_sub(ORDINARY_HEADERS);
+            if extra_headers > EXTRA_HEADERS_MAX {
+                let what = "the batch has more than 100000 headers beyond 100 for each record";
+                return Err(RecordsError::Malformed { index, what });
+            }
             if record.offset(batch) >= fetch_offset {
                 starts.push(start as u32);
             }
@@ -48,6 +63,7 @@ impl FetchedBatch {
             partition_leader_epoch: batch.partition_leader_epoch(),
             payload,
             starts,
+            extra_headers,
         })
     }
 
@@ -100,7 +116,7 @@ pub struct Fetched<D> {
     pub next_offset: i64,
     /// Why the batch at `next_offset` is invalid, if it is. When `read_next` fails, it sets this and `next_offset`.
     pub error: Option<String>,
-    /// The total bytes that decompressed batches have allocated so far.
+    /// The total bytes that decompressed batches have allocated so far, and that unusually many headers will.
     pub expanded_bytes: usize,
 }
 
@@ -171,6 +187,7 @@ impl<D: AsRef<[u8]>> Fetched<D> {
                 if is_compressed(bytes) {
                     self.expanded_bytes += read.payload.len() + size_of_val(read.starts.as_slice());
                 }
+                self.expanded_bytes += read.extra_headers * HEADER_OBJECT_BYTES;
                 Some(read)
             }
             Err(error) => {
