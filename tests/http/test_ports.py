@@ -269,3 +269,12 @@ def test_a_response_before_the_end_of_the_body_announces_the_close() -> None:
     with served({}) as url, httpx.Client(base_url=url, trust_env=False, timeout=60) as client:
         assert "connection" not in client.post("/", content=b"read").headers
         assert client.put("/", content=b"unread").headers["connection"] == "close"
+
+
+def test_a_client_that_leaves_during_its_body_causes_no_traceback(capfd: pytest.CaptureFixture[str]) -> None:
+    with served({}) as url:
+        with connect(url) as leaving:
+            leaving.sendall(b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 10\r\n\r\nhalf")
+            assert get(url).status_code == 200
+        assert [get(url).status_code for _ in range(2)] == [200, 200]
+    assert "Traceback" not in capfd.readouterr().err

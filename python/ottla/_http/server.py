@@ -12,6 +12,7 @@ from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
+from starlette.requests import ClientDisconnect
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
@@ -146,8 +147,11 @@ async def _guard(
                     send = partial(_send, connection, send)
                 elif headers.get("content-length", "0") != "0" or "transfer-encoding" in headers:
                     receive, send = _closing_if_unread(receive, send)
-                with connection.serving():
-                    await app({**scope, "user": user}, receive, send)
+                try:
+                    with connection.serving():
+                        await app({**scope, "user": user}, receive, send)
+                except* ClientDisconnect:
+                    pass  # the client left in the middle of its body, and needs no response
                 return
             response = JSONResponse({"error_code": 401, "message": "The credentials are missing or wrong."}, 401)
             for challenge in security.challenges:
