@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -159,7 +160,7 @@ def ok_to_stop(
     """
 
     async def main() -> list[str]:
-        deadline_s = anyio.current_time() + wait
+        deadline_s, shown_s = anyio.current_time() + wait, -math.inf
         while True:
             try:
                 async with open_admin(bootstrap_server) as admin:
@@ -170,6 +171,9 @@ def ok_to_stop(
                 reasons = [str(error)]
             if not reasons or anyio.current_time() >= deadline_s:
                 return reasons
+            if anyio.current_time() >= shown_s + 10:
+                shown_s = anyio.current_time()
+                print_notice(f"Waiting: {reasons[0]}")
             await anyio.sleep(1)
 
     reasons, nodes = run(main), ", ".join(map(str, node_ids))

@@ -69,6 +69,7 @@ def endangered_partitions(
                 effect += f" until broker {some(missing)} is in sync"
             else:
                 effect += "; `ottla topics set-replicas` adds replicas"
+                effect += ", and --ignore-unreplicated accepts the outage" if len(view.replicas) == 1 else ""
             causes.setdefault(effect, []).append(TopicPartition(topic.name, index))
     for effect, partitions in causes.items():
         yield f"{counted(len(partitions), 'partition')} ({some(partitions)}) {effect}"
