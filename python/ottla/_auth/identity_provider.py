@@ -14,6 +14,7 @@ from ottla._auth.scram import AuthenticationFailed, AuthenticationUnavailable
 from ottla._auth.tls import urlopen  # noqa: TID251
 from ottla._auth.tokens import Bearer, TokenRules, check_token, read_keys
 from ottla._common.backoff import backoff
+from ottla._common.urls import redacted
 
 _DISCOVERY: Final = "/.well-known/openid-configuration"
 _TIMEOUT_S: Final = 10.0
@@ -92,6 +93,6 @@ class IdentityProvider:
 def _get(url: str) -> Any:
     """Download a JSON document. Blocking. May raise OSError or ValueError."""
     if urlsplit(url).scheme not in ("https", "http", "file"):
-        raise ValueError(f"the JWKS URL {url} must use https, http or file")
+        raise ValueError(f"the JWKS URL {redacted(url)} must use https, http or file")
     with urlopen(url, timeout=_TIMEOUT_S) as response:
         return json.loads(response.read(_BYTES_MAX))

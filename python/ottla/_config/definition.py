@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, IntEnum
 from typing import Any, Final, Literal, NamedTuple
 
+from ottla._common.urls import redacted
+
 LONG_MAX: Final = 2**63 - 1
 HIDDEN: Final = "[hidden]"
 """The text that is shown in place of a secret."""
@@ -226,7 +228,7 @@ class ConfigKey(NamedTuple):
         else:
             problem = self.valid.check(value)
         if problem is not None:
-            name, shown = name or self.name, HIDDEN if self.is_sensitive else given
+            name, shown = name or self.name, HIDDEN if self.is_sensitive else redacted(f"{given}")
             raise InvalidConfig([ConfigError(name, f"Invalid value {shown} for configuration {name}: {problem}")])
         return self.convert(value) if self.convert else value
 

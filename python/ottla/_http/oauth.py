@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import quote_plus
 
+from ottla._common.urls import redacted
 from ottla._http.client import request
 from ottla.errors import ErrorCode, KafkaError
 
@@ -38,7 +39,8 @@ class ClientCredentials:
 
     def __init__(self, url: str, client_id: str, client_secret: str, *, scope: str | None = None) -> None:
         if not url.startswith(("https://", "http://")):
-            raise ValueError(f"sasl_token_endpoint_url={url!r}: it must be a URL that begins with https:// or http://")
+            problem = "it must be a URL that begins with https:// or http://"
+            raise ValueError(f"sasl_token_endpoint_url={redacted(url)!r}: {problem}")
         self._url, self._auth = url, (quote_plus(client_id), quote_plus(client_secret))
         self._form = {"grant_type": "client_credentials"} | ({"scope": scope} if scope else {})
         self._lock = threading.Lock()
@@ -84,13 +86,13 @@ def request_token(
     Raises:
         KafkaError: The endpoint is unreachable (retriable), or returned no token.
     """
-    headers = {"Accept": "application/json"}
+    headers, shown = {"Accept": "application/json"}, redacted(url)
     try:
         response = request("POST", url, timeout_s=TIMEOUT_S, context=context, data=form, auth=auth, headers=headers)
     except OSError as error:
-        raise KafkaError(ErrorCode.NETWORK_EXCEPTION, f"cannot request a token from {url}: {error}") from None
+        raise KafkaError(ErrorCode.NETWORK_EXCEPTION, f"cannot request a token from {shown}: {error}") from None
     if not response.is_success:
-        text = f"{url} returned no token: {response.status_code} {response.reason_phrase} {response.text[:500]}"
+        text = f"{shown} returned no token: {response.status_code} {response.reason_phrase} {response.text[:500]}"
         is_retriable = response.status_code >= 500 or response.status_code in (408, 429)
         code = ErrorCode.NETWORK_EXCEPTION if is_retriable else ErrorCode.SASL_AUTHENTICATION_FAILED
         raise KafkaError(code, text.strip())
@@ -98,4 +100,4 @@ def request_token(
         body = response.json()
         return {**body, "access_token": str(body["access_token"]), "expires_in": float(body.get("expires_in", 0))}
     except (ValueError, KeyError, TypeError, RecursionError) as error:
-        raise KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, f"the response of {url} has no token") from error
+        raise KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, f"the response of {shown} has no token") from error

@@ -36,10 +36,16 @@ LENGTH_MIN: Final = 4
 """Shorter secrets are not redacted from text, because they would match ordinary words."""
 
 
+def _has_password(url: str) -> bool:
+    """Return whether a URL has a literal password, even if the URL is malformed."""
+    return bool(re.search(r":(?!//)[^@]+@", url.partition("://")[2] or url))
+
+
 def secrets_of(config: Mapping[str, str]) -> set[str]:
     """Return the keys that hold secrets, judged by name, by type, or by a password in a URL."""
     literal = {name: without_placeholders(text, current().providers) for name, text in config.items()}
     found = {name for name, text in literal.items() if _NAME.search(name) or _URL.search(text) or _VALUE.search(text)}
+    found |= {name for name, text in literal.items() if name.endswith(("url", "uri")) and _has_password(text)}
     try:
         connector = find(config.get("connector.class", ""), "source", "sink").load()
     except UnknownPlugin:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import quote_plus, urlencode, urlsplit
 
+from ottla._common.urls import redacted
 from ottla._http.client import request
 from ottla._http.oauth import REFRESH_AFTER, TIMEOUT_S, request_token
 from ottla._http.origin import is_loopback
@@ -86,7 +87,7 @@ class Provider:
                 if not all(map(is_protected, endpoints.values())):
                     raise ValueError("its endpoints do not use HTTPS")
             except (OSError, ValueError, KeyError, TypeError, RecursionError) as error:
-                text = f"Cannot use {url}: {error}. Check oidc.issuer."
+                text = f"Cannot use {redacted(url)}: {error}. Check oidc.issuer."
                 raise KafkaError(ErrorCode.NETWORK_EXCEPTION, text) from error
             self._endpoints = endpoints
         return self._endpoints[name]
