@@ -12,6 +12,7 @@ import pytest
 from ottla.connect.api import ConfigError, ConnectError
 from tests.systems.databases import Cassandra
 from tests.systems.pipes import Pipe, Source, connector
+from tests.systems.servers import wait_until
 
 pytestmark = [pytest.mark.systems, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 
@@ -118,6 +119,36 @@ def test_a_batch_over_two_tables_with_different_columns_in_each_row(server: Cass
     for c in range(2):
         with source:
             assert [value["after"]["c"] for value in source.values(1)] == [c]
+
+
+def test_schema_changes_and_gaps_in_the_capture(server: Cassandra, caplog: pytest.LogCaptureFixture) -> None:
+    def written(columns: str, values: str) -> Any:
+        server.execute(f"INSERT INTO shop.s ({columns}) VALUES ({values})")
+        return source.values(1)[0]["after"]
+
+    with Source(table(server, "s", "id int, c int, PRIMARY KEY (id, c)"), snapshot_mode="no_data") as source:
+        server.execute("ALTER TABLE shop.s ADD m text")
+        server.execute("ALTER TABLE shop.s RENAME c TO d")
+        assert written("id, d, m", "1, 2, 'x'") == {"id": 1, "d": 2, "m": "x"}
+        assert "captured" not in caplog.text
+        for has_cdc, words in (("false", "shop.s is no longer captured"), ("true", "shop.s is captured from now on")):
+            server.execute(f"ALTER TABLE shop.s WITH cdc = {has_cdc}")
+            wait_until(lambda words=words: not source.poll() and words in caplog.text, lambda: caplog.text)
+        caplog.clear()
+    server.execute("DROP TABLE shop.s")
+    table(server, "s", "id text PRIMARY KEY")
+    with source:
+        assert written("id", "'a'") == {"id": "a"}
+    assert "shop.s is no longer captured" in caplog.text
+
+
+def test_segments_with_writes_to_other_tables_are_deleted(server: Cassandra) -> None:
+    table(server, "busy", "id int PRIMARY KEY, filling text")
+    with Source(settings := table(server, "idle", "id int PRIMARY KEY")) as source:
+        for n in range(10):
+            server.execute(f"INSERT INTO shop.busy (id, filling) VALUES ({n}, '{'x' * 300_000}')")
+        directory = settings["cdc_raw_directory"]
+        wait_until(lambda: not source.poll() and len(list(directory.glob("*.idx"))) <= 1, lambda: source.task.offset)
 
 
 def test_bad_input(tmp_path: Path, server: Cassandra) -> None:

@@ -155,6 +155,19 @@ def doctor(dsn: str, status: int) -> str:
 
 
 @light
+@pytest.mark.parametrize("mode", ["logminer", "rowscn"])
+def test_a_flashback_is_noticed_after_the_scn_has_caught_up(server: Oracle, mode: str) -> None:
+    server.write({1: 0})
+    source = Source(settings(server), capture_mode=mode)
+    assert one_by_one(source, 1) == [("r", 1, 0)]
+    server.execute("UPDATE V$DATABASE SET RESETLOGS_CHANGE# = 99")
+    with pytest.raises(ConnectError, match=r"RESETLOGS at SCN 99.*snapshot.mode=always"):
+        one_by_one(source, 1)
+    source.settings["snapshot_mode"] = "when_needed" if mode == "logminer" else "always"
+    assert one_by_one(source, 1) == [("r", 1, 0)]
+
+
+@light
 def test_the_doctor(server: Oracle) -> None:
     assert "ok      LogMiner" in doctor(f"ann/secret@{server.path}", 0)
     assert "database.password" in doctor(f"ann/wrong@{server.path}", 1)

@@ -9,11 +9,12 @@ from typing import Any
 import pytest
 from redis import SSLConnection
 
-from ottla.connect.api import ConfigError, ConnectError, DataError
+from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError
 from ottla.connect.connectors.redis import _connect
 from ottla.connect.settings import InvalidConfig
 from tests.systems.databases import Redis
 from tests.systems.pipes import Pipe, Source, connector
+from tests.systems.servers import free_port
 
 pytestmark = [pytest.mark.systems, pytest.mark.light]
 
@@ -65,6 +66,49 @@ def test_binary_values_and_a_deleted_stream(server: Redis) -> None:
         server.execute("DEL", "shop:clicks")
         with pytest.raises(ConnectError, match="deleted"):
             source.poll()
+
+
+@pytest.mark.parametrize("change", ["recreated", "same ids", "older copy"])
+def test_a_replaced_stream_is_noticed_after_it_has_grown(server: Redis, change: str) -> None:
+    def add_entries(count: int, value: str) -> None:
+        for _ in range(count):
+            server.execute("XADD", "shop:clicks", "1-*" if change == "same ids" else "*", "page", value)
+
+    add_entries(2, "old")
+    copy = server.execute("DUMP", "shop:clicks")
+    add_entries(1, "old")
+    with Source(settings(server)) as source:
+        source.records(3)
+    server.execute("DEL", "shop:clicks")
+    if change == "older copy":
+        server.execute("RESTORE", "shop:clicks", 0, copy)
+    add_entries(5, "new")
+    with pytest.raises(ConnectError, match="deleted or set back"), source:
+        source.poll()
+
+
+def test_deleting_entries_that_were_read_is_no_loss(server: Redis) -> None:
+    with Source(settings(server), batch_size=2) as source:
+        for deleted in (slice(0, 3), slice(2, 3), slice(1, 2)):
+            ids = add(server, 3)
+            assert [value["id"] for value in source.values(3)] == ids
+            server.execute("XDEL", "shop:clicks", *ids[deleted])
+        assert source.poll() == []
+
+
+def test_a_full_server_is_read_and_an_outage_is_retried(server: Redis) -> None:
+    ids = add(server, 2)
+    server.execute("CONFIG", "SET", "maxmemory", 1)
+    with Source(settings(server), batch_size=1, redis_stream_name="shop:clicks,missing") as source:
+        assert source.values(1)[0]["id"] == ids[0]
+        server.execute("CONFIG", "SET", "replica-serve-stale-data", "no")
+        server.execute("REPLICAOF", "127.0.0.1", free_port())
+        for _ in range(2):
+            with pytest.raises(RetriableError):
+                source.poll()
+            server.kill()
+        server.start()
+        assert source.values(1)[0]["id"] == ids[1]
 
 
 def test_bad_settings(server: Redis) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import time
 from collections.abc import Sequence
@@ -25,6 +26,8 @@ from ottla.connect.connectors.changes.envelope import TableId, source_of, times
 from ottla.connect.connectors.changes.task import LOST, WAIT_S, Batches, ChangesTask, now_ms
 from ottla.connect.paths import allowed_path
 
+log = logging.getLogger("ottla.connect.cassandra")
+
 _DONE: Final = -1
 _INDEX: Final = "_cdc.idx"
 
@@ -37,7 +40,7 @@ class CassandraTask(ChangesTask[CassandraConfig]):
     """The task of the Cassandra source.
 
     The offset maps each segment in the directory, such as `CommitLog-7-1234`, to the position of its next section.
-    `deleted` is the id of the newest segment that was read and then deleted.
+    `deleted` is the id of the newest segment that was read and then deleted, and `tables` has the captured tables.
     """
 
     explained = staticmethod(explained)
@@ -48,7 +51,26 @@ class CassandraTask(ChangesTask[CassandraConfig]):
             self.on_committed([({}, offset)])
             return offset
         ends = {segment: _DONE if is_complete else end for segment, (end, is_complete) in self._synced().items()}
-        return {"snapshot": self.config.takes_snapshot, "deleted": 0, **ends}
+        return {"snapshot": self.config.takes_snapshot, "deleted": 0, "tables": self._tables(), **ends}
+
+    def _tables(self) -> str:
+        return " ".join(sorted(self._node.captured))
+
+    def _refresh(self) -> None:
+        """Reload the schema, and warn of tables whose topics are no longer complete."""
+        self._node.refresh()
+        if (stored := self.offset.get("tables")) == self._tables():
+            return
+        before = self._node.captured if stored is None else set(stored.split())
+        for table in sorted(before - self._node.captured):
+            text = (
+                "%s is no longer captured: it was dropped or excluded, or has cdc = false. Its unread writes are lost"
+            )
+            log.warning(text, table.partition("/")[0])
+        for table in sorted(self._node.captured - before):
+            text = "%s is captured from now on. If it has earlier writes, set snapshot.mode=always for one start"
+            log.warning(text, table.partition("/")[0])
+        self.offset = {**self.offset, "tables": self._tables()}
 
     def _file(self, segment: str) -> Path:
         return allowed_path(self._directory / Path(f"{segment}.log").name)  # segment names can come from offsets
@@ -98,6 +120,7 @@ class CassandraTask(ChangesTask[CassandraConfig]):
     def changes(self) -> Batches:
         while True:
             synced = self._synced()
+            self._refresh()
             kept = {name: at for name, at in self.offset.items() if at != _DONE or self._file(name).exists()}
             # After a crash the node re-links its unflushed segments here, even those already read and deleted.
             deleted = max([self.offset["deleted"], *map(_id, self.offset.keys() - kept.keys())])
@@ -106,7 +129,7 @@ class CassandraTask(ChangesTask[CassandraConfig]):
                 raise ConnectError(f"{lost[0]} was removed from cdc.raw.directory before it was read. {LOST}.")
             for segment, (end, is_complete) in synced.items():
                 if _DONE < self.offset[segment] < end:
-                    self._node.refresh()
+                    self._refresh()
                     try:
                         yield from self._read(segment, end)
                     except CorruptSegment as error:

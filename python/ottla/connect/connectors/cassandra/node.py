@@ -104,6 +104,8 @@ class Node:
             types[TableId(keyspace, table)].setdefault(name, kind)
         self._layouts: dict[bytes, Layout] = {}
         self.wanted: dict[TableId, Layout] = {}
+        self.captured: set[str] = set()
+        """`KEYSPACE.TABLE/ID` of each wanted table. A recreated table has another id."""
         self.types: dict[TableId, dict[str, Any]] = {}
         for keyspace, name, table_id, has_cdc in tables:
             table = TableId(keyspace, name)
@@ -113,6 +115,7 @@ class Node:
                 if "counter" in layout.types.values():
                     problem = f"The log holds only shards of the counters of {table}: put it in table.exclude.list"
                     raise ConfigError("table.exclude.list", problem)
+                self.captured.add(f"{table}/{table_id.hex[:8]}")
                 page = self.page(table, 1)
                 self.wanted[table], self.types[table] = (
                     layout,

@@ -93,6 +93,10 @@ class Database:
     def current_scn(self) -> int:
         return int(self.query("SELECT CURRENT_SCN FROM V$DATABASE")[0][0])
 
+    def resetlogs_scn(self) -> int:
+        """Return the SCN that identifies the database's incarnation. A flashback or a restore starts a new one."""
+        return int(self.query("SELECT RESETLOGS_CHANGE# FROM V$DATABASE")[0][0])
+
     def written_scn(self) -> int:
         """Return the SCN up to which all redo is in the logs. The current SCN may still be in the log buffer."""
         return int(self.query("SELECT MIN(LAST_REDO_CHANGE#) FROM V$THREAD WHERE STATUS = 'OPEN'")[0][0]) - 1

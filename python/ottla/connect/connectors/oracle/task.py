@@ -36,12 +36,21 @@ class OracleTask(TablesTask[OracleConfig]):
     explained = staticmethod(explained)
 
     def connect(self, offset: Json) -> Json:
-        config, mode = self.config, {"mode": self.config.capture_mode}
+        config = self.config
+        mode: Json = {"mode": config.capture_mode}
         if offset and offset.get("mode") != config.capture_mode:
             raise ConfigError("capture.mode", "The offsets belong to another capture.mode or connector: reset them")
         require(config)
         self._database = self.resources.enter_context(closing(Database(config)))
         self._describe = cache(self._database.describe)
+        if config.capture_mode != "column":  # a new incarnation uses the same SCNs for other changes
+            mode = {**mode, "resetlogs_scn": (incarnation := self._database.resetlogs_scn())}
+            if offset.get("resetlogs_scn", incarnation) != incarnation:
+                reset = f"The database was opened with RESETLOGS at SCN {incarnation}, after a flashback or a restore"
+                if config.snapshot_mode != "when_needed":
+                    raise ConnectError(f"{reset}. Set snapshot.mode=always for one start to read all rows again.")
+                log.warning("%s: reading all rows again", reset)
+                offset = {}
         if config.capture_mode != "logminer":
             return offset or mode
         self._root = root = self.resources.enter_context(closing(Database(config, is_root=True)))

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, Final
 
 import redis
 
@@ -18,6 +18,7 @@ from ottla.connect.api import (
     ConfigError,
     ConnectError,
     Connector,
+    RetriableError,
     Secret,
     Setting,
     SourceRecord,
@@ -26,10 +27,12 @@ from ottla.connect.api import (
     struct,
 )
 from ottla.connect.connectors.changes.envelope import topic_name
-from ottla.connect.connectors.redis.position import Position, Stream, advance, beginning, loss
+from ottla.connect.connectors.redis.position import Position, Stream, advance, beginning, checksum_of, loss
 from ottla.connect.paths import url_paths
 
 log = logging.getLogger("ottla.connect.redis")
+
+_UNAVAILABLE: Final = re.compile(r"Link with MASTER is down|Redis is busy|Redis is loading")
 
 
 def _check_start(text: str) -> str | None:
@@ -72,7 +75,9 @@ def _explained() -> Iterator[None]:
         grant = "ACL SETUSER NAME ~STREAM +xread +xrange +xinfo +multi +exec"
         raise ConfigError("redis.username", f"redis.username needs {grant}: {error}") from error
     except redis.RedisError as error:
-        raise ConnectError(f"The Redis at redis.uri cannot be read: {error}") from error
+        is_down = isinstance(error, redis.ConnectionError | redis.TimeoutError) or _UNAVAILABLE.search(str(error))
+        kind = RetriableError if is_down else ConnectError
+        raise kind(f"The Redis at redis.uri cannot be read: {error}") from error
 
 
 def _connect(config: RedisConfig) -> Any:
@@ -89,17 +94,25 @@ def _connect(config: RedisConfig) -> Any:
         raise ConfigError("redis.uri", "redis.uri must look like redis://HOST:PORT/DATABASE") from None
 
 
-def _read(client: Any, name: str, after: str, count: int) -> tuple[Stream, list[Any]]:
-    """Return the state of a stream and its next entries, read atomically."""
-    info, entries = client.pipeline().xinfo_stream(name).xrange(name, "(" + after, count=count).execute(False)
+def _read(client: Any, name: str, first: str, count: int) -> tuple[Stream, list[Any]]:
+    """Return the state of a stream and its entries from the id `first`, read atomically."""
+    try:
+        info, entries = client.pipeline().xinfo_stream(name).xrange(name, first, count=count).execute(False)
+    except redis.exceptions.OutOfMemoryError:
+        # A full server rejects transactions, but also writes. Reading the state last reveals a concurrent trim.
+        entries = client.xrange(name, first, count=count)
+        (info,) = client.pipeline(transaction=False).xinfo_stream(name).execute(False)
+        if isinstance(info, Exception) and "no such key" not in str(info):
+            raise info from None
     if isinstance(entries, Exception):
         raise ConfigError("redis.stream.name", f"{name} in redis.stream.name is not a stream: {entries}")
     if isinstance(info, Exception):
         return Stream(), []
     if "entries-added" not in info:
         raise ConfigError("redis.uri", "redis.uri must name Redis 7 or later: older servers hide trimmed entries")
-    first = info["first-entry"][0].decode() if info["length"] else None
-    return Stream(info["entries-added"], info["length"], first, info["last-generated-id"].decode()), entries
+    first_id = info["first-entry"][0].decode() if info["length"] else None
+    last_id, deleted_id = info["last-generated-id"].decode(), info["max-deleted-entry-id"].decode()
+    return Stream(info["entries-added"], info["length"], first_id, last_id, deleted_id), entries
 
 
 def _text(data: bytes) -> str | bytes:
@@ -111,7 +124,7 @@ def _text(data: bytes) -> str | bytes:
 
 
 class RedisTask(SourceTask[RedisConfig]):
-    """A task that reads without a consumer group. Its only state is the offset (`id`, `entries`) of each stream."""
+    """A task that reads without a consumer group. Its only state is the `Position` in each stream."""
 
     def start(self) -> None:
         self._client = _connect(self.config)
@@ -127,17 +140,20 @@ class RedisTask(SourceTask[RedisConfig]):
             if "entries" not in offset:
                 offset = beginning(stream, offset.get("id", self.config.redis_stream_offset))._asdict()
                 self.context.begin_at({"stream": name}, offset)
-            self._positions[name] = Position(offset["id"], offset["entries"])
+            self._positions[name] = Position(offset["id"], offset["entries"], offset.get("checksum"))
 
     def poll(self) -> list[SourceRecord]:
         with _explained():
             self._client.xread({name: at.id for name, at in self._positions.items()}, count=1, block=500)
-            return [record for name in self._positions for record in self._next(name)]
+            # Read all streams before advancing any position, because a poll that fails is retried.
+            count = self.config.batch_size + 1
+            found = {name: _read(self._client, name, at.id, count) for name, at in self._positions.items()}
+        return [record for name, (stream, entries) in found.items() for record in self._next(name, stream, entries)]
 
-    def _next(self, name: str) -> Iterator[SourceRecord]:
+    def _next(self, name: str, stream: Stream, entries: list[Any]) -> Iterator[SourceRecord]:
         config, position = self.config, self._positions[name]
-        stream, entries = _read(self._client, name, position.id, config.batch_size)
-        if lost := loss(position, stream):
+        checksum = checksum_of(entries.pop(0)[1]) if entries and entries[0][0].decode() == position.id else None
+        if lost := loss(position, stream, checksum):
             if config.on_data_loss == "fail":
                 raise ConnectError(
                     f"Stream {name}: {lost}. Set on.data.loss=warn to continue with the remaining entries."
@@ -145,8 +161,8 @@ class RedisTask(SourceTask[RedisConfig]):
             log.warning("stream %s: %s", name, lost)
             position, entries = beginning(stream, "0-0"), []
         topic, partition = topic_name(config.topic.replace("${stream}", name)), {"stream": name}
-        for entry_id, fields in entries:
-            position = advance(position, entry_id.decode(), stream)
+        for entry_id, fields in entries[: config.batch_size]:
+            position = advance(position, entry_id.decode(), stream, checksum_of(fields))
             body = {_text(k): _text(v) if config.body_format == "string" else v for k, v in fields.items()}
             yield SourceRecord(
                 topic=topic,
