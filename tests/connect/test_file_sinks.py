@@ -60,6 +60,11 @@ def test_values_stay_inside_the_directory(tmp_path: Path) -> None:
     assert ({path.rpartition("/")[0] for path in files}, refused) == ({f"{name}/1970-09" for name in names}, [3])
 
 
+def test_a_time_beyond_the_calendar_is_the_records_error(tmp_path: Path) -> None:
+    records = records_of([{"at": "9999-12-31T23:00:00Z"}, {"at": 0}])
+    assert written(tmp_path, records, path="{time:yyyy}", timezone="Asia/Seoul", timestamp_field="at")[1] == [0]
+
+
 class Interrupted:
     """A store that calls `interrupt` after one of its operations."""
 
@@ -106,6 +111,18 @@ def test_each_record_is_in_one_file_whichever_step_is_interrupted(
         assert sorted(rows_of({str(f): f.read_bytes() for f in root.glob("*/*.json")})) == list(range(last.next_offset))
         assert len(list(root.glob(".log/*"))) == 1
     assert store.left > 0, "some steps were never interrupted"
+
+
+def test_a_new_connector_keeps_the_files_of_a_deleted_topic(tmp_path: Path) -> None:
+    for name in "AB":
+        task = LocalTask(LocalConfig(directory=str(tmp_path)), context := Context(name, 0))
+        context.known_ids["t"] = name
+        task.start()
+        task.open([PARTITION])
+        task.put(records_of([name]))
+        task.finish([PARTITION])
+        task.flush()
+    assert sorted(rows_of({file.name: file.read_bytes() for file in tmp_path.rglob("t+*")})) == ["A", "B"]
 
 
 def test_a_recreated_topic_is_written_from_its_beginning_under_new_names(tmp_path: Path) -> None:

@@ -29,6 +29,12 @@ def test_a_records_text_is_literal_in_names_and_labels() -> None:
         series_of(sample._replace(labels={"a.b": "1", "a_b": "2"}))
 
 
+def test_names_in_other_scripts_stay_distinct() -> None:
+    (record,) = records_of([{"온도": 1, "습도": 2}])
+    names = [dict(series_of(sample))["__name__"] for sample in samples_of(record, SampleConfig())]
+    assert names == ["t__c628__b3c4_", "t__c2b5__b3c4_"]
+
+
 @given(st.lists(st.lists(st.integers(0, 99)).map(sorted), min_size=1, max_size=4), st.randoms())
 def test_partitions_are_merged_by_time_in_whichever_order_they_are_read(times: list[list[int]], random) -> None:
     merge, taken = TimeMerge(lambda record: record.value), []

@@ -85,12 +85,13 @@ def test_http_keys_differ_in_a_recreated_topic() -> None:
     assert keys == ["t-0-0-A", "t-0-0-B"]
 
 
-def test_http_waits_for_retry_after_and_keeps_commas_in_headers() -> None:
+@pytest.mark.parametrize("pause", ["3000", "Sat, 26 Dec 2099 00:00:00 GMT"])
+def test_http_waits_for_retry_after_and_keeps_commas_in_headers(pause: str) -> None:
     requests = []
 
     def respond(request: httpx.Request) -> httpx.Response:
         requests.append(request)
-        return httpx.Response(429, headers={"Retry-After": "3000"})
+        return httpx.Response(429, headers={"Retry-After": pause})
 
     async def main() -> None:
         await task.start()
@@ -119,3 +120,45 @@ def test_opentelemetry_blames_a_record_only_if_an_empty_request_succeeds(rejects
     task = OpenTelemetryTask(OpenTelemetryConfig(url="http://collector"), context := Context("c", 0))
     trio.run(main)
     assert len(context.reported) == (0 if rejects_all else 2)
+
+
+@pytest.mark.parametrize(
+    ("dropped", "batch_size", "on_data_loss", "rejected"),
+    [("0", 2, "fail", 0), ("1", 2, "fail", None), ("1", 2, "warn", 0), ("1", 1, "fail", 2)],
+)
+def test_opentelemetry_commits_no_dropped_record_unless_told_to(
+    dropped: str, batch_size: int, on_data_loss: str, rejected: int | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        await task.start()
+        response = httpx.Response(200, json={"partialSuccess": {"rejectedLogRecords": dropped, "errorMessage": "old"}})
+        task._client = httpx.AsyncClient(transport=httpx.MockTransport(lambda _: response))
+        with pytest.raises(ConnectError, match="dropped 1 items") if rejected is None else nullcontext():
+            await task.put(records_of(range(2)))
+
+    config = OpenTelemetryConfig(url="http://collector", batch_size=batch_size, on_data_loss=on_data_loss)
+    task = OpenTelemetryTask(config, context := Context("c", 0))
+    trio.run(main)
+    assert (len(context.reported), "old" in caplog.text) == (rejected or 0, rejected == 0)
+
+
+def test_http_defers_the_rest_of_a_slow_put_and_still_finds_a_rejected_record() -> None:
+    taken = []
+
+    def respond(request: httpx.Request) -> httpx.Response:
+        numbers = json.loads(request.content)
+        taken.extend([] if 0 in numbers else numbers)
+        return httpx.Response(200 if numbers and 0 not in numbers else 400)
+
+    async def main() -> None:
+        await task.start()
+        task._client = httpx.AsyncClient(transport=httpx.MockTransport(respond))
+        context.defer_at, context.deferred = 0, records_of(range(9))
+        while context.deferred:
+            left.append(len(context.deferred))
+            await task.put(context.deferred)
+
+    left: list[int] = []
+    task = HttpSinkTask(HttpSinkConfig(url="http://hook", batch_size=4), context := Context("c", 0))
+    trio.run(main)
+    assert (taken, left, [record.value for record, _ in context.reported]) == ([*range(1, 9)], [9, 7, 3], [0])

@@ -12,10 +12,13 @@ import pytest
 from ottla.connect.api import DataError
 from ottla.connect.connectors.changes.config import TablesConfig, is_listed
 from ottla.connect.connectors.file_stream import FileStreamSinkConfig, FileStreamSinkTask
+from ottla.connect.connectors.http_sink import HttpSinkConfig
+from ottla.connect.connectors.opensearch.config import OpenSearchConfig
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.plugin_versions import version_problem
 from ottla.connect.plugins import UnknownPlugin, find
 from ottla.connect.runtime.sink import Context
+from ottla.connect.schema_converters import RegistryConfig
 from ottla.connect.secrets import masked, scrubbed
 from ottla.connect.settings import InvalidConfig, read_config
 from ottla.connect.validation import errors_of, known_keys, typos, validate
@@ -72,6 +75,24 @@ def test_secrets_stay_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
     answer = validate(find("HttpSink"), config, {"config.providers": "env"})
     assert answer["error_count"] == 2
     assert "swordfish" not in f"{answer} {masked(config)} {scrubbed('it was swordfish.', ['swordfish'])}"
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        *("htp://ann:swordfish@h", "ann:swordfish@h", "htp://swordfish@h", "htp://h/?token=swordfish"),
+        *("http://ann:swordfish/x@h", "ann:x,swordfish@h"),
+    ],
+)
+@pytest.mark.parametrize(
+    ("config_type", "name"),
+    [(OpenSearchConfig, "connection.url"), (RegistryConfig, "schema.registry.url"), (HttpSinkConfig, "url")],
+)
+def test_no_error_quotes_the_password_in_a_url(config_type: type, name: str, url: str) -> None:
+    with pytest.raises(InvalidConfig, match=name) as caught:
+        read_config(config_type, {name: url})
+    assert "swordfish" not in str(caught.value)
+    assert url == "htp://swordfish@h" or "swordfish" not in str(masked({name: url}))
 
 
 def test_missing_certificates_are_reported(tmp_path: Path) -> None:

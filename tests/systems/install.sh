@@ -31,6 +31,19 @@ conda() { # NAME PACKAGE...
   touch "$prefix/.done"
 }
 
+unstable() { # NAME PACKAGE: unpack a self-contained package of Debian unstable, without installing it
+  local prefix=$tools/$1 mirror
+  [ -e "$prefix/.done" ] && return
+  mkdir -p "$prefix/lists/partial"
+  # shellcheck disable=SC2016
+  mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror sid main" >"$prefix/sid.list"
+  local apt=(apt-get -qq -o "Dir::Etc::sourcelist=$prefix/sid.list" -o Dir::Etc::sourceparts=/dev/null
+    -o "Dir::State::lists=$prefix/lists" -o "Dir::Cache=$prefix/cache")
+  (cd "$prefix" && "${apt[@]}" update && "${apt[@]}" download "$2" && dpkg -x ./*.deb . && rm -r ./*.deb lists)
+  touch "$prefix/.done"
+}
+
 jars() { # NAME: the dependencies of NAME/pom.xml, and the classes in its folder
   package javac default-jdk-headless
   package mvn maven
@@ -65,6 +78,7 @@ for name in "$@"; do
     postgresql) compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || package postgres postgresql ;;
     postgresql-18) conda postgresql-18 postgresql=18 ;;
     prometheus) package prometheus prometheus ;;
+    prometheus-3) unstable prometheus-3 prometheus ;;
     redis) package redis-server redis-server ;;
     rsyslog) package rsyslogd rsyslog ;;
     *)

@@ -79,11 +79,12 @@ class Minio(HttpServer):
 class Prometheus(HttpServer):
     health = "/-/ready"
 
-    def __init__(self, directory: Path) -> None:
-        install("prometheus")
+    def __init__(self, directory: Path, *, version: int = 2) -> None:
+        home = install("prometheus" if version == 2 else "prometheus-3")
+        program = "prometheus" if version == 2 else f"{home}/usr/bin/prometheus"
         options = ["--config.file=/dev/null", "--storage.tsdb.path=data", "--web.enable-remote-write-receiver"]
         port = free_port()
-        super().__init__(directory, port, ["prometheus", *options, f"--web.listen-address=127.0.0.1:{port}"])
+        super().__init__(directory, port, [program, *options, f"--web.listen-address=127.0.0.1:{port}"])
         self.settings = {"connector.class": "PrometheusSink", "url": f"{self.url}/api/v1/write"}
 
     def values(self, selector: str) -> list[float]:

@@ -87,11 +87,66 @@ def test_a_recreated_topic_overwrites_no_document(server: OpenSearch) -> None:
     assert len(server.documents("events")) == 2
 
 
+@pytest.mark.parametrize("peer", [AIVEN, CONFLUENT])
+def test_a_recreated_topic_overwrites_no_document_with_the_ids_of_a_peer(
+    server: OpenSearch, peer: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def write_events(topic_id: str, count: int) -> None:
+        records = [record(topic, n, None, {"from": topic_id}) for n in range(count)]
+        assert write(server, *records, topic_id=topic_id, connector_class=peer, key_ignore=True) == []
+
+    topic = peer.split(".")[1]
+    write_events("A", 1)
+    write_events("A", 1)
+    assert "earlier topic" not in caplog.text
+    write_events("B", 2)
+    write_events("B", 2)
+    found = {name.removeprefix(topic): document["from"] for name, document in server.documents(topic).items()}
+    assert found == {"+0+0": "A", f"+0+0+B{topic}": "B", "+0+1": "B"}
+    assert ("earlier topic" in caplog.text, "another writer" in caplog.text) == (True, False)
+    call(server, "PUT", f"/{topic}/_doc/{topic}%2B0%2B2", {"from": "Java"})
+    write_events("B", 3)
+    assert "documents of another writer were replaced" in caplog.text
+
+
+def test_a_deleted_index_gets_its_mapping_again(server: OpenSearch, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.opensearch.MAPPING_CHECK_S", 0)
+    value, schema = {"text": "2026-01-02"}, api.struct({"text": api.STRING})
+
+    def records() -> Iterator[Any]:
+        yield record("day", 0, "k", value, value_schema=schema)
+        call(server, "DELETE", "/day")
+        yield record("day", 1, "k", value, value_schema=schema)
+
+    async def main() -> None:
+        await (task := made.task_type(made.config, Context("c", 0))).start()
+        try:
+            for found in records():
+                await task.put([found])
+        finally:
+            await task.stop()
+
+    made = connector({"connector_class": CONFLUENT}, connection_url=server.url)
+    trio.run(main)
+    assert server.get("/day/_mapping")["day"]["mappings"]["properties"]["text"]["type"] == "text"
+
+
+def test_keyed_writes_to_an_alias_that_has_rolled_over(server: OpenSearch, caplog: pytest.LogCaptureFixture) -> None:
+    call(server, "PUT", "/roll-000001", {"aliases": {"roll": {"is_write_index": True}}})
+    write(server, record("roll", 0, "k", {"n": 1}))
+    call(server, "POST", "/roll/_rollover")
+    write(server, record("roll", 1, "k", {"n": 1}), key_ignore=True)
+    assert "several indices" not in caplog.text
+    write(server, record("roll", 2, "k", None))
+    assert "tombstones reach only roll-000002" in caplog.text
+
+
 def test_an_error_of_the_target_skips_no_record(server: OpenSearch) -> None:
     for index in ("one", "two"):
         call(server, "PUT", f"/{index}", {"aliases": {"both": {}}})
     call(server, "PUT", "/routed", {"mappings": {"_routing": {"required": True}}})
-    for index, words in (("both", "is_write_index"), ("routed", "routing"), ("a b", "Invalid")):
+    call(server, "PUT", "/full", {"settings": {"index.blocks.read_only_allow_delete": True}})
+    for index, words in (("both", "is_write_index"), ("routed", "routing"), ("a b", "Invalid"), ("full", "Free disk")):
         with pytest.raises(api.ConnectError, match=words):
             write(server, record("t", 0, "k", {}), index_name=index, behavior_on_malformed_documents="ignore")
 

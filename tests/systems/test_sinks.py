@@ -21,7 +21,7 @@ from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
 from ottla.connect.api import ConnectError
 from ottla.connect.runtime.sink import Context
-from tests.kit.sinks import records_of, rows_of
+from tests.kit.sinks import PARTITION, records_of, rows_of
 from tests.systems.pipes import Pipe, connector
 from tests.systems.servers import OpenSearch, Server, free_port
 from tests.systems.targets import Collector, Elasticsearch, Hdfs, MailServer, Minio, Prometheus
@@ -243,10 +243,14 @@ def test_email_logs_in_over_tls(tmp_path: Path) -> None:
     assert [mail["Subject"] for mail in handler.mailbox] == ["two lines?"]
 
 
-def test_prometheus_catches_up_on_several_partitions(feed: Feed, tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", [2, 3])
+def test_prometheus_catches_up_on_several_partitions(feed: Feed, tmp_path: Path, version: int) -> None:
     """Each host has a partition and three hours of backlog, and Prometheus accepts only the last hour."""
     first_ms, count = int(time.time() * 1000) - 3 * 3_600_000, 5400
-    with Prometheus(tmp_path / "prometheus") as server, Producer(feed.pipe.broker.bootstrap_servers) as producer:
+    with (
+        Prometheus(tmp_path / "prometheus", version=version) as server,
+        Producer(feed.pipe.broker.bootstrap_servers) as producer,
+    ):
         for partition in (0, 1):
             for n in range(count):
                 value = {"cpu": {"n": n}, "host": partition, "at": first_ms + n * 2000}
@@ -259,7 +263,8 @@ def test_prometheus_catches_up_on_several_partitions(feed: Feed, tmp_path: Path)
         feed.fails("metrics", "set timestamp.field")
 
 
-def test_prometheus_rejects_only_the_samples_at_fault(tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", [2, 3])
+def test_prometheus_rejects_only_the_samples_at_fault(tmp_path: Path, version: int) -> None:
     async def put(*values: Any) -> list[int]:
         await (task := made.task_type(made.config, context := Context("c", 0))).start()
         try:
@@ -269,7 +274,7 @@ def test_prometheus_rejects_only_the_samples_at_fault(tmp_path: Path) -> None:
         return [record.offset for record, _ in context.reported]
 
     now_ms, day_ms = int(time.time() * 1000), 86_400_000
-    with Prometheus(tmp_path / "prometheus") as server:
+    with Prometheus(tmp_path / "prometheus", version=version) as server:
         made = connector(server.settings, label_fields="host", timestamp_field="at")
         good = [(1, -9, "a"), (2, -8, '"\n\\ü'), (3, -7, "a"), (4, -6, '"\n\\ü')]
         assert trio.run(put, good[0], (0, day_ms, "a"), *good[1:]) == [1]
@@ -301,3 +306,32 @@ def test_a_lake_with_dead_letters_and_a_recreated_topic(feed: Feed, tmp_path: Pa
         admin.topics.create([NewTopic(name="events", partitions=2)])
         feed.write(16)
         feed.arrives(numbers)
+
+
+@pytest.mark.parametrize("kind", [Minio, Hdfs])
+def test_a_new_connector_keeps_the_files_of_a_deleted_topic(tmp_path: Path, kind: type[Hdfs | Minio]) -> None:
+    with kind(tmp_path / "lake") as server:
+        made = connector(server.settings)
+        for name in "AB":
+            task = made.task_type(made.config, context := Context(name, 0))
+            context.known_ids["t"] = name
+            task.start()
+            task.open([PARTITION])
+            task.put(records_of([name]))
+            task.finish([PARTITION])
+            task.flush()
+        assert sorted(rows_of(server.files("topics"))) == ["A", "B"]
+
+
+def test_opentelemetry_splits_a_batch_that_is_too_large_for_the_collector(tmp_path: Path) -> None:
+    async def put() -> None:
+        await (task := made.task_type(made.config, context)).start()
+        try:
+            await task.put(records_of([*["x" * 900_000] * 25, float("nan"), 2**64, "\ud800", b"\xff", None]))
+        finally:
+            await task.stop()
+
+    with Collector(tmp_path) as server:
+        made, context = connector(server.settings), Context("c", 0)
+        trio.run(put)
+        assert (sum(len(scope["logRecords"]) for scope in server.scopes("Logs")), context.reported) == (30, [])

@@ -34,7 +34,7 @@ invalid setting, and `DataError` an invalid record.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from copy import copy
 from dataclasses import dataclass, field
@@ -317,6 +317,13 @@ class SinkContext(TaskContext, Protocol):
             error: The reason for the rejection.
         """
 
+    def defer(self, unwritten: Iterable[SinkRecord]) -> bool:
+        """Offer the unwritten records of a slow `put` back, so that the runtime can commit, poll and stop in between.
+
+        Returns:
+            True if the call has taken a second. It must then return, and the next `put` receives these records.
+        """
+
     def seek(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Resume consuming from these offsets after the current call returns."""
 
@@ -378,7 +385,7 @@ class SourceTask(Generic[C]):
 
         Args:
             record: The record as `poll` returned it.
-            error: The error of the transform or the converter, or the producer's `KafkaError`.
+            error: The error of the transform or the converter, or the producer's `KafkaError`, also if ACLs deny.
         """
         return None
 

@@ -6,7 +6,9 @@ import hashlib
 import re
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from email.utils import parsedate_to_datetime
 from typing import Annotated, Final, TypeVar
 from urllib.parse import urlsplit
 
@@ -34,7 +36,19 @@ RETRY_AFTER_MAX_S: Final = 3600
 
 def check_url(text: str) -> str | None:
     """Validate a URL setting."""
-    return None if re.match(r"https?://[^/?#:]", text) else "it must begin with http:// or https:// and a host"
+    if not re.match(r"https?://[^/?#:]", text):
+        return "it must begin with http:// or https:// and a host"
+    with suppress(httpx.InvalidURL):  # its message may quote a part of the password
+        httpx.URL(text)
+        return None
+    return "its host or port is malformed; percent-encode special characters in a user name and a password"
+
+
+def _retry_after_s(text: str) -> float:
+    """Return the pause that a `Retry-After` header requests, as seconds or as a date (RFC 9110); 0 if it is invalid."""
+    with suppress(ValueError, OverflowError):
+        return float(text) if text.isdecimal() else parsedate_to_datetime(text).timestamp() - time.time()
+    return 0.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -116,6 +130,10 @@ class HttpTask(SinkTask[C]):
                     self._rejected.append((batch[0], error))
             self._batches[-1:] = halves
             self.context.request_commit()
+            # Finish a bisection step first, and let later records show that the server accepts any.
+            may_defer = not halves and (self._has_accepted or size == 1 or not self._needs_probe)
+            if may_defer and self.context.defer(record for rest in reversed(self._batches) for record in rest):
+                self._batches = []
         if self._needs_probe:
             try:
                 await self.probe()
@@ -152,8 +170,8 @@ class HttpTask(SinkTask[C]):
             return response
         message = f"{host} responded with {response.status_code} {response.text[:500].strip()}"
         if response.status_code in (408, 423, 425, 429) or response.is_server_error:
-            if (seconds := response.headers.get("Retry-After", "")).isdecimal():
-                self._retry_at = time.monotonic() + min(float(seconds), RETRY_AFTER_MAX_S)
+            pause_s = _retry_after_s(response.headers.get("Retry-After", ""))
+            self._retry_at = time.monotonic() + min(pause_s, RETRY_AFTER_MAX_S)
             raise RetriableError(message)
         if response.status_code in (401, 403, 407):
             raise ConnectError(f"{message}: check token, or user and password")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import base64
 import logging
+import math
+import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol
@@ -25,6 +27,9 @@ log = logging.getLogger("ottla.connect.sink")
 
 POLL_MS = 200
 RECORDS_MAX = 2_000
+"""The default of `max.poll.records`."""
+PUT_S = 1.0
+"""The time after which a `put` may defer its remaining records."""
 TOPICS_REFRESH_S = 5.0
 TOPIC_IDS_REFRESH_S = 1.0
 REBALANCE_ERRORS = frozenset(
@@ -62,6 +67,8 @@ class Context:
         self.sought: dict[TopicPartition, int] = {}
         self.assignment: frozenset[TopicPartition] = frozenset()
         self.wants_commit = False
+        self.deferred: list[SinkRecord] = []
+        self.defer_at = math.inf
         self.known_ids: dict[str, str] = {}
         self.uses_ids = False
         """Whether the task has read `topic_ids`, which must then be right for every record."""
@@ -79,6 +86,12 @@ class Context:
 
     def report(self, record: SinkRecord, error: Exception) -> None:
         self.reported.append((record, error))
+
+    def defer(self, unwritten: Iterable[SinkRecord]) -> bool:
+        if time.monotonic() < self.defer_at:
+            return False
+        self.deferred = list(unwritten)
+        return True
 
     def seek(self, offsets: Mapping[TopicPartition, int]) -> None:
         self.sought |= offsets
@@ -204,11 +217,11 @@ class SinkRunner:
             await self._pause(POLL_MS / 1000)
             return []
         if self._merge is None:
-            return await self._consumer.poll(POLL_MS, max_records=RECORDS_MAX)
+            return await self._consumer.poll(POLL_MS)
         self._consumer.resume()
         if full := self._merge.full(RECORDS_MAX) & set(self._consumer.assignment()):
             self._consumer.pause(*full)
-        return await self._consumer.poll(POLL_MS if self._merge.is_waiting else 0, max_records=RECORDS_MAX)
+        return await self._consumer.poll(POLL_MS if self._merge.is_waiting else 0)
 
     async def _request(self, request: Callable[[], Awaitable[Any]]) -> Any:
         """Send a request to the brokers, retrying for as long as they are unavailable."""
@@ -220,6 +233,13 @@ class SinkRunner:
                     raise
                 log.warning("trying again: %s", error)
             await self._pause_and_poll(1)
+
+    def _topic_ids(self) -> tuple[dict[str, str], set[str]]:
+        """Return the topic ids in the consumer's metadata, and the topics whose id is not the one that the task has."""
+        views, known = self._consumer.network.view.topics, self._context.known_ids
+        ids = topic_ids_of(view for name in self._subscribed if (view := views.get(name)))
+        ids = {name: topic_id for name, topic_id in ids.items() if topic_id not in self._deleted_ids}
+        return ids, {name for name, topic_id in ids.items() if known.get(name, topic_id) != topic_id}
 
     async def _reopen_recreated(
         self, records: Sequence[Any], positions: Mapping[TopicPartition, OffsetAndMetadata], *, is_due: bool
@@ -235,9 +255,7 @@ class SinkRunner:
         if self._subscribed and (is_due or (records and context.uses_ids)):
             await self._request(partial(network.refresh, self._subscribed))
             self._ids_due = trio.current_time() + TOPIC_IDS_REFRESH_S
-        ids = topic_ids_of(view for name in self._subscribed if (view := network.view.topics.get(name)))
-        ids = {name: topic_id for name, topic_id in ids.items() if topic_id not in self._deleted_ids}
-        recreated = {name for name, topic_id in ids.items() if context.known_ids.get(name, topic_id) != topic_id}
+        ids, recreated = self._topic_ids()
         self._deleted_ids.update(context.known_ids[name] for name in recreated)
         if partitions := sorted(p for p in self._holds if p.topic in recreated):
             log.warning("%s was deleted and created again: reading it from the beginning", ", ".join(sorted(recreated)))
@@ -344,9 +362,29 @@ class SinkRunner:
                 records.append(made)
         if self._merge is not None:
             records = await self._merged(self._merge, records, is_idle=not read)
-        await self._call(self._task.put, records)
+        await self._deliver(records)
         if read:
             await self._worker.on_topics({record.topic for record in read})
+
+    async def _deliver(self, records: Sequence[SinkRecord]) -> None:
+        """Call `put` until it defers no records. A slow target then costs neither the membership nor the progress."""
+        context = self._context
+        while True:
+            context.defer_at = time.monotonic() + PUT_S
+            await self._call(self._task.put, records)
+            records, context.deferred, context.defer_at = context.deferred, [], math.inf
+            if not records:
+                return
+            unwritten = {record.origin: record.offset for record in reversed(records)}
+            if self._stop.is_set() or self._revoked or not self._holds.keys() <= set(self._consumer.assignment()):
+                self._offsets |= {partition: OffsetAndMetadata(offset) for partition, offset in unwritten.items()}
+                self._seek(unwritten)
+                if self._merge is not None:
+                    self._merge.remove(unwritten)
+                return
+            await self._request(partial(self._consumer.network.refresh, self._subscribed))
+            await self._commit(unwritten)
+            await self._poll_paused()
 
     async def _merged(self, merge: TimeMerge, records: Sequence[SinkRecord], *, is_idle: bool) -> list[SinkRecord]:
         """Return the records that no unread record precedes in time."""
@@ -364,27 +402,32 @@ class SinkRunner:
     async def _pause_and_poll(self, seconds: float) -> None:
         """Sleep while polling, so that the consumer stays in its group."""
         deadline = trio.current_time() + seconds
-        self._consumer.pause()
-        try:
-            while (left := deadline - trio.current_time()) > 0 and not self._stop.is_set():
-                self._consumer.pause()
-                for record in reversed(await self._consumer.poll(0)):  # records of a newly assigned partition
-                    self._consumer.seek(TopicPartition(record.topic, record.partition), record.offset)
-                await self._pause(min(left, 1.0))
-        finally:
-            self._consumer.resume()
+        while (left := deadline - trio.current_time()) > 0 and not self._stop.is_set():
+            await self._poll_paused()
+            await self._pause(min(left, 1.0))
         if self._stop.is_set():  # abandon the call without committing its records
             self._nursery.cancel_scope.cancel()
             await trio.lowlevel.checkpoint()
 
-    async def _commit(self) -> Mapping[TopicPartition, int]:
-        """Commit the offsets of flushed records, and return the offsets that the task holds back."""
-        held: Mapping[TopicPartition, int] = await self._call(self._task.flush) or {}
+    async def _poll_paused(self) -> None:
+        """Poll without consuming a record."""
+        self._consumer.pause()
+        try:
+            for record in reversed(await self._consumer.poll(0)):  # records of a newly assigned partition
+                self._consumer.seek(TopicPartition(record.topic, record.partition), record.offset)
+        finally:
+            self._consumer.resume()
+
+    async def _commit(self, deferred: Mapping[TopicPartition, int] | None = None) -> Mapping[TopicPartition, int]:
+        """Commit the offsets of flushed records, and return the offsets that the task holds back or has deferred."""
+        held: Mapping[TopicPartition, int] = {**(deferred or {}), **(await self._call(self._task.flush) or {})}
         if self._merge is not None:
             held = {**self._merge.held(), **held}
         self._context.wants_commit = False
         offsets = {p: OffsetAndMetadata(held[p]) if p in held else at for p, at in self._offsets.items()}
-        offsets = {p: at for p, at in offsets.items() if at.offset > 0}
+        # Offsets are committed by topic name, so those of a deleted topic would skip records of its successor.
+        _, recreated = self._topic_ids()
+        offsets = {p: at for p, at in offsets.items() if at.offset > 0 and p.topic not in recreated}
         if offsets == self._committed:
             return held
         try:

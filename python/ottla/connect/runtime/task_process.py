@@ -131,7 +131,8 @@ async def _run_source(start: Message, parts: Parts, tolerance: Tolerance, worker
 
 async def _run_sink(start: Message, parts: Parts, tolerance: Tolerance, worker: WorkerLink, listen: Listen) -> None:
     context = sink.Context(start["connector"], start["task"])
-    async with Consumer(start["consumer"], enable_auto_commit=False) as consumer:
+    settings = {"max.poll.records": str(sink.RECORDS_MAX), **start["consumer"]}
+    async with Consumer(settings, enable_auto_commit=False) as consumer:
         runner = sink.SinkRunner(
             parts.connector.task_type(parts.config, context),  # type: ignore[arg-type]
             context,

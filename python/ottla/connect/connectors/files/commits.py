@@ -7,6 +7,7 @@ writer repeats the moves of the last commit and resumes at its offset, or at the
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 import uuid
@@ -43,6 +44,14 @@ class Fenced(ConnectError):
     """Another task has committed files for the partition."""
 
 
+def is_first_of_its_name(store: Store, topic: str, topic_id: str) -> bool:
+    """Return whether no other topic with this name has been written to the store, by any connector."""
+    name = f"{hashlib.sha256(topic.encode()).hexdigest()[:32]}.topic"  # a topic's name may be too long for a file
+    if name not in store.names(".ottla"):
+        store.create(f".ottla/{name}", f"{topic} {topic_id}".encode())
+    return store.read(f".ottla/{name}") == f"{topic} {topic_id}".encode()
+
+
 class Commits:
     """The commits of one partition.
 
@@ -51,15 +60,15 @@ class Commits:
         name_suffix: What the names of new files must include: the topic id, if the topic has been recreated.
     """
 
-    def __init__(self, store: Store, directory: str, topic_id: str | None = None) -> None:
-        """Complete the last commit."""
+    def __init__(self, store: Store, directory: str, topic_id: str | None = None, *, is_first: bool = True) -> None:
+        """Complete the last commit. `is_first` is the result of `is_first_of_its_name`."""
         self._store, self._directory = store, directory
         self._writer = uuid.uuid4().hex
         self._number, last = self._last()
         self.next_offset: int | None = last.get("next_offset")
         self._topic_id = topic_id or last.get("topic_id")
         is_recreated = last.get("topic_id") not in (None, self._topic_id)
-        self._has_suffix = is_recreated or bool(last.get("has_suffix"))
+        self._has_suffix = is_recreated or not is_first or bool(last.get("has_suffix"))
         self.name_suffix = f"+{topic_id}" if self._has_suffix else ""
         if is_recreated:
             self.next_offset = 0

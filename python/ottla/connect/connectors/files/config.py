@@ -151,8 +151,11 @@ class FilesConfig:
         path = filled(self.template, record, _escaped)
         if "{" in path:
             zone = UTC if self.timezone == "UTC" else ZoneInfo(self.timezone)
-            local = self._time_of(record).astimezone(zone).replace(tzinfo=UTC)
-            local -= (local - EPOCH) % timedelta(milliseconds=max(1, self.partition_duration_ms))
+            try:
+                local = self._time_of(record).astimezone(zone).replace(tzinfo=UTC)
+                local -= (local - EPOCH) % timedelta(milliseconds=max(1, self.partition_duration_ms))
+            except OverflowError:
+                raise DataError(f"the record's time is not between the years 1 and 9999 in {self.timezone}") from None
             path = _TIME.sub(lambda found: _date_format(found[1]).format(local), path)
         if ".." in path.split("/"):  # a time pattern can hold literal text
             raise DataError(

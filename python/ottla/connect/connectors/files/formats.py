@@ -99,7 +99,7 @@ class Content:
                 raise DataError("format csv needs a value with fields")
         elif self._suffix in ("avro", "parquet"):
             if record.value is None:
-                raise DataError(f"format {self._suffix} cannot hold a tombstone: drop those with the transform Filter")
+                raise DataError(f"format {self._suffix} cannot hold a tombstone: set behavior.on.null.values=ignore")
             if record.value_schema is not first.value_schema and record.value_schema != first.value_schema:
                 raise DataError("the schema has changed")
             if record.value_schema is None:

@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeVar
 from urllib.parse import quote
 
 from ottla.connect.api import ConnectError, DataError, Schema, SinkRecord, SinkTask, TopicPartition
-from ottla.connect.connectors.files.commits import Commits, Store
+from ottla.connect.connectors.files.commits import Commits, Store, is_first_of_its_name
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.formats import Content
 
@@ -60,7 +60,10 @@ class FilesTask(SinkTask[C]):
 
     def open(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:
         ids = self.context.topic_ids
-        self._commits |= {p: Commits(self._store, self._directory(p), ids.get(p.topic)) for p in partitions}
+        topics = {partition.topic for partition in partitions}
+        is_first = {t: t not in ids or is_first_of_its_name(self._store, t, ids[t]) for t in topics}
+        for p in partitions:
+            self._commits[p] = Commits(self._store, self._directory(p), ids.get(p.topic), is_first=is_first[p.topic])
         found = {p: offset for p in partitions if (offset := self._commits[p].next_offset) is not None}
         self._next_offsets |= dict.fromkeys(partitions, 0) | found
         return found

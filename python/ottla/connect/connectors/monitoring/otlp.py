@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-from ottla.connect.api import Connector, Setting, SinkRecord
+from ottla.connect.api import ConnectError, Connector, DataError, Setting, SinkRecord
 from ottla.connect.connectors.http_sink import HttpConfig, HttpTask, check_url
 from ottla.connect.connectors.monitoring.samples import SampleConfig, labels_of, samples_of
 from ottla.connect.connectors.templates import field_of, time_ms_of
@@ -35,6 +35,9 @@ class OpenTelemetryConfig(HttpConfig, SampleConfig):
     signal: Annotated[str, Setting("The signal to send records as.", choices=("logs", "metrics"))] = "logs"
     service_name: Annotated[str | None, Setting("The resource's service.name. Default: the connector name.")] = None
     severity_field: Annotated[str, Setting("The field with a log record's level.")] = "level"
+    on_data_loss: Annotated[
+        str, Setting("What to do if the collector drops unidentified records of a batch.", choices=("fail", "warn"))
+    ] = "fail"
 
 
 def any_value(value: Any) -> dict[str, Any]:
@@ -63,6 +66,8 @@ def attributes(values: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 class OpenTelemetryTask(HttpTask[OpenTelemetryConfig]):
     """The task of the OpenTelemetry sink. Log records carry topic, partition and offset for deduplication."""
+
+    _last_notice = ""
 
     def _log_record(self, record: SinkRecord) -> dict[str, Any]:
         severity = str(field_of(record.value, self.config.severity_field) or "")
@@ -99,15 +104,29 @@ class OpenTelemetryTask(HttpTask[OpenTelemetryConfig]):
         request = {f"resource{signal.title()}": [{"resource": resource, f"scope{signal.title()}": [scope]}]}
         url = self.config.url.rstrip("/").removesuffix(f"/v1/{signal}") + f"/v1/{signal}"
         response = await self.request("POST", url, write_json(request), {"Content-Type": "application/json"})
+        partial = None
         with suppress(ValueError):
-            # OTLP does not identify the rejected items, and forbids retrying the request.
-            if records and (partial := field_of(response.json(), "partialSuccess")):
-                log.error(
-                    "the collector accepted only part of the batch from %s@%d: %s",
-                    records[0].origin,
-                    records[0].offset,
-                    partial,
-                )
+            partial = field_of(response.json(), "partialSuccess")
+        if records and isinstance(partial, dict):
+            self._on_partial_success(records, partial)
+
+    def _on_partial_success(self, records: Sequence[SinkRecord], partial: Mapping[str, Any]) -> None:
+        """Handle a response that drops items. OTLP does not identify them, and forbids retrying the request."""
+        count = next((n for name, n in partial.items() if name.startswith("rejected") and n not in (0, "0")), None)
+        reason = str(partial.get("errorMessage") or "")[:500]
+        if not count:
+            if reason and reason != self._last_notice:
+                log.warning("the collector accepted the records with a warning: %s", reason)
+            self._last_notice = reason
+            return
+        if len(records) == 1:
+            raise DataError(f"the collector dropped the record: {reason}")
+        lost = (
+            f"the collector dropped {count} items of the batch from {records[0].origin}@{records[0].offset}: {reason}"
+        )
+        if self.config.on_data_loss == "fail":
+            raise ConnectError(f"{lost}. Set batch.size=1 to find these records, or on.data.loss=warn to continue.")
+        log.warning("%s", lost)
 
 
 class OpenTelemetrySink(Connector[OpenTelemetryConfig]):

@@ -86,16 +86,22 @@ def samples_of(record: SinkRecord, config: SampleConfig) -> list[Sample]:
     return samples
 
 
+def _escaped(found: re.Match[str]) -> str:
+    return "_" if found[0].isascii() else f"_{ord(found[0]):x}_"
+
+
 def series_of(sample: Sample) -> Series:
-    """Return the sample's series, with `_` for characters that Prometheus does not allow in names.
+    """Return the sample's series, with `_` for the ASCII characters that Prometheus does not allow in names.
+
+    Other characters become `_HEX_`, or all names of one length in another script would be the same series.
 
     Raises:
         DataError: Two labels get the same name.
     """
-    labels = {re.sub(r"[^A-Za-z0-9_]|^(?=\d|$)", "_", name): text for name, text in sample.labels.items()}
+    labels = {re.sub(r"[^A-Za-z0-9_]|^(?=\d|$)", _escaped, name): text for name, text in sample.labels.items()}
     if len(labels) < len(sample.labels):
         raise DataError(f"two of the labels {sorted(sample.labels)} have one name in Prometheus: check label.fields")
-    return tuple(sorted((labels | {"__name__": re.sub(r"[^A-Za-z0-9_:]|^(?=\d|$)", "_", sample.name)}).items()))
+    return tuple(sorted((labels | {"__name__": re.sub(r"[^A-Za-z0-9_:]|^(?=\d|$)", _escaped, sample.name)}).items()))
 
 
 def _varint(number: int) -> bytes:

@@ -6,7 +6,8 @@ import logging
 import time
 from collections.abc import Hashable, Sequence
 from contextlib import suppress
-from typing import Any
+from itertools import islice
+from typing import Any, Final
 
 from ottla.connect.api import (
     Connector,
@@ -17,14 +18,24 @@ from ottla.connect.api import (
     SinkTask,
     TopicPartition,
 )
-from ottla.connect.connectors.opensearch.bulk import Action, action, document, document_id, mapping, without_fields
+from ottla.connect.connectors.opensearch.bulk import (
+    Action,
+    Outcome,
+    action,
+    document,
+    document_id,
+    mapping,
+    without_fields,
+)
 from ottla.connect.connectors.opensearch.cluster import Cluster
 from ottla.connect.connectors.opensearch.config import AivenConfig, ConfluentConfig, OpenSearchConfig
-from ottla.connect.connectors.opensearch.versions import Versions
+from ottla.connect.connectors.opensearch.versions import Versions, first_writer_version, is_same_topic
 from ottla.connect.connectors.templates import field_of, record_id
 
 log = logging.getLogger("ottla.connect.opensearch")
 
+MAPPING_CHECK_S: Final = 1.0
+"""How often the task checks that an index whose mapping it has set was not deleted."""
 Conflicts = dict[tuple[str, str | None], tuple[Action, int]]
 """By document: its last action, if that had a version conflict, and the stored version."""
 
@@ -35,7 +46,10 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
     async def start(self) -> None:
         self._cluster, self._versions = Cluster(self.config), Versions()
         self._data_streams: set[str] = set()
-        self._mapped: set[str] = set()
+        self._mapped: dict[str, float] = {}
+        """By index with a mapping: the monotonic time of the next check."""
+        self._write_indices: dict[str, str] = {}
+        self._warned: set[tuple[str, str]] = set()
 
     async def stop(self) -> None:
         if hasattr(self, "_cluster"):
@@ -65,8 +79,13 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
         return None
 
     async def put(self, records: Sequence[SinkRecord]) -> None:
-        if not records:
-            return
+        size = self.config.batch_size
+        for at in range(0, len(records), size):
+            await self._put_batch(records[at : at + size])
+            if self.context.defer(islice(records, at + size, None)):
+                return
+
+    async def _put_batch(self, records: Sequence[SinkRecord]) -> None:
         await self._prepare(records)
         now_ms = time.time_ns() // 1_000_000
         conflicts = await self._send([made for record in records if (made := self._action(record, now_ms))])
@@ -85,11 +104,12 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
             if config.creates_data_streams and index not in self._data_streams:
                 await self._cluster.create_data_stream(index)
                 self._data_streams.add(index)
-            has_mapping = index in self._mapped or index in self._data_streams
+            has_mapping = time.monotonic() < self._mapped.get(index, 0) or index in self._data_streams
             ignores_schema = config.schema_ignore or topic in config.topic_schema_ignore
             if not (has_mapping or ignores_schema) and schema is not None and schema.type is SchemaType.STRUCT:
-                await self._cluster.create_mapping(index, mapping(schema, converts_times=not config.is_compatible))
-                self._mapped.add(index)
+                if index not in self._mapped or not await self._cluster.exists(index):
+                    await self._cluster.create_mapping(index, mapping(schema, converts_times=not config.is_compatible))
+                self._mapped[index] = time.monotonic() + MAPPING_CHECK_S
 
     def _document(self, record: SinkRecord) -> dict[str, Any]:
         source = document(record.value, None if self.config.is_compatible else record.value_schema)
@@ -114,6 +134,10 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
                 return action(record, operation, index, document_id(record.key), source, version)
             if source is not None and index in self._data_streams:
                 return action(record, "create", index, self._record_id(record), self._timed(record, source, now_ms))
+            if self._has_short_ids(record.topic):
+                name = f"{record.original_topic}+{record.original_partition}+{record.offset}"
+                version = first_writer_version(self.context.topic_ids.get(record.original_topic, ""), now_ms)
+                return action(record, "index", index, name, source, version)
             return action(record, "index", index, self._record_id(record), source)
         except DataError as error:
             if config.drop_invalid_message:
@@ -124,11 +148,27 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
                 self._reject(record, error)
             return None
 
+    def _has_short_ids(self, topic: str) -> bool:
+        """Return whether a topic's document ids lack the topic id, so that a recreated topic repeats them."""
+        return self.config.id_strategy(topic) == "topic.partition.offset"
+
     def _record_id(self, record: SinkRecord) -> str | None:
-        strategy = self.config.id_strategy(record.topic)
-        if strategy == "topic.partition.offset":
-            return f"{record.original_topic}+{record.original_partition}+{record.offset}"
-        return None if strategy == "none" else record_id(record, self.context, "+")
+        return None if self.config.id_strategy(record.topic) == "none" else record_id(record, self.context, "+")
+
+    def _warn_once(self, index: str, text: str) -> None:
+        if (index, text) not in self._warned:
+            self._warned.add((index, text))
+            log.warning("%s: %s", index, text)
+
+    def _after_id_conflict(self, sent: Action, stored: int) -> Action:
+        """Return the action that replaces a record's own document, or keeps that of a deleted topic."""
+        if is_same_topic(sent.version or 0, stored):
+            return sent.with_version(stored)
+        topic = sent.record.original_topic
+        self._warn_once(
+            sent.index, f"documents of an earlier topic {topic} stay, and new ones get the topic id in their ids"
+        )
+        return action(sent.record, "index", sent.index, self._record_id(sent.record), self._document(sent.record))
 
     def _timed(self, record: SinkRecord, source: dict[str, Any], now_ms: int) -> dict[str, Any]:
         """Add the field `@timestamp`, which a data stream requires."""
@@ -146,6 +186,9 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
         """Return the actions that must win their conflicts, with sufficient versions."""
         overrides, outdated = [], []
         for sent, stored in conflicts.values():
+            if self._has_short_ids(sent.record.topic):
+                overrides.append(self._after_id_conflict(sent, stored))
+                continue
             version = self._versions.override(sent.record, sent.version or 0, stored, self.context.topic_ids)
             if version is None:
                 outdated.append(sent.record)
@@ -161,15 +204,35 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
         first, size, size_max = 0, 0, self.config.bulk_size_bytes
         for end, made in enumerate(actions, 1):
             size += len(made.lines)
-            if end in (first + self.config.batch_size, len(actions)) or 0 <= size_max < size:
+            if end == len(actions) or 0 <= size_max < size:
                 await self._send_batch(actions[first:end], conflicts)
                 first, size = end, 0
         return conflicts
+
+    async def _warn_of_hazards(self, result: Outcome, batch: Sequence[Action]) -> None:
+        """Warn of writes that succeed, but may leave the wrong documents."""
+        for sent in result.replaced:
+            if sent.version is not None and not sent.is_resent and self._has_short_ids(sent.record.topic):
+                self._warn_once(
+                    sent.index,
+                    "documents of another writer were replaced. If their topic has been deleted since, they were "
+                    "unrelated: set key.ignore.id.strategy=topic.id.partition.offset",
+                )
+        for alias, index in result.indices.items() - self._write_indices.items():
+            self._write_indices[alias] = index
+            is_keyed = any(sent.index == alias and self._is_keyed(sent.record.topic, alias) for sent in batch)
+            if is_keyed and len(await self._cluster.indices_of(alias)) > 1:
+                self._warn_once(
+                    alias,
+                    f"this alias has several indices, and updates and tombstones reach only {index}. Older documents "
+                    "of their keys stay: write keyed records to one index (index.name), or set key.ignore=true",
+                )
 
     async def _send_batch(self, batch: Sequence[Action], conflicts: Conflicts) -> None:
         stored: dict[int, int] = {}
         rejected: set[int] = set()
         for result in await self._cluster.bulk(batch):
+            await self._warn_of_hazards(result, batch)
             stored |= {id(sent): version for sent, version in result.conflicts}
             for sent, reason in result.rejected:
                 rejected.add(id(sent))

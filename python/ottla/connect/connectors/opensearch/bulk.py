@@ -169,11 +169,12 @@ class Action:
     id: str | None
     version: int | None
     lines: bytes
+    is_resent: bool = False
 
     def with_version(self, version: int) -> Action:
         _, newline, body = self.lines.partition(b"\n")
         head = _head(self.operation, self.index, self.id, version)
-        return replace(self, version=version, lines=head + newline + body)
+        return replace(self, version=version, lines=head + newline + body, is_resent=True)
 
 
 def _head(operation: str, index: str, name: str | None, version: int | None) -> bytes:
@@ -211,19 +212,23 @@ def action(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """The actions of a bulk request that were not applied.
+    """The actions of a bulk request that need attention.
 
     Attributes:
         again: Those to retry.
         rejected: Those whose documents are at fault, with the reason.
         conflicts: Those whose documents have a higher version, with that version.
         for_data_streams: Those whose target turned out to be a data stream.
+        replaced: Those that replaced a document.
+        indices: The index that was written, by alias or other target with another name.
     """
 
     again: list[Action] = field(default_factory=list)
     rejected: list[tuple[Action, str]] = field(default_factory=list)
     conflicts: list[tuple[Action, int]] = field(default_factory=list)
     for_data_streams: list[Action] = field(default_factory=list)
+    replaced: list[Action] = field(default_factory=list)
+    indices: dict[str, str] = field(default_factory=dict)
 
 
 def outcome(actions: Sequence[Action], response: Mapping[str, Any]) -> Outcome:
@@ -234,9 +239,15 @@ def outcome(actions: Sequence[Action], response: Mapping[str, Any]) -> Outcome:
         ConfigError: The user may not write.
     """
     found, retried = Outcome(), set[tuple[str, str | None]]()
-    for sent, item in zip(actions, response["items"], strict=True) if response.get("errors") else ():
+    for sent, item in zip(actions, response["items"], strict=True):
         (result,) = item.values()
         status, error = result.get("status", 200), result.get("error")
+        if result.get("result") == "updated":
+            found.replaced.append(sent)
+        if result.get("_index", sent.index) != sent.index:
+            found.indices[sent.index] = result["_index"]
+        if not response.get("errors"):
+            continue
         kind, reason = error.get("type") if isinstance(error, dict) else None, _reason(error)
         is_conflict = kind == "version_conflict_engine_exception"
         if _is_document_error(error, reason):

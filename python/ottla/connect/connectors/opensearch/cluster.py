@@ -12,6 +12,7 @@ import httpx
 
 from ottla._auth.tls import client_context
 from ottla._common.backoff import backoff
+from ottla._common.urls import redacted
 from ottla._http.client import async_client
 from ottla.connect.api import ConfigError, ConnectError, RetriableError
 from ottla.connect.connectors.opensearch.bulk import Action, Outcome, outcome
@@ -38,9 +39,10 @@ class Cluster:
 
     async def _request(self, method: str, path: str, *tolerated: int, **options: Any) -> httpx.Response:
         urls = self._config.connection_url
-        url = urls[self._url % len(urls)].rstrip("/")
+        address = urls[self._url % len(urls)].rstrip("/")
+        url = redacted(address)
         try:
-            response = await self._client.request(method, url + quote(path, safe="/"), **options)
+            response = await self._client.request(method, address + quote(path, safe="/"), **options)
         except httpx.HTTPError as error:
             if "CERTIFICATE_VERIFY_FAILED" in str(error):
                 raise ConfigError("ssl.ca", f"The certificate of {url} is not trusted: set ssl.ca") from error
@@ -87,6 +89,12 @@ class Cluster:
             return {stream["name"] for stream in (await self._request("GET", "/_data_stream")).json()["data_streams"]}
         return set()
 
+    async def indices_of(self, alias: str) -> list[str]:
+        """Return the indices of an alias, or none if it is not one or the user may not list them."""
+        with suppress(ConnectError, ConfigError, ValueError):
+            return sorted((await self._request("GET", f"/_alias/{alias}")).json())
+        return []
+
     async def create_data_stream(self, name: str) -> None:
         """Create a missing data stream, and an index template for it if none matches."""
         if (await self._request("GET", f"/_data_stream/{name}", 404)).is_success:
@@ -101,9 +109,12 @@ class Cluster:
             remedy = "create an index template with data_stream for it, or change index.name"
             raise ConnectError(f"The data stream {name} cannot be created: {response.text[:300]}; {remedy}")
 
+    async def exists(self, index: str) -> bool:
+        return (await self._request("HEAD", f"/{index}", 404)).is_success
+
     async def create_mapping(self, index: str, mapping: Mapping[str, Any]) -> None:
         """Create a missing index, and set its mapping unless it has one, for example from a template."""
-        if not (await self._request("HEAD", f"/{index}", 404)).is_success:
+        if not await self.exists(index):
             await self._request("PUT", f"/{index}", 400)  # another task may have created it
         found = await self._request("GET", f"/{index}/_mapping", 404)
         if found.is_success and not any(part["mappings"].get("properties") for part in found.json().values()):

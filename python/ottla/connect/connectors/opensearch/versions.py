@@ -26,6 +26,17 @@ def _topic_tag(topic_id: str) -> int:
     return zlib.crc32(topic_id.encode()) & _TOPIC_MASK
 
 
+def first_writer_version(topic_id: str, now_ms: int) -> int:
+    """Return a version that descends with time, so that writing an existing id is a conflict that reveals its topic."""
+    time = (_VERSION_MAX >> _TIME_SHIFT) - max(0, now_ms - _EPOCH_MS)
+    return time << _TIME_SHIFT | zlib.crc32(topic_id.encode()) % (1 << _TIME_SHIFT)
+
+
+def is_same_topic(version: int, other: int) -> bool:
+    """Return whether two results of `first_writer_version` have the same topic id."""
+    return (version - other) % (1 << _TIME_SHIFT) == 0
+
+
 class Versions:
     """The versions of one task's records."""
 
