@@ -29,6 +29,18 @@ WORKER = Worker(
 )
 
 
+def test_a_missing_connector_login_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert WORKER.lacks_connector_login
+    WORKER.check_login("consumer", WORKER.consumer_settings({}))
+    WORKER.check_login("producer", WORKER.producer_settings({"producer.override.bootstrap.servers": "c:1"}))
+    WORKER.check_login("producer", WORKER.producer_settings({}, is_operator=True))
+    (file := tmp_path / "client.properties").write_text("security.protocol=SSL")
+    monkeypatch.setenv("OTTLA_CLIENT_CONFIG", str(file))
+    for worker in (WORKER, Worker({})):
+        with pytest.raises(ValueError, match=r"need \w*SSL.* set producer\.security\.protocol"):
+            worker.check_login("producer", worker.producer_settings({}))
+
+
 def test_a_connector_does_not_get_the_workers_own_login() -> None:
     assert WORKER.own_settings()["sasl.password"] == "own"
     assert WORKER.consumer_settings({})["sasl.password"] == "shared"

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
+from unittest.mock import AsyncMock
 
+import httpx
 import pytest
 import trio
 import trio.testing
 
+from ottla.connect.connectors.http_push import HttpPushConfig, HttpPushTask
 from ottla.connect.connectors.syslog import SyslogConfig, SyslogTask
 from ottla.connect.plugins import find
 from ottla.connect.runtime.source import Context
@@ -18,6 +22,7 @@ from ottla.connect.settings import HIDDEN, ConfigError
 from ottla.connect.tasks import task_configs
 from ottla.connect.validation import errors_of, validate
 from ottla.connect.worker_config import Worker as Settings
+from tests.systems.servers import free_port
 
 SOURCE = {"connector.class": "FileStreamSource", "name": "n", "topic": "t"}
 
@@ -91,3 +96,59 @@ def test_syslog_connections_are_limited_and_closed_when_idle() -> None:
         assert durations == [0, 10, 10] * 2
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def test_a_new_syslog_connection_evicts_a_silent_or_idle_one() -> None:
+    class Stream:
+        """A connection that may send one message, and then nothing."""
+
+        socket = property(lambda self: self)
+
+        def __init__(self, *data: bytes) -> None:
+            self._data = list(data)
+
+        def getpeername(self) -> tuple[str, int]:
+            return "127.0.0.1", 1
+
+        async def __anext__(self) -> bytes:
+            await trio.sleep(0 if self._data else math.inf)
+            return self._data.pop()
+
+        def __aiter__(self) -> Stream:
+            return self
+
+    async def main() -> None:
+        task: Any = SyslogTask(SyslogConfig(topic="t", max_connections=2), Context("n", 0))
+        task._take, closed = AsyncMock(), []
+
+        async def connect(name: str) -> None:
+            await task._serve(Stream() if name == "silent" else Stream(b"<1>hello\n"))
+            closed.append(name)
+
+        async with trio.open_nursery() as nursery:
+            for name, pause_s in (("first", 0.1), ("silent", 0.1), ("second", 0.1), ("early", 5), ("late", 0.1)):
+                nursery.start_soon(connect, name)
+                await trio.sleep(pause_s)
+            assert closed == ["silent", "early", "first"]
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def test_a_push_source_that_stops_responds_to_its_pending_requests() -> None:
+    async def main() -> None:
+        task = HttpPushTask(HttpPushConfig(topic="t", port=(port := free_port())), Context("n", 0))
+        await task.start()
+
+        async def post() -> None:
+            async with httpx.AsyncClient(timeout=60) as client:
+                response = await client.post(f"http://127.0.0.1:{port}", content="hello")
+            assert (response.status_code, "retry later" in response.text) == (503, True)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(post)
+            while not await task.poll():
+                pass
+            await task.stop()
+
+    trio.run(main)

@@ -46,6 +46,15 @@ def test_the_end_is_where_the_first_start_found_it(tmp_path: Path) -> None:
         assert lines(source, 2) == ["half", "new"]
 
 
+def test_a_poll_is_bounded_across_logs_and_starves_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.log_files.POLL_BYTES_MAX", 1)
+    for name in "abc":
+        (tmp_path / f"{name}.log").write_text(f"{name * 1000}\n" * 600)
+    with follow(tmp_path / "*.log") as source:
+        polls = ["".join({record.value["message"][0] for record in source.poll()}) for _ in range(3)]
+    assert sorted(polls) == list("abc")
+
+
 def test_a_log_that_appears_later_is_read_whole(tmp_path: Path) -> None:
     with follow(tmp_path / "a.log", start="end") as source:
         pass

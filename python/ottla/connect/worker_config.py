@@ -11,7 +11,7 @@ from typing import Annotated, Final
 
 from ottla._config.providers import PROVIDERS
 from ottla._http.security import BASIC_EXTENSION
-from ottla.client.lowlevel import CONSUMER, PRODUCER, Table
+from ottla.client.lowlevel import CONSUMER, PRODUCER, Table, default_security_settings
 from ottla.connect.access import ALLOWED_PATHS, Access, is_below
 from ottla.connect.settings import ConfigError, InvalidConfig, Setting, read_config
 
@@ -234,7 +234,25 @@ class Worker:
         """Whether the worker's own clients use TLS or SASL, and those of connectors do not."""
         is_secured = self.texts.get("security.protocol", "PLAINTEXT").upper() != "PLAINTEXT"
         has_own = is_secured or bool(os.environ.get("OTTLA_CLIENT_CONFIG"))
-        return has_own and self.texts.keys().isdisjoint(("producer.security.protocol", "consumer.security.protocol"))
+        return has_own and not self.texts.keys() >= {"producer.security.protocol", "consumer.security.protocol"}
+
+    def check_login(self, client: str, settings: Mapping[str, str]) -> None:
+        """Raise `ConfigError` if a connector's `producer` or `consumer` would use plaintext on the secured brokers.
+
+        The client's own error would recommend settings that do not apply to connectors.
+        """
+        if settings.get("security.protocol", "").upper() != "PLAINTEXT":
+            return
+        if not _entries(settings["bootstrap.servers"]) <= _entries(self.config.bootstrap_servers):
+            return
+        own = self.texts.get("security.protocol") or default_security_settings().get("security_protocol", "PLAINTEXT")
+        if (protocol := own.strip().upper()) != "PLAINTEXT":
+            raise ConfigError(
+                f"{client}.security.protocol",
+                f"the brokers need {protocol}, and connectors do not use the worker's own login: set "
+                f"{client}.security.protocol and the {client}.sasl.* or {client}.ssl.* settings on the worker, or "
+                f"{client}.override.* on the connector",
+            )
 
     def converter_settings(self) -> dict[str, str]:
         return {k: v for k, v in self.texts.items() if k.split(".")[0] in ("key", "value", "header")}

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import threading
+import time
 from collections.abc import Iterator
 from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +25,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def worker(servers: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConnectWorker]:
-    with distributed(servers, tmp_path_factory.mktemp("worker"), ottla_task_restarts_max="0") as made:
+    settings = {"ottla.task.restarts.max": "0", "task.shutdown.graceful.timeout.ms": "25000"}
+    with distributed(servers, tmp_path_factory.mktemp("worker"), **settings) as made:
         yield made
 
 
@@ -75,16 +79,62 @@ def test_a_file_sink_reads_a_recreated_topic_from_its_beginning(
     worker.rest.ask("DELETE", "/connectors/files")
 
 
-@pytest.mark.parametrize("cause", ["transform", "size"])
+@pytest.mark.parametrize("cause", ["transform", "size", "limit"])
 def test_the_records_before_a_failed_one_are_written_once(
     servers: str, worker: ConnectWorker, tmp_path: Path, cause: str
 ) -> None:
-    (file := tmp_path / "in").write_text(f"1\n2\n{'x' * 1_500_000 if cause == 'size' else 'x'}\n3\n")
+    line = "x" * {"transform": 1, "size": 1_500_000, "limit": 20_000}[cause]
+    (file := tmp_path / "in").write_text(f"1\n2\n{line}\n3\n")
+    with Admin(servers) as admin:
+        admin.topics.create([NewTopic(name=cause, configs={"max.message.bytes": "9000"} if cause == "limit" else {})])
     cast = {"transforms": "a", "transforms_a_type": "Cast$Value", "transforms_a_spec": "int32"}
     make_source(worker, file, cause, **(cast if cause == "transform" else {}))
     worker.rest.until(f"/connectors/{cause}/status", lambda found: "Tolerance exceeded" in str(found))
     assert [record.value for record in records_in(servers, cause)] == [b"1", b"2"]
     assert worker.rest.ask("GET", f"/connectors/{cause}/offsets")[2]["offsets"][0]["offset"] == {"position": 4}
+
+
+def test_a_dead_letter_that_is_still_too_large_blocks_no_replay(
+    servers: str, worker: ConnectWorker, tmp_path: Path
+) -> None:
+    with Admin(servers) as admin, Producer(servers) as producer:
+        admin.topics.create([NewTopic(name="narrow", configs={"max.message.bytes": "9000"})])
+        for value in (b"1", b'"%s"' % (b"x" * 20_000), b"2"):
+            producer.send_and_wait("wide", value, headers=[("__connect.errors.topic", b"narrow")])
+    make_source(worker, tmp_path / "in", "narrow", errors_deadletterqueue_topic_name="wide")
+    assert worker.rest.ask("POST", "/connectors/narrow/replay")[2] == {"sent": 2, "failed": 1}
+    assert [record.value for record in records_in(servers, "narrow")] == [b"1", b"2"]
+    worker.rest.ask("DELETE", "/connectors/narrow")
+
+
+def test_a_slow_receiver_gets_no_record_twice(servers: str, worker: ConnectWorker) -> None:
+    """One poll takes longer than `max.poll.interval.ms`. The task commits during it, and is restarted in its middle."""
+    received: list[int] = []
+
+    class Slow(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            received.append(int(self.rfile.read(int(self.headers["Content-Length"]))))
+            time.sleep(0.2)
+            self.send_response_only(204)
+            self.end_headers()
+
+    with Producer(servers) as producer:
+        producer.send_many([b"%d" % n for n in range(2000)], topic="slow").wait()
+    with HTTPServer(("127.0.0.1", 0), Slow) as server, Admin(servers) as admin:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            put(worker, "slow", connector_class="HttpSink", topics="slow", url=f"http://127.0.0.1:{server.server_port}")
+            wait_until(lambda: admin.offsets.committed("connect-slow", None))
+            assert len(received) < 2000
+            worker.rest.ask("PUT", "/connectors/slow/stop")
+            worker.rest.until("/connectors/slow/status", lambda found: found["connector"]["state"] == "STOPPED")
+            count = len(received)
+            worker.rest.ask("PUT", "/connectors/slow/resume")
+            wait_until(lambda: len(received) > count + 1)
+            assert (found := received.copy()) == list(range(len(found)))
+        finally:
+            worker.rest.ask("DELETE", "/connectors/slow")
+            server.shutdown()
 
 
 def test_log_lines_fit_a_topic_with_a_low_limit(servers: str, worker: ConnectWorker, tmp_path: Path) -> None:

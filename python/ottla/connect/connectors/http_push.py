@@ -37,6 +37,7 @@ HELD_BYTES_MAX = 256 << 20
 REQUESTS_MAX = 1_000
 PATH_COPIES_FACTOR = 16
 """The `path` headers of one request may add up to this multiple of `max.request.bytes`."""
+_DENIED = "the brokers deny the connector's write: grant its producer's login Write on the topic"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,6 +66,10 @@ class Rejected(Exception):
         self.status = status
 
 
+def _is_denied(error: Exception) -> bool:
+    return isinstance(error, KafkaError) and error.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+
+
 class EndpointTask(SourceTask[C]):
     """An HTTP server that responds to a request once the brokers have acknowledged its records."""
 
@@ -79,6 +84,8 @@ class EndpointTask(SourceTask[C]):
         self._send, self._receive = trio.open_memory_channel[tuple[list[SourceRecord], trio.Event]](REQUESTS_MAX)
         self._waiting: dict[int, trio.Event] = {}
         """The pending requests, by the id of their last record."""
+        self._unwritten: set[trio.Event] = set()
+        """The requests whose records have not been acknowledged, including those that `poll` has not taken."""
         self._rejected: dict[int, tuple[SourceRecord, Exception]] = {}
         """The records that cannot be written, by id, kept until the response to their request is sent."""
         self._rejections = 0
@@ -126,19 +133,32 @@ class EndpointTask(SourceTask[C]):
             return self.response(request, rejected)
         except ClientDisconnect:
             return Response(status_code=400)
-        if records:
-            written = trio.Event()
-            await self._send.send((records, written))
-            await written.wait()
+        if records and not await self._write(records):
+            text = "the connector is stopping or has failed, and the records may not be written: retry later"
+            return self.response(request, Rejected(503, text))
         if errors := {
             n: found[1] for n, record in enumerate(records) if (found := self._rejected.pop(id(record), None))
         }:
+            if any(_is_denied(error) for error in errors.values()):
+                # Not 403: the sender's login is valid, and an OTLP exporter would discard the records.
+                return self.response(request, Rejected(503, f"{_DENIED}, then retry"))
             first, error = next(iter(errors.items()))
             text = f"{len(errors)} of {len(records)} records cannot be written, the first at index {first}"
             if isinstance(error, KafkaError) and error.code is ErrorCode.MESSAGE_TOO_LARGE:
                 return self.response(request, Rejected(413, f"{text}: it is too large after its conversion"))
             return self.response(request, Rejected(400, f"{text}: the worker's log says why"))
         return self.response(request, None)
+
+    async def _write(self, records: list[SourceRecord]) -> bool:
+        """Wait until the records are written or rejected. Return False if the task stops first."""
+        self._unwritten.add(written := trio.Event())
+        try:
+            with suppress(trio.BrokenResourceError):
+                await self._send.send((records, written))
+                await written.wait()
+            return written not in self._unwritten
+        finally:
+            self._unwritten.discard(written)
 
     async def _body(self, request: Request) -> bytes:
         try:
@@ -182,16 +202,21 @@ class EndpointTask(SourceTask[C]):
         self._rejected[id(record)] = record, error
         self._rejections += 1
         if self._rejections.bit_count() == 1:  # the 1st, 2nd, 4th, 8th and so on
-            log.warning("%s: %d records were rejected, the last: %s", self.context.connector, self._rejections, error)
+            reason = f"{error}; {_DENIED}" if _is_denied(error) else error
+            log.warning("%s: %d records were rejected, the last: %s", self.context.connector, self._rejections, reason)
 
     async def on_written(self, records: Sequence[SourceRecord]) -> None:
         for record in records:
             if (written := self._waiting.pop(id(record), None)) is not None:
+                self._unwritten.discard(written)
                 written.set()
 
     async def stop(self) -> None:
         if hasattr(self, "_stop"):
             self._stop.set()
+            self._receive.close()
+            for written in self._unwritten:
+                written.set()
             with trio.move_on_after(2):
                 await self._ended.wait()
 

@@ -211,7 +211,9 @@ class Operations:
         config, worker = self.config(name), self._worker
         try:
             texts, is_operator = await worker.resolve(name, config), worker.access_of(config).is_operator
-            return open_admin(worker.settings.consumer_settings(texts, is_operator=is_operator))
+            settings = worker.settings.consumer_settings(texts, is_operator=is_operator)
+            worker.settings.check_login("consumer", settings)
+            return open_admin(settings)
         except (ValueError, OSError) as error:
             raise RestError(500, without_provided(str(error), worker.provided(name))) from error
 

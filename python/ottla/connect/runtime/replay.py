@@ -22,7 +22,9 @@ from ottla.connect.runtime.calls import Calls, is_overridden
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.newer_records import Candidate, apply_newer_records
 from ottla.connect.runtime.parts import Parts
+from ottla.connect.runtime.source import RECORD_ERRORS, send_one
 from ottla.connect.runtime.tolerance import PREFIX, TOPIC_ID
+from ottla.errors import KafkaError
 
 RECORDS_MAX: Final = 500
 KEYED_RECORDS_MAX: Final = 50_000
@@ -272,13 +274,20 @@ class _Source:
 
     async def send(self, letters: Sequence[DeadLetter]) -> tuple[Rejected, int]:
         rejected: Rejected = []
-        produced = []
+        deliveries = []
         for letter in letters:
             try:
                 made = self._parts.transforms.apply(source_record(letter))
                 if made is not None:
-                    produced.append(self._parts.converters.to_kafka(made, time.time_ns() // 1_000_000))
+                    produced = self._parts.converters.to_kafka(made, time.time_ns() // 1_000_000)
+                    deliveries.append((letter, await send_one(self._producer, produced)))
             except (StageError, ConnectError, ValueError) as error:
                 rejected.append((letter, error))
-        await (await self._producer.send_many(produced)).wait()
+        for letter, delivery in deliveries:
+            try:
+                await delivery
+            except KafkaError as error:
+                if error.code not in RECORD_ERRORS:
+                    raise
+                rejected.append((letter, error))
         return rejected, 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
@@ -31,8 +31,10 @@ Failure = tuple[ToleranceExceeded, SourceRecord]
 RECORD_ERRORS = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD, ErrorCode.INVALID_TIMESTAMP)
 POLLS_IN_FLIGHT_MAX = 8
 """Backpressure: a source that is faster than the brokers waits, which bounds its memory use."""
+SMALL_BYTES = 4096
+"""The size of a value that every topic is assumed to accept."""
 LARGE_BYTES = 1_000_000
-"""A value that the brokers reject by default. It is sent alone, so that a failure does not write its successors."""
+"""The size above which a topic may accept one value and reject a smaller one that compresses less."""
 LAST_COMMIT_TIMEOUT_S = 10
 
 
@@ -108,6 +110,16 @@ def offsets_before(records: Sequence[SourceRecord], failed: SourceRecord) -> Off
     return last_offsets([record for record, key in zip(records[:index], keys, strict=False) if key not in unsent])
 
 
+async def send_one(producer: Producer, record: Produced) -> Delivery:
+    """Send a record whose delivery the caller awaits later."""
+    topic, partition, key, value, timestamp_ms, headers = record
+    delivery = await producer.send(
+        topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
+    )
+    delivery.event(Event)  # mark the delivery as awaited, so that a later `send` does not raise its error
+    return delivery
+
+
 class SourceRunner:
     """The driver of one source task, from `start` to `stop`."""
 
@@ -144,6 +156,8 @@ class SourceRunner:
         self._written: dict[str, tuple[Json, Json]] = {}
         """The offsets of acknowledged records that are not yet committed."""
         self._committing = trio.Lock()
+        self._accepted_bytes = defaultdict[str, int](lambda: SMALL_BYTES)
+        """By topic: the largest value so far. A larger one is sent alone, so that a failure writes no successor."""
 
     def stop(self) -> None:
         """Stop after the current call of `poll`."""
@@ -249,14 +263,14 @@ class SourceRunner:
         one_by_one = self._tolerance.tolerates_all or self._can_reject or is_overridden(self._task.on_offsets_assigned)
         if isinstance(records, SourceValues) and not (self._transforms or one_by_one):
             values = self._converters.values_to_kafka(records)
-            if values and max(map(len, filter(None, values)), default=0) < LARGE_BYTES:
+            if values and max(map(len, filter(None, values)), default=0) <= self._accepted_bytes[records.topic]:
                 await self._topics.prepare(topics := {records.topic})
                 return _Sent(records, records, topics, await self._producer.send_many(values, topic=records.topic))
         produced, kept, failure = await self._convert(polled := list(records))
         await self._topics.prepare(topics := {record[0] for record in produced})
         deliveries: Deliveries | list[Delivery]
         if one_by_one:
-            deliveries = [await self._send_one(record) for record in produced]
+            deliveries = [await send_one(self._producer, record) for record in produced]
         else:
             deliveries, rejection = await self._send_many(produced, kept)
             failure = rejection or failure
@@ -271,10 +285,14 @@ class SourceRunner:
     ) -> tuple[Deliveries | list[Delivery], Failure | None]:
         """Send records, up to a large one that is rejected. Return the pending deliveries, and the rejection."""
         start = 0
-        for index in [index for index, record in enumerate(produced) if len(record[3] or b"") >= LARGE_BYTES]:
+        for index in [index for index, record in enumerate(produced) if len(record[3] or b"") > SMALL_BYTES]:
+            topic, size_bytes = produced[index][0], len(produced[index][3] or b"")
+            if size_bytes <= self._accepted_bytes[topic]:
+                continue
             await (deliveries := await self._producer.send_many(produced[start:index])).wait()
             try:
-                await (await self._send_one(produced[index]))
+                await (await send_one(self._producer, produced[index]))
+                self._accepted_bytes[topic] = min(size_bytes, LARGE_BYTES)
             except KafkaError as error:
                 if error.code not in RECORD_ERRORS:
                     raise
@@ -292,13 +310,12 @@ class SourceRunner:
             return exceeded, record
         return None
 
-    async def _send_one(self, record: Produced) -> Delivery:
-        topic, partition, key, value, timestamp_ms, headers = record
-        delivery = await self._producer.send(
-            topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
-        )
-        delivery.event(Event)  # mark the delivery as awaited: `_wait` handles its error, not a later `send`
-        return delivery
+    async def _reject_denied(self, records: Sequence[SourceRecord], error: KafkaError) -> None:
+        """Return records to their senders if the ACLs deny the write, which no record is at fault for. Or raise."""
+        if not self._can_reject or error.code is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+            raise error
+        for record in records:
+            await self._calls(self._task.on_rejected, record, error)
 
     async def _wait(self, sent: _Sent) -> None:
         """Wait for acknowledgements, then notify the task. This may raise `KafkaError` or `ToleranceExceeded`."""
@@ -310,9 +327,10 @@ class SourceRunner:
                 try:
                     written.append((record, (await delivery).offset))
                 except KafkaError as error:
-                    if error.code not in RECORD_ERRORS:
-                        raise
-                    await self._on_error(StageError("KAFKA_PRODUCE", "ottla.client.Producer", error), record)
+                    if error.code in RECORD_ERRORS:
+                        await self._on_error(StageError("KAFKA_PRODUCE", "ottla.client.Producer", error), record)
+                    else:
+                        await self._reject_denied([record], error)
             await self._calls(self._task.on_offsets_assigned, written)
         offsets = last_offsets(sent.kept) if sent.advanced is None else sent.advanced
         self._written |= {partition_key(pair[0]): pair for pair in offsets}
@@ -349,7 +367,11 @@ class SourceRunner:
             if not records:
                 await self._advance()
                 continue
-            self._sent.append(await self._send(records))
+            try:
+                self._sent.append(await self._send(records))
+            except KafkaError as error:
+                await self._reject_denied(records, error)
+                self._sent.append(_Sent(records, (), set(), []))
             self._enqueued.set()
             while len(self._sent) > POLLS_IN_FLIGHT_MAX:
                 await self._drained.wait()
@@ -401,10 +423,11 @@ class SourceRunner:
         try:
             await self._write_transaction(records, deadline, polled)
         except KafkaError as error:
-            if not self._can_reject or error.code not in RECORD_ERRORS:
-                raise
             records = [*records, *polled]
-            if middle := len(records) // 2:
+            if not self._can_reject or error.code not in RECORD_ERRORS:
+                await self._reject_denied(records, error)
+                await self._calls(self._task.on_written, records)
+            elif middle := len(records) // 2:
                 await self._write_or_reject(records[:middle], 0)
                 await self._write_or_reject(records[middle:], 0)
             else:

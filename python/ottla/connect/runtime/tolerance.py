@@ -66,7 +66,10 @@ class Tolerance:
             try:
                 await admin.topics.create([NewTopic(name=self.topic, partitions=1, replication_factor=replicas)])
             except KafkaError as error:
-                if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
+                if error.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED:  # an existing topic needs no `Create`
+                    if all(view.name != self.topic for view in await admin.topics.list_topics()):
+                        raise
+                elif error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                     raise
 
     async def on_error(self, error: StageError, record: Any, topic_id: str | None = None) -> None:

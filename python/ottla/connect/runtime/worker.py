@@ -116,6 +116,7 @@ class Worker:
         if (topic := self.settings.config.connector_offsets_topic(texts)) is None:
             return None
         settings = self.settings.producer_settings(texts, is_operator=self.access_of(config).is_operator)
+        self.settings.check_login("producer", settings)
         return ConnectorTopic(name=topic, settings=settings)
 
     def has_used_providers(self, name: str) -> bool:
@@ -361,7 +362,8 @@ class Worker:
         for number in range(0 if before == len(tasks) == 1 else before):
             transactional_id = f"{self.settings.config.group_id}-{TaskId(name, number)}"
             try:
-                producer = Producer(self.settings.producer_settings(texts), transactional_id=transactional_id)
+                self.settings.check_login("producer", settings := self.settings.producer_settings(texts))
+                producer = Producer(settings, transactional_id=transactional_id)
             except (ValueError, OSError) as error:
                 log.error("%s: its tasks cannot start until its producer settings are fixed: %s", name, error)
                 return
@@ -396,6 +398,12 @@ class Worker:
         settings = self.settings
         texts, is_operator = await self.resolve(task.connector, config), self.access_of(config).is_operator
         consumer = settings.consumer_settings(texts, is_operator=is_operator)
+        producer = settings.producer_settings(texts, is_operator=is_operator)
+        is_sink = self.plugin_of(config).kind == "sink"
+        if is_sink:
+            settings.check_login("consumer", consumer)
+        if not is_sink or texts.get("errors.deadletterqueue.topic.name"):
+            settings.check_login("producer", producer)
         if (member := self._members_of_groups.pop(task, None)) is not None:
             with suppress(ValueError, OSError):  # invalid client settings, which the task reports
                 await remove_dead_member(consumer, *member)  # harmless if the member has already left
@@ -405,7 +413,7 @@ class Worker:
             "config": texts,
             "access": asdict(self.access_of(config)),
             "worker": settings.converter_settings(),
-            "producer": settings.producer_settings(texts, is_operator=is_operator),
+            "producer": producer,
             "consumer": {
                 "group.id": f"connect-{task.connector}",
                 "auto.offset.reset": "earliest",
@@ -427,7 +435,7 @@ class Worker:
         """Replay a connector's dead letters within the time limit. Return as `run_replay`, or raise `ValueError`."""
         settings, access = self.settings, self.access_of(config)
         texts = await self.resolve(name, config)
-        start = {
+        start: dict[str, Any] = {
             "config": texts,
             "access": asdict(access),
             "worker": settings.converter_settings(),
@@ -435,6 +443,8 @@ class Worker:
             "consumer": settings.consumer_settings(texts, is_operator=access.is_operator),
             "loggers": self._loggers,
         }
+        for client in ("consumer", "producer"):
+            settings.check_login(client, start[client])
         with trio.move_on_after(settings.config.replay_timeout_ms / 1000):
             return await run_replay(start)
         text = f"the replay was stopped after {settings.config.replay_timeout_ms} ms ({REPLAY_TIMEOUT})"

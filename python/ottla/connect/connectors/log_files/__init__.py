@@ -24,6 +24,8 @@ log = logging.getLogger("ottla.connect.log_files")
 READ_BYTES = 256 * 1024
 LINE_BYTES_MAX = 8 * 1024 * 1024
 """Longer lines are split even if the topic would accept them."""
+POLL_BYTES_MAX = 4 * 1024 * 1024
+"""After this many bytes a poll ends, and the next one continues with the next log."""
 PAUSE_S = 0.2
 GRACE_S = 2.0
 """How long a server may keep writing to a renamed log after it has opened the new one."""
@@ -71,6 +73,9 @@ def _explained() -> Iterator[None]:
 
 class LogFileTask(SourceTask[LogFileConfig]):
     """A task that tails all matching logs."""
+
+    _next_log = 0
+    _polled_bytes = 0
 
     def start(self) -> None:
         config = self.config
@@ -128,8 +133,12 @@ class LogFileTask(SourceTask[LogFileConfig]):
         has_more = False
         try:
             self._tracker.scan()
-            for files in self._tracker.logs.values():
+            logs, self._polled_bytes = list(self._tracker.logs.values()), 0
+            for _ in logs:
+                files, self._next_log = logs[self._next_log % len(logs)], (self._next_log + 1) % len(logs)
                 has_more |= self._read_log(files, records)
+                if self._polled_bytes >= POLL_BYTES_MAX:
+                    break
         except Moved:
             self._tracker.on_moved()
             time.sleep(PAUSE_S)
@@ -192,6 +201,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
         if ends:
             position = file.position
             file.consume(ends[-1])
+            self._polled_bytes += ends[-1]
             records += self._records(file, data, position, ends, is_cut=is_cut)
         if file.is_compressed and not is_full:
             file.skip()

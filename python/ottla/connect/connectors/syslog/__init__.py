@@ -9,7 +9,7 @@ from typing import Annotated
 
 import trio
 
-from ottla.connect.api import ConnectError, Connector, Setting, SourceRecord, SourceTask
+from ottla.connect.api import ConnectError, Connector, Setting, SourceContext, SourceRecord, SourceTask
 from ottla.connect.connectors.ports import check_open_host
 from ottla.connect.connectors.record_size import CONTINUED, MessageSplitter, record_bytes_max
 from ottla.connect.connectors.syslog.format import SCHEMA, Frames, FramingError, parse
@@ -21,6 +21,8 @@ MESSAGES_MAX = 10_000
 """Maximum number of queued messages. Beyond it, TCP senders block and the kernel drops datagrams."""
 BATCH_MAX = 1_000
 WARNING_INTERVAL_S = 60.0
+EVICTION_IDLE_S = 1.0
+"""How long a connection that has sent a message is safe from eviction."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,8 +42,11 @@ class SyslogConfig:
 class SyslogTask(SourceTask[SyslogConfig]):
     """A task that listens for syslog. The protocol has no acknowledgements, so a crash loses in-flight messages."""
 
-    _connections = 0
-    _warning_due = float("-inf")
+    def __init__(self, config: SyslogConfig, context: SourceContext) -> None:
+        super().__init__(config, context)
+        self._connections, self._warning_due = 0, float("-inf")
+        self._idle: dict[trio.CancelScope, tuple[bool, float]] = {}
+        """The connections that wait for a message: whether each has sent any, and since when it waits."""
 
     async def start(self) -> None:
         config = self.config
@@ -81,15 +86,18 @@ class SyslogTask(SourceTask[SyslogConfig]):
         if self._connections >= self.config.max_connections:
             if trio.current_time() >= self._warning_due:
                 self._warning_due = trio.current_time() + WARNING_INTERVAL_S
-                log.warning(
-                    "rejecting connections, because %d are open: raise ottla.max.connections", self._connections
+                text = (
+                    "closing idle connections or rejecting new ones, because %d are open: raise ottla.max.connections"
                 )
-            return
-        frames, sender, idle_s = Frames(), "a sender", self.config.connections_max_idle_ms / 1000
+                log.warning(text, self._connections)
+            if not self._evict():
+                return
+        frames, sender, has_sent = Frames(), "a sender", False
         self._connections += 1
         try:
             sender = stream.socket.getpeername()[0]
-            while messages := await _next_messages(stream, frames, idle_s):
+            while messages := await self._next_messages(stream, frames, has_sent=has_sent):
+                has_sent = True
                 for message in messages:
                     await self._take(message, sender)
         except (trio.BrokenResourceError, OSError):
@@ -98,6 +106,29 @@ class SyslogTask(SourceTask[SyslogConfig]):
             log.warning("the connection from %s was closed: %s", sender, error)
         finally:
             self._connections -= 1
+
+    def _evict(self) -> bool:
+        """Close the oldest connection that has sent nothing, or else the most idle one. Return whether one was."""
+        if (scope := min(self._idle, key=self._idle.__getitem__, default=None)) is None:
+            return False
+        has_sent, since = self._idle[scope]
+        if has_sent and trio.current_time() - since < EVICTION_IDLE_S:
+            return False
+        del self._idle[scope]
+        scope.cancel()
+        return True
+
+    async def _next_messages(self, stream: trio.SocketStream, frames: Frames, *, has_sent: bool) -> list[bytes]:
+        """Return the next complete messages; none at the end of the stream, after the timeout or after an eviction."""
+        with trio.move_on_after(self.config.connections_max_idle_ms / 1000) as scope:
+            self._idle[scope] = has_sent, trio.current_time()
+            try:
+                async for data in stream:
+                    if messages := frames.feed(bytes(data)):
+                        return messages
+            finally:
+                self._idle.pop(scope, None)
+        return []
 
     async def _receive_datagrams(self, socket: trio.socket.SocketType) -> None:
         while True:
@@ -129,15 +160,6 @@ class SyslogTask(SourceTask[SyslogConfig]):
         if hasattr(self, "_scope"):
             self._scope.cancel()
             await self._ended.wait()
-
-
-async def _next_messages(stream: trio.SocketStream, frames: Frames, timeout_s: float) -> list[bytes]:
-    """Return the next complete messages; none at the end of the stream, or if none is complete within the timeout."""
-    with trio.move_on_after(timeout_s):
-        async for data in stream:
-            if messages := frames.feed(bytes(data)):
-                return messages
-    return []
 
 
 class SyslogSource(Connector[SyslogConfig]):
