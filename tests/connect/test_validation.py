@@ -9,6 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
+from ottla._http.client import request
 from ottla.connect.api import DataError
 from ottla.connect.connectors.changes.config import TablesConfig, is_listed
 from ottla.connect.connectors.file_stream import FileStreamSinkConfig, FileStreamSinkTask
@@ -93,6 +94,11 @@ def test_no_error_quotes_the_password_in_a_url(config_type: type, name: str, url
         read_config(config_type, {name: url})
     assert "swordfish" not in str(caught.value)
     assert url == "htp://swordfish@h" or "swordfish" not in str(masked({name: url}))
+
+
+def test_a_request_does_not_quote_a_password_that_is_taken_for_a_port() -> None:
+    with pytest.raises(ConnectionError, match=r"^the URL is malformed"):
+        request("GET", "http://ann:swordfish/x@h", timeout_s=1)
 
 
 def test_missing_certificates_are_reported(tmp_path: Path) -> None:

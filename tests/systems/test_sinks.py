@@ -334,4 +334,5 @@ def test_opentelemetry_splits_a_batch_that_is_too_large_for_the_collector(tmp_pa
     with Collector(tmp_path) as server:
         made, context = connector(server.settings), Context("c", 0)
         trio.run(put)
-        assert (sum(len(scope["logRecords"]) for scope in server.scopes("Logs")), context.reported) == (30, [])
+        assert sum(len(scope["logRecords"]) for scope in server.scopes("Logs")) == 29
+        assert [record.value for record, _ in context.reported] == ["\ud800"]

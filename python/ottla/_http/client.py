@@ -127,7 +127,9 @@ def request(
             context, proxy=proxy, trust_env=False, timeout=timeout_s, max_response_bytes=max_response_bytes
         ) as client:
             return client.request(method, url, follow_redirects=not direct, **options)
-    except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
+    except httpx.InvalidURL:  # its message may quote a part of the password
+        raise ConnectionError("the URL is malformed; percent-encode special characters in a password") from None
+    except (httpx.HTTPError, ValueError) as error:
         raise ConnectionError(str(error) or type(error).__name__) from error
 
 

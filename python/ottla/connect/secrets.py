@@ -38,7 +38,8 @@ LENGTH_MIN: Final = 4
 
 def _has_password(url: str) -> bool:
     """Return whether a URL has a literal password, even if the URL is malformed."""
-    return bool(re.search(r":(?!//)[^@]+@", url.partition("://")[2] or url))
+    login = (url.partition("://")[2] or url).rpartition("@")[0]
+    return ":" in login and not login.endswith(":")
 
 
 def secrets_of(config: Mapping[str, str]) -> set[str]:

@@ -247,7 +247,9 @@ class Site:
             if response.status_code == 401:
                 raise PageError(502, f"{name} rejects the console's login. Set its credentials in the --config file.")
             found = response.json() if response.content else None
-        except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
+        except httpx.InvalidURL:  # its message may quote a part of the password
+            raise PageError(503, f"The URL of {name} is malformed. Percent-encode its password.") from None
+        except (httpx.HTTPError, OSError) as error:
             raise PageError(503, f"{name} does not respond: {str(error) or type(error).__name__}.") from error
         except (ValueError, RecursionError) as error:
             raise PageError(502, f"{name} does not respond to {path} with JSON.") from error

@@ -176,3 +176,10 @@ def test_a_missing_name_or_version_is_a_bad_request(worker: ConnectWorker) -> No
     assert worker.rest.ask("POST", "/connectors", {"config": config})[0] == 400
     assert worker.rest.ask("PUT", "/connectors/v/config", config | {"connector.plugin.version": "99"})[0] == 400
     assert worker.rest.ask("GET", "/connector-plugins/FileStreamSource/config?version=99")[0] == 400
+
+
+def test_an_unsupported_capture_scope_is_a_bad_request(worker: ConnectWorker) -> None:
+    config = {"connector.class": "MongoDb", "mongodb.connection.string": "mongodb://127.0.0.1:1", "topic.prefix": "db"}
+    config |= {"capture.scope": "collection", "capture.target": "shop.orders"}
+    status, _, response = worker.rest.ask("POST", "/connectors", {"name": "scope", "config": config})
+    assert (status, "capture.scope" in response["message"]) == (400, True)

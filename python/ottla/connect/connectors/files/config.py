@@ -49,6 +49,7 @@ class FilesConfig:
         "hadoop.conf.dir": (),
         "hdfs.authentication.kerberos": ("false",),
         "hive.integration": ("false",),
+        "json.decimal.format": ("NUMERIC",),
         "parquet.codec": ("snappy",),
         "s3.acl.canned": (),
         "s3.compression.type": ("none",),
