@@ -320,6 +320,7 @@ def test_a_new_connector_keeps_the_files_of_a_deleted_topic(tmp_path: Path, kind
             task.put(records_of([name]))
             task.finish([PARTITION])
             task.flush()
+            task.stop()
         assert sorted(rows_of(server.files("topics"))) == ["A", "B"]
 
 

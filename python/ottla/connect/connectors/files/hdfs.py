@@ -64,6 +64,9 @@ class WebHdfs:
         # A directory holds up to a million files by default, and its listing takes about 300 bytes for each.
         self._client = blocking_client(client_context(config.ssl_ca), timeout=120, max_response_bytes=512 << 20)
 
+    def close(self) -> None:
+        self._client.close()
+
     def _request(self, method: str, operation: str, path: str, content: bytes = b"", **more: str) -> httpx.Response:
         """Send a request, trying each NameNode.
 
@@ -138,7 +141,12 @@ def _transient_error(response: httpx.Response) -> str:
 
 class HdfsTask(FilesTask[HdfsConfig]):
     def make_store(self) -> WebHdfs:
-        return WebHdfs(self.config)
+        self._hdfs = WebHdfs(self.config)
+        return self._hdfs
+
+    def stop(self) -> None:
+        if hasattr(self, "_hdfs"):
+            self._hdfs.close()
 
 
 class HdfsSink(Connector[HdfsConfig]):
