@@ -141,9 +141,10 @@ def test_a_push_source_that_stops_responds_to_its_pending_requests() -> None:
         await task.start()
 
         async def post() -> None:
-            async with httpx.AsyncClient(timeout=60) as client:
+            async with httpx.AsyncClient(timeout=2) as client:
                 response = await client.post(f"http://127.0.0.1:{port}", content="hello")
             assert (response.status_code, "retry later" in response.text) == (503, True)
+            nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(post)
@@ -151,4 +152,4 @@ def test_a_push_source_that_stops_responds_to_its_pending_requests() -> None:
                 pass
             await task.stop()
 
-    trio.run(main)
+    trio.run(main, clock=trio.testing.MockClock(rate=0.02))  # a busy host must not use up the time for the shutdown
