@@ -56,6 +56,21 @@ def test_a_row_seen_in_the_binlog_before_its_chunk_is_excluded() -> None:
     assert not snapshot.scans
 
 
+def test_a_change_from_before_a_signal_does_not_exclude_its_row() -> None:
+    snapshot = Snapshot([B])
+    snapshot.on_change(TABLE, {"id": 1})
+    snapshot.add(A)
+    snapshot.on_change(TABLE, {"id": 2})
+    snapshot.finish_table()
+    snapshot.pending = chunk(1, 2, 3)
+    assert taken(snapshot) == rows(1, 3)
+    snapshot.on_change(TABLE, {"id": 3})
+    snapshot.cancel(lambda _: True)
+    snapshot.add(A)
+    snapshot.pending = chunk(1, 2, 3)
+    assert taken(snapshot) == rows(1, 2, 3)
+
+
 def test_an_update_without_its_large_values_is_applied_to_the_chunk() -> None:
     snapshot = Snapshot([A])
     snapshot.pending = chunk(1, 2)

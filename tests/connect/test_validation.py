@@ -18,7 +18,7 @@ from ottla.connect.plugins import UnknownPlugin, find
 from ottla.connect.runtime.sink import Context
 from ottla.connect.secrets import masked, scrubbed
 from ottla.connect.settings import InvalidConfig, read_config
-from ottla.connect.validation import errors_of, known_keys, typos, validate
+from ottla.connect.validation import errors_of, known_keys, typos, validate, warnings_of
 from ottla.connect.worker_config import Worker
 from tests.kit.sinks import records_of
 
@@ -139,6 +139,17 @@ def test_an_envelope_with_a_known_schema_is_still_checked() -> None:
 )
 def test_version_requirements(wanted: str, is_met: bool) -> None:
     assert (version_problem(wanted, "1.2.0") is None) == is_met
+
+
+def test_debeziums_settings_without_effect_are_named() -> None:
+    ignored = ["max.queue.size", "schema.history.internal.kafka.topic", "transforms.a.drop.tombstones"]
+    config = dict.fromkeys([*ignored, "max.batch.size", "tasks.max", "producer.override.linger.ms"], "1")
+    config |= {"connector.class": "MySql", "name": "a", "column.mask.hash.MD5.with.salt.pepper": "a.b.c"}
+    config |= {"transforms": "a", "transforms.a.type": "ExtractNewRecordState", "transforms.a.add.fields": "op"}
+    response = validate(find("MySql", "source"), config, {})
+    assert [key for key, _ in warnings_of(response)] == ignored
+    assert dict(errors_of(response)).keys().isdisjoint(ignored)
+    assert "pepper" not in str(response)
 
 
 def test_validation_responds_as_kafka_does() -> None:

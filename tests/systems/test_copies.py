@@ -76,14 +76,30 @@ class Copy:
         target.execute("DROP SCHEMA IF EXISTS copy" + " CASCADE" * isinstance(target, PostgreSql))
         target.execute("CREATE SCHEMA copy")
 
-    def catch_up(self) -> None:
-        """Start both tasks, copy all changes so far, and stop them."""
-        made, converters, is_done = connector(self.sink), Converters(CONVERTERS, {}), False
+    @contextmanager
+    def writing(self) -> Iterator[Callable[[list[Any]], None]]:
+        """Start a sink task, and yield a function that passes serialized records to it."""
+        made, converters = connector(self.sink), Converters(CONVERTERS, {})
         task = made.task_type(made.config, Context("copy", 0))
-        with ExitStack() as stack:
-            stack.callback(task.stop)
+
+        def put(produced: list[Any]) -> None:
+            place = {"topic": self.topic, "partition": 0, "offset": 0, "timestamp_ms": 0}
+            consumed = (SimpleNamespace(key=p[2], value=p[3], headers=p[5], **place) for p in produced)
+            task.put(list(map(converters.from_kafka, consumed)))
+            assert not task.context.reported
+
+        try:
             task.start()
             task.open([TopicPartition(self.topic, 0)])
+            yield put
+        finally:
+            task.stop()
+
+    def catch_up(self) -> None:
+        """Start both tasks, copy all changes so far, and stop them."""
+        converters, is_done = Converters(CONVERTERS, {}), False
+        with ExitStack() as stack:
+            put = stack.enter_context(self.writing())
             stack.enter_context(self.source)
             self._marks += 1
             self.run(f"INSERT INTO zz_end VALUES ({self._marks})")
@@ -94,10 +110,7 @@ class Copy:
                 )
                 produced = [converters.to_kafka(record, 0) for record in records if record.topic == self.topic]
                 self.produced += produced
-                place = {"topic": self.topic, "partition": 0, "offset": 0, "timestamp_ms": 0}
-                consumed = (SimpleNamespace(key=p[2], value=p[3], headers=p[5], **place) for p in produced)
-                task.put(list(map(converters.from_kafka, consumed)))
-                assert not task.context.reported
+                put(produced)
         if self.is_postgresql:
             wait_until(
                 lambda: not self.origin.execute("SELECT FROM pg_replication_slots WHERE active"), lambda: "in use"
@@ -208,6 +221,54 @@ def test_a_deferrable_key(servers: Any, rows: str) -> None:
             copy.run(statement)
             copy.catch_up()
             copy.assert_equal(["id", "v"])
+
+
+DEFERRED = "CREATE TABLE t (id INT PRIMARY KEY DEFERRABLE, v TEXT); ALTER TABLE t REPLICA IDENTITY FULL"
+LARGE = "CREATE TABLE t (id INT PRIMARY KEY, v TEXT); ALTER TABLE t ALTER v SET STORAGE EXTERNAL"
+
+
+@pytest.mark.parametrize(
+    ("target", "table", "rows", "statements"),
+    [
+        (PostgreSql, DEFERRED, "(1, 'a'), (2, 'b')", "UPDATE t SET id = id + 1; UPDATE t SET id = 5 - id"),
+        # The next two cases have the same records.
+        (MariaDb, DEFERRED, "(1, 'a'), (2, 'a')", "UPDATE t SET id = id + 1"),
+        (PostgreSql, DEFERRED, "(1, 'a')", "UPDATE t SET id = id + 1; UPDATE t SET id = id + 1"),
+        (
+            MariaDb,
+            LARGE,
+            "(1, repeat('a', 9000)), (2, repeat('b', 9000))",
+            "UPDATE t SET id = 3 WHERE id = 2; UPDATE t SET id = 2 WHERE id = 1",
+        ),
+    ],
+)
+def test_a_restart_inside_key_changes(servers: Any, target: type, table: str, rows: str, statements: str) -> None:
+    """The sink stops after each record, and resumes there, at the first key change, or two records earlier."""
+    with copying(servers, PostgreSql, target) as copy:
+        copy.run(f"{table}; INSERT INTO t VALUES {rows}")
+        copy.catch_up()
+        first = len(copy.produced)
+        copy.run(statements)
+        copy.catch_up()
+        for stop in range(first + 1, len(copy.produced) + 1):
+            for start in {stop, first, stop - 2}:
+                for name in ("t", "ottla_key_changes"):
+                    copy.target.execute(f"DELETE FROM copy.{name}")
+                for part in (copy.produced[:stop], copy.produced[start:]):
+                    with copy.writing() as put:
+                        put(part)
+                copy.assert_equal(["id", "v"])
+
+
+def test_key_changes_without_a_table_for_notes(servers: Any, caplog: pytest.LogCaptureFixture) -> None:
+    with copying(servers, PostgreSql, PostgreSql, auto_create=False) as copy:
+        copy.target.execute("CREATE TABLE copy.t (id INT PRIMARY KEY, v TEXT)")
+        copy.run(f"{DEFERRED}; INSERT INTO t VALUES (1, 'a'), (2, 'b')")
+        copy.catch_up()
+        copy.run("UPDATE t SET id = id + 1")
+        copy.catch_up()
+        copy.assert_equal(["id", "v"])
+    assert 'CREATE TABLE IF NOT EXISTS "copy"."ottla_key_changes"' in caplog.text
 
 
 def test_unchanged_large_values_follow_their_key(servers: Any) -> None:

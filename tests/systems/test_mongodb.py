@@ -54,13 +54,13 @@ def test_through_kills(tmp_path: Path, server: MongoDb, shop: Any) -> None:
             shop.carts.delete_one({"_id": 999 - n})
             changes.extend([("c", 1000 + n), ("u", n), ("d", 999 - n)])
 
-    def told() -> list[tuple[str, int]]:
+    def seen() -> list[tuple[str, int]]:
         return [(value["op"], int(key["id"])) for key, value in pipe.records if value]
 
     with Pipe(tmp_path, "db.shop.carts", source=settings(server) | {"max_batch_size": 10}) as pipe:
-        pipe.through_kills(write, lambda: changes[-1] in told(), server)
-    assert [change for change in told() if change[0] != "r"] == changes
-    assert len(set(told())) == len(told())
+        pipe.through_kills(write, lambda: changes[-1] in seen(), server)
+    assert [change for change in seen() if change[0] != "r"] == changes
+    assert len(set(seen())) == len(seen())
     assert {int(k): json.loads(v) for k, v in folded(pipe.records).items()} == {d["_id"]: d for d in shop.carts.find()}
 
 
@@ -71,6 +71,62 @@ def test_a_snapshot_continues_across_ids_of_several_types(server: MongoDb, shop:
     for n in range(len(ids)):
         with source:
             assert [json.loads(value["after"])["n"] for value in source.values(1)] == [n]
+
+
+def told(source: Source, count: int) -> list[tuple[Any, ...]]:
+    """Return the collection, `source.snapshot` and the document's values of at least `count` changes, but no signal."""
+    found: list[tuple[Any, ...]] = []
+    while len(found) < count:
+        values = [r.value for r in source.records(1) if r.value and r.value["source"]["collection"] != "signals"]
+        found += [
+            (v["source"]["collection"], v["source"]["snapshot"], *json.loads(v["after"]).values()) for v in values
+        ]
+    return found
+
+
+def test_incremental_snapshots_by_signal(server: MongoDb, shop: Any) -> None:
+    def signal(kind: str, condition: Any = None) -> None:
+        conditions = [{"data-collection": "shop.carts", "filter": condition}]
+        shop.signals.insert_one(
+            {"type": kind, "data": {"data-collections": ["shop.carts"], "additional-conditions": conditions}}
+        )
+
+    shop.carts.insert_many({"_id": id_, "n": 0} for id_ in (0, 1, 2, 3, "a", "b"))
+    more = {"snapshot_mode": "no_data", "incremental_snapshot_chunk_size": 2}
+    with (source := Source(settings(server), signal_data_collection="shop.signals", **more)):
+        shop.signals.insert_one({"type": "execute-snapshot", "data": "["})
+        for condition in ("{", {"$unknown": 1}, {"_id": {"$oid": "x"}}, '{"_id": {"$ne": 0}}'):
+            signal("execute-snapshot", condition)
+        assert told(source, 2) == [("carts", "incremental", 1, 0), ("carts", "incremental", 2, 0)]
+    shop.carts.update_one({"_id": 3}, {"$set": {"n": 1}})
+    with source:
+        assert told(source, 4) == [
+            ("carts", None, 3, 1),
+            *(("carts", "incremental", *row) for row in ((3, 1), ("a", 0), ("b", 0))),
+        ]
+        for kind in ("pause-snapshot", "execute-snapshot"):
+            signal(kind)
+        shop.carts.insert_one({"_id": -1})
+        assert told(source, 1) == [("carts", None, -1)]
+        signal("resume-snapshot")
+        assert [change[2] for change in told(source, 7)] == [-1, 0, 1, 2, 3, "a", "b"]
+
+
+def test_collections_that_are_added_or_renamed(server: MongoDb, shop: Any, caplog: pytest.LogCaptureFixture) -> None:
+    shop.carts.insert_many({"_id": n} for n in range(3))
+    for name in ("later", "old"):
+        shop[name].insert_one({"_id": name})
+    source = Source(settings(server), collection_include_list="shop.carts,shop.old,shop.a", max_batch_size=1)
+    with source:
+        found = told(source, 1)
+        shop.old.rename("a")
+        assert (found + told(source, 3))[3:] == [("a", "incremental", "old")]
+        shop.carts.insert_one({"_id": 3})
+        told(source, 1)
+    assert "shop.a in collection.include.list matches no" in caplog.text
+    source.settings["collection_include_list"] += ",shop.later"
+    with source:
+        assert told(source, 1) == [("later", "incremental", "later")]
 
 
 def test_documents_are_unwrapped(server: MongoDb, shop: Any) -> None:

@@ -229,7 +229,7 @@ def validate(files: Files, as_json: AsJson = False) -> None:
     Example: ottla connect validate lines.yaml
     """
     from ottla.connect import plugins
-    from ottla.connect.validation import errors_of, known_keys, typos
+    from ottla.connect.validation import errors_of, known_keys, typos, warnings_of
     from ottla.connect.validation import validate as check
     from ottla.connect.worker_config import Worker
 
@@ -241,6 +241,8 @@ def validate(files: Files, as_json: AsJson = False) -> None:
             settings = Worker(found.worker)
             answer = check(plugin, config, settings.texts, is_exactly_once=settings.config.is_exactly_once)
             wrong[name] = [*typos(config, known_keys(config)), *errors_of(answer)]
+            for _, message in warnings_of(answer):
+                typer.echo(f"{name}: warning: {message}", err=True)
         except ValueError as error:
             wrong[name] = [("connector.class", str(error))]
     if as_json:

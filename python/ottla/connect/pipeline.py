@@ -5,12 +5,12 @@ An error carries the stage and the class that failed, for the dead letter queue'
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, TypeVar
 
 from ottla.connect.access import current
-from ottla.connect.api import ConnectRecord, Header, RetriableError, SinkRecord, SourceRecord, SourceValues
+from ottla.connect.api import ConnectRecord, Header, Json, RetriableError, SinkRecord, SourceRecord, SourceValues
 from ottla.connect.convert import Converter
 from ottla.connect.plugins import Kind, find
 from ottla.connect.settings import read_config
@@ -107,6 +107,17 @@ class Transforms:
                 return None
             record = made
         return record
+
+
+class SourceBatch(Sequence[SourceRecord]):
+    """The records of a poll that share one source offset, and that can be serialized without an object for each."""
+
+    source_partition: Json
+    source_offset: Json
+
+    def to_kafka(self, converters: Converters, now_ms: int) -> list[Produced] | None:
+        """Return what `Converters.to_kafka` would for each record, or None if that has to be called instead."""
+        raise NotImplementedError
 
 
 SIMPLE_HEADERS: Final = "org.apache.kafka.connect.storage.SimpleHeaderConverter"

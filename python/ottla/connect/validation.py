@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -31,6 +31,11 @@ _CONVERTERS: Final[Mapping[str, plugins.Kind]] = {
     "value.converter": "converter",
     "header.converter": "header_converter",
 }
+NO_EFFECT: Final = "Without effect"
+"""The group of the keys that validation warns of. Kafka's response has no field for warnings."""
+_OPEN_PREFIXES: Final = re.compile(
+    r"(transforms|predicates|topic\.creation|(key|value|header)\.converter|(producer|consumer|admin)\.override)\."
+)
 CONVERTER_TYPE: Final = ConfigKey(
     "converter.type",
     ConfigType.STRING,
@@ -130,6 +135,11 @@ class _Validation:
         self._check(keys_of(self._connector.config_type))
         for error in refusals(self._connector.config_type, self.config):
             self.found[error.name] = Checked(ConfigKey(error.name, ConfigType.STRING, None), None, [error.message])
+        for name in _ignored(self._connector.config_type, self.config, self.found):
+            text = f"{name} has no effect in Ottla, and can be removed"
+            self.found[name] = Checked(
+                ConfigKey(name, ConfigType.STRING, None, documentation=text, group=NO_EFFECT), None
+            )
         self._check_overrides()
         self._check_worker_limits()
         for error in client_path_errors(self.config):
@@ -311,6 +321,21 @@ class _Validation:
             self.fail("connector.class", f"the connector rejected its settings: {type(error).__name__}: {error}")
 
 
+def _ignored(config_type: type, config: Mapping[str, str], known: Collection[str]) -> Iterator[str]:
+    """Yield the keys that a connector or transform with `reports_unknown` neither reads nor rejects."""
+    parts = [("", config_type, {name: text for name, text in config.items() if not _OPEN_PREFIXES.match(name)})]
+    for prefix in (f"transforms.{alias}." for alias in names(config.get("transforms", ""))):
+        with suppress(UnknownPlugin):
+            loaded = plugins.find(config.get(prefix + "type", ""), "transformation").load()
+            parts.append((prefix, loaded.config_type, below(prefix, config)))
+    for prefix, kind, texts in parts:
+        if getattr(kind, "reports_unknown", False):
+            for name, text in sorted(texts.items()):
+                # The name of a rejected key may contain a secret.
+                if prefix + name not in known and text.strip() and not refusals(kind, {name: text}):
+                    yield prefix + name
+
+
 def _matches(regex: str, topic: str) -> bool:
     from ottla.connect.transform.regex import compile_regex
 
@@ -359,6 +384,12 @@ def errors_of(response: Json) -> Sequence[tuple[str, str]]:
     return [(value["name"], message) for value in values for message in value["errors"]]
 
 
+def warnings_of(response: Json) -> Sequence[tuple[str, str]]:
+    """Return the key and message of each setting in a validation response that has no effect."""
+    keys = (config["definition"] for config in response["configs"])
+    return [(key["name"], key["documentation"]) for key in keys if key["group"] == NO_EFFECT]
+
+
 def _is_typo(written: str, known: str) -> bool:
     """Return whether two names differ only in case, separators, and one letter or one transposition."""
     one, other = (re.sub("[._-]", "", name.lower()) for name in (written, known))
@@ -404,7 +435,10 @@ def reject_invalid(config: Mapping[str, str], worker: Mapping[str, str], is_exac
     except UnknownPlugin as error:
         raise bad_request(f"Failed to find any class that implements Connector: {error}") from None
     hints = [message for _, message in typos(config, known_keys(config))]
-    for hint in hints:  # only warn, because Kafka Connect accepts unknown keys
+    for hint in [
+        *hints,
+        *(message for _, message in warnings_of(response)),
+    ]:  # only warn, because Kafka Connect accepts unknown keys
         logging.getLogger("ottla.connect").warning("%s: %s", config.get("name"), hint)
     if errors := errors_of(response):
         lines = [f"Connector configuration is invalid and contains the following {len(errors)} error(s):"]

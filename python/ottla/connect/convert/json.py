@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 from ottla.connect.api import DataError, Setting
 from ottla.connect.convert.json_schemas import from_json, to_json
 from ottla.connect.convert.json_values import Convert, decoder, read_json, write_json
-from ottla.connect.convert.json_writer import writer
+from ottla.connect.convert.json_writer import preparer, writer
 from ottla.connect.schema import PerSchema, Schema
 from ottla.connect.settings import ConfigType
 
@@ -115,7 +115,7 @@ class JsonConverter:
         self._writers = PerSchema(lambda s: writer(s, numeric=numeric, keep_null=keep_null))
         self._beginnings: PerSchema[bytes] = PerSchema(lambda s: b'{"schema":%b,"payload":' % write_json(to_json(s)))
         fixed = from_json(read_json(config.schema_content.encode())) if config.schema_content else None
-        self._keep_null = keep_null
+        self._numeric, self._keep_null = numeric, keep_null
         self._fixed = (fixed, decoder(fixed, keep_null=keep_null)) if fixed is not None else None
         self._last: tuple[bytes, Schema | None, Convert] = b"", None, decoder(None)
         """The last envelope up to its payload, with its schema."""
@@ -132,6 +132,19 @@ class JsonConverter:
         except UnicodeEncodeError as error:
             raise DataError(f"a string is not valid Unicode: {error}") from None
         return self._beginnings(schema) + written + b"}" if self._with_schemas else written
+
+    @property
+    def replaces_null(self) -> bool:
+        """Whether a null is written as its field's default."""
+        return not self._keep_null
+
+    def beginning(self, schema: Schema) -> bytes:
+        """Return the bytes before the payload, which a closing brace follows. They are empty without schemas."""
+        return self._beginnings(schema) if self._with_schemas else b""
+
+    def preparer(self, schema: Schema) -> Convert:
+        """Return a function that turns a value into one for which `msgspec.json` writes the converter's payload."""
+        return preparer(schema, numeric=self._numeric, keep_null=self._keep_null)
 
     def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]:
         if data is None:

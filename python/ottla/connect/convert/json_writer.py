@@ -12,7 +12,9 @@ from json.encoder import encode_basestring
 from operator import itemgetter
 from typing import Any, Final
 
-from ottla.connect.convert.json_values import encoder, write_json
+from msgspec import Raw
+
+from ottla.connect.convert.json_values import Convert, encoder, write_json
 from ottla.connect.convert.logical import plain_form, scale_of, unscaled
 from ottla.connect.schema import DECIMAL_NAME, Schema, SchemaType
 
@@ -63,6 +65,27 @@ def writer(schema: Schema, *, numeric: bool, keep_null: bool, name: str = "") ->
     exec("\n  ".join([start, *body]) + "\n return write\nwrite = create()", scope)
     write: Write = scope["write"]
     return _remembering(write) if name and not any(f.schema.type in _NESTED for f in schema.fields) else write
+
+
+def preparer(schema: Schema, *, numeric: bool, keep_null: bool) -> Convert:
+    """Return a function that turns a value into one for which `msgspec.json` writes the same text as `writer`."""
+    write = writer(schema, numeric=numeric, keep_null=keep_null)
+    if schema.name == DECIMAL_NAME and not numeric:
+        scale = scale_of(schema)
+        return lambda value: unscaled(value, scale) if type(value) is Decimal else Raw(write(value).encode())
+    return lambda value: Raw(write(value).encode())
+
+
+def plain_test(v: str, schema: Schema) -> str:
+    """Return an expression that is true if the variable `v` needs no `preparer`."""
+    null = f"{v} is None" if schema.optional and schema.default is None else "False"
+    if plain_form(schema):
+        return null
+    if schema.type.startswith("int"):
+        bound = 1 << int(schema.type[3:]) - 1
+        return f"type({v}) is int and {-bound} <= {v} < {bound} or {null}"
+    kind = {SchemaType.BOOLEAN: "bool", SchemaType.STRING: "str", SchemaType.BYTES: "bytes"}.get(schema.type)
+    return f"type({v}) is {kind} or {null}" if kind else null
 
 
 def _shortcuts(v: str, schema: Schema) -> str:

@@ -16,7 +16,7 @@ import trio
 from ottla.client import Deliveries, Delivery, Producer
 from ottla.client.lowlevel import Event
 from ottla.connect.api import Json, SourceRecord, SourceTask, SourceValues
-from ottla.connect.pipeline import Converters, Produced, StageError, Transforms
+from ottla.connect.pipeline import Converters, Produced, SourceBatch, StageError, Transforms
 from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
 from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance, ToleranceExceeded
@@ -91,6 +91,8 @@ class _Sent:
 
 def last_offsets(records: Sequence[SourceRecord]) -> Offsets:
     """Return the last offset of each source partition in these records."""
+    if isinstance(records, SourceBatch):
+        return [(records.source_partition, records.source_offset)] if records else []
     seen: set[int] = set()
     newest: dict[str, tuple[Json, Json]] = {}
     for record in records[-1:] if isinstance(records, SourceValues) else reversed(records):
@@ -207,12 +209,15 @@ class SourceRunner:
 
     async def _convert(
         self, records: Sequence[SourceRecord]
-    ) -> tuple[list[Produced], list[SourceRecord], Failure | None]:
+    ) -> tuple[list[Produced], Sequence[SourceRecord], Failure | None]:
         """Return the serialized records, their originals, and the failure that ended the poll, if it is not tolerated.
 
         Dropped records do not advance offsets, as in Kafka.
         """
         produced, kept, now_ms = list[Produced](), list[SourceRecord](), time.time_ns() // 1_000_000
+        whole = isinstance(records, SourceBatch) and not self._transforms and records.to_kafka(self._converters, now_ms)
+        if whole:
+            return whole, records, None
         make = self._process if self._transforms else self._converters.to_kafka
         for record in records:
             try:
@@ -252,7 +257,8 @@ class SourceRunner:
             if values and max(map(len, filter(None, values)), default=0) < LARGE_BYTES:
                 await self._topics.prepare(topics := {records.topic})
                 return _Sent(records, records, topics, await self._producer.send_many(values, topic=records.topic))
-        produced, kept, failure = await self._convert(polled := list(records))
+        polled = records if isinstance(records, SourceBatch) else list(records)
+        produced, kept, failure = await self._convert(polled)
         await self._topics.prepare(topics := {record[0] for record in produced})
         deliveries: Deliveries | list[Delivery]
         if one_by_one:

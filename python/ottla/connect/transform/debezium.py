@@ -28,6 +28,7 @@ class ExtractNewRecordStateConfig(KeepNulls):
     add_headers: Annotated[tuple[str, ...], Setting("Like add.fields, but added as headers.")] = ()
     add_headers_prefix: Annotated[str, Setting("The name prefix of added headers.")] = "__"
     route_by_field: Annotated[str | None, Setting("A column whose value replaces the topic.")] = None
+    reports_unknown: ClassVar = True
     unsupported: ClassVar = {"drop.fields.header.name": (), "array.encoding": ("array",)}
 
 

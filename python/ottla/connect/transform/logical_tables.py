@@ -14,6 +14,7 @@ from ottla.connect.transform.regex import check_regex, compile_regex, expand
 
 @dataclass(frozen=True, kw_only=True)
 class ByLogicalTableRouterConfig:
+    reports_unknown = True
     topic_regex: Annotated[str, Setting("A regular expression for the whole topic name.", check=check_regex)]
     topic_replacement: Annotated[str, Setting("The new topic name. `$1` is the first capture group.")]
     key_enforce_uniqueness: Annotated[bool, Setting("Add the original topic's name to the key.")] = True

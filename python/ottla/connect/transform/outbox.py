@@ -29,6 +29,7 @@ def _check_placements(entries: tuple[str, ...]) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class EventRouterConfig:
+    reports_unknown = True
     table_field_event_id: Annotated[str, Setting("The column for the header id.")] = "id"
     table_field_event_key: Annotated[str, Setting("The column for the key.")] = "aggregateid"
     table_field_event_payload: Annotated[str, Setting("The column for the value.")] = "payload"

@@ -35,7 +35,7 @@ class Chunk(msgspec.Struct, frozen=True, kw_only=True):
     """Rows that wait until the log reaches the position `until`. The next chunk starts after `last_key`."""
 
     table: Table[Any] | None
-    """None if the table does not exist."""
+    """None if the table does not exist, or if the rows are exactly those at `until`."""
     rows: Sequence[Row]
     until: int
     last_key: list[Any] | None
@@ -60,7 +60,10 @@ class Snapshot:
         """The key after which the first of `scans` continues."""
         self.is_paused = bool(offset.get("snapshot_paused"))
         self.pending: Chunk | None = None
-        self._changed: OrderedDict[tuple[TableId, tuple[Any, ...]], None] = OrderedDict()
+        self._changed: OrderedDict[tuple[TableId, tuple[Any, ...]], int] = OrderedDict()
+        """The number of each row's last change. Those up to `_since` were logged before the first scan was queued."""
+        self._count = self._since = 0
+        self._queued_at: dict[Scan, int] = {}
 
     @property
     def offset(self) -> Json:
@@ -82,27 +85,33 @@ class Snapshot:
 
     def add(self, table: TableId, condition: str | None = None) -> None:
         """Queue an incremental snapshot, unless an equal one has yet to start."""
-        if (scan := Scan(table=table, condition=condition)) not in self.scans[1:]:
-            self.scans.append(scan)
+        scan = Scan(table=table, condition=condition)
+        self._queued_at[scan] = self._count
+        if scan not in self.scans[1:]:
+            self._continue_with([*self.scans, scan], is_same_scan=bool(self.scans))
 
     def cancel(self, is_meant: Callable[[TableId], bool]) -> None:
         """Remove incremental snapshots."""
         left = [scan for scan in self.scans if scan.is_initial or not is_meant(scan.table)]
-        if left[:1] != self.scans[:1]:
-            self.pending = self.after = None
-        self.scans = left
+        self._continue_with(left, is_same_scan=left[:1] == self.scans[:1])
 
     def finish_table(self) -> None:
         """Move past the first of `scans`."""
-        del self.scans[0]
-        self.pending = self.after = None
-        if not self.scans:
+        self._continue_with(self.scans[1:], is_same_scan=False)
+
+    def _continue_with(self, scans: list[Scan], *, is_same_scan: bool) -> None:
+        self.scans = scans
+        if not is_same_scan:
+            self.pending = self.after = None
+            self._since = self._queued_at.pop(scans[0], 0) if scans else 0
+        if not scans:
             self._changed.clear()
+            self._queued_at.clear()
 
     def on_change(self, table: Table[Any], row: Row) -> None:
         """Record that a row appeared in the log."""
         key = table.id, table.identity_of(row)
-        self._changed[key] = None
+        self._changed[key] = self._count = self._count + 1
         self._changed.move_to_end(key)
         if len(self._changed) > 2 * _REMEMBERED:
             if self.pending is not None:
@@ -135,7 +144,7 @@ class Snapshot:
             conditions = [None]
         if first.table in (old, new):
             self.pending = self.after = None
-        self._changed = OrderedDict.fromkeys(key for key in self._changed if key[0] not in (old, new))
+        self._changed = OrderedDict(item for item in self._changed.items() if item[0][0] not in (old, new))
         if new is not None and not any(scan.table == new for scan in self.scans):
             for condition in conditions:
                 self.add(new, condition)
@@ -153,5 +162,5 @@ class Snapshot:
     def _unchanged(self, chunk: Chunk) -> Chunk:
         if (table := chunk.table) is None or not self._changed:
             return chunk
-        rows = [row for row in chunk.rows if (table.id, table.identity_of(row)) not in self._changed]
+        rows = [row for row in chunk.rows if self._changed.get((table.id, table.identity_of(row)), 0) <= self._since]
         return msgspec.structs.replace(chunk, rows=rows)

@@ -88,6 +88,7 @@ class ChangesConfig:
         (r"gtid\.source\.(in|ex)cludes$|log\.mining\.(username|clientid)\.(in|ex)clude\.list$", _FILTER),
     )
     unsupported = UNSUPPORTED
+    reports_unknown = True
     topic_prefix: Annotated[str, Setting("A name for this server. Topics are named PREFIX.DATABASE.TABLE.")]
     topic_delimiter: Annotated[str, Setting("The separator between the parts of a topic name.")] = "."
     heartbeat_interval_ms: Annotated[
@@ -123,6 +124,37 @@ class ChangesConfig:
 
 
 @dataclass(frozen=True, kw_only=True)
+class SignalsConfig(ChangesConfig):
+    """The settings of the sources that have incremental snapshots."""
+
+    signal_data_collection: Annotated[
+        str | None, Setting("The table or collection of signals, as SCHEMA.NAME, with id, type and data.")
+    ] = None
+    incremental_snapshot_chunk_size: Annotated[int, Setting("Number of rows per snapshot chunk.", minimum=1)] = 2048
+
+    @property
+    def lists(self) -> dict[str, str]:
+        """The include and exclude lists that select tables, by field name."""
+        kinds = ("database", "schema", "table", "collection")
+        fields = (f"{kind}_{side}_list" for kind in kinds for side in ("include", "exclude"))
+        return {name: text for name in fields if (text := getattr(self, name, None))}
+
+    def has_signals(self, table: TableId) -> bool:
+        return str(table) == self.signal_data_collection
+
+    def wants(self, table: TableId) -> bool:
+        return self.has_signals(table) or self.selects(table, self.lists)
+
+    def selects(self, table: TableId, lists: Json) -> bool:
+        """Return whether `lists`, which may be those of an earlier configuration, select a table."""
+        subjects = {"database": table.database, "schema": table.database, "table": str(table), "collection": str(table)}
+        return all(
+            is_listed(name, lists.get(f"{kind}_include_list"), lists.get(f"{kind}_exclude_list"))
+            for kind, name in subjects.items()
+        )
+
+
+@dataclass(frozen=True, kw_only=True)
 class TablesConfig(ChangesConfig):
     table_include_list: Annotated[str | None, names("The tables to read, as SCHEMA.TABLE")] = None
     table_exclude_list: Annotated[str | None, names("The tables to exclude, as SCHEMA.TABLE")] = None
@@ -155,7 +187,7 @@ class TablesConfig(ChangesConfig):
 
 
 @dataclass(frozen=True, kw_only=True)
-class LogConfig(TablesConfig):
+class LogConfig(SignalsConfig, TablesConfig):
     """The settings that the MySQL and PostgreSQL sources share."""
 
     message_key_columns: Annotated[
@@ -180,31 +212,13 @@ class LogConfig(TablesConfig):
     ] = False
     topic_transaction: Annotated[str, Setting("The transaction topic's name after topic.prefix.")] = "transaction"
     heartbeat_action_query: Annotated[str | None, Setting("A statement to run at each heartbeat.")] = None
-    signal_data_collection: Annotated[
-        str | None, Setting("The table of signals, as SCHEMA.TABLE, with the columns id, type and data.")
-    ] = None
-    incremental_snapshot_chunk_size: Annotated[int, Setting("Number of rows per snapshot chunk.", minimum=1)] = 2048
 
     @property
     def modes(self) -> Modes:
         return replace(super().modes, binary=self.binary_handling_mode)
 
-    @property
-    def lists(self) -> dict[str, str]:
-        """The include and exclude lists that select tables, by field name."""
-        kinds = ("database", "schema", "table")
-        fields = (f"{kind}_{side}_list" for kind in kinds for side in ("include", "exclude"))
-        return {name: text for name in fields if (text := getattr(self, name, None))}
-
-    def wants(self, table: TableId) -> bool:
-        return str(table) == self.signal_data_collection or self.selects(table, self.lists)
-
-    def selects(self, table: TableId, lists: Json) -> bool:
-        """Return whether `lists`, which may be those of an earlier configuration, select a table."""
-        return all(
-            is_listed(name, lists.get(f"{kind}_include_list"), lists.get(f"{kind}_exclude_list"))
-            for kind, name in (("database", table.database), ("schema", table.database), ("table", str(table)))
-        )
+    def wants_column(self, table: TableId, column: str) -> bool:
+        return self.has_signals(table) or super().wants_column(table, column)
 
     def table(self, table: TableId, layout: Sequence[C], identity: tuple[str, ...], source: Schema) -> Table[C]:
         """Describe a table from all its columns and its primary key."""

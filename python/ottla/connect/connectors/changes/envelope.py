@@ -50,8 +50,8 @@ def source_schema(package: str, **own: Schema) -> Schema:
 
 def source_of(connector: str, prefix: str, db: str, ts_ms: int, *, snapshot: bool = False, **own: Any) -> Json:
     """Return a value of `source_schema`. `ts_ms` is the time of the change in the database."""
-    shared = {"version": "ottla", "connector": connector, "name": prefix, "db": db, "sequence": None}
-    return {**shared, "snapshot": "true" if snapshot else None, **times(ts_ms), **own}
+    shared = {"version": "ottla", "connector": connector, "name": prefix, "ts_ms": ts_ms}
+    return {**shared, "snapshot": "true" if snapshot else None, "db": db, "sequence": None, **times(ts_ms), **own}
 
 
 def times(ts_ms: int) -> dict[str, int]:
@@ -150,6 +150,11 @@ class Table(Generic[C]):
     def converters(self) -> list[tuple[str, Converter]]:
         return [(column.name, column.convert) for column in self.columns if column.convert is not None]
 
+    @cached_property
+    def serializers(self) -> dict[Any, Any]:
+        """The functions that `ChangeBatch` has compiled for this table, by converters."""
+        return {}
+
     def identity_of(self, row: Row) -> tuple[Any, ...]:
         """Return the unconverted values of the primary key."""
         return tuple([row[name] for name in self.identity])
@@ -175,6 +180,13 @@ class Table(Generic[C]):
         return {k: v for k, v in row.items() if k not in self.hidden} if self.hidden and row is not None else row
 
 
+RowEntry = tuple[Table[Any], Operation | None, Any, Any, Json, int]
+"""A table, an operation (None for a tombstone), the rows before and after it, `source`, and the time in ms.
+
+The rows are unconverted, and have exactly the table's columns and the same key. `source` has the order of its schema.
+"""
+
+
 @dataclass(frozen=True)
 class Change:
     """A change to one row."""
@@ -191,7 +203,8 @@ def records_of(change: Change, *, now_ms: int, offset: Json, tombstones: bool) -
 
     A key change becomes a deletion and a creation, marked with Debezium's headers.
     """
-    table, blank = change.table, blank_envelope(now_ms) | {"source": change.source}
+    table = change.table
+    blank = {"before": None, "after": None, "source": change.source, "transaction": None, "op": None, **times(now_ms)}
 
     def record(operation: Operation | None, key: Any, before: Any, after: Any, *headers: Header) -> SourceRecord:
         value = blank | {"before": table.shown(before), "after": table.shown(after), "op": operation}
@@ -218,33 +231,37 @@ def records_of(change: Change, *, now_ms: int, offset: Json, tombstones: bool) -
     return deletion() if change.operation == "d" else [record(change.operation, new_key, before, after)]
 
 
-def blank_envelope(now_ms: int) -> dict[str, Any]:
-    """Return an envelope with only its times. Copying it is faster than building one for each record."""
-    return {"before": None, "after": None, "source": None, "transaction": None, "op": "r", **times(now_ms)}
-
-
-def row_record(table: Table[Any], value: dict[str, Any], offset: Json) -> SourceRecord:
-    """Return the record for an envelope whose `after` has exactly the table's columns, and convert that in place."""
-    after, key = value["after"], table.key
-    for name, convert in table.converters:
-        after[name] = convert(after[name])
+def record_of(entry: RowEntry) -> SourceRecord:
+    """Return the record for an entry, without an offset."""
+    table, operation, before, after, source, ms = entry
+    if before is not None:
+        before = table.convert(before)
+    if after is not None:
+        after = {**after}
+        for name, convert in table.converters:
+            after[name] = convert(after[name])
     made = _new(SourceRecord)  # calling the constructor with keywords would double the time of this function
-    made.key = {key[0]: after[key[0]]} if len(key) == 1 else table.key_of(after)
-    if table.hidden:
-        value["after"] = table.shown(after)
-    made.topic, made.key_schema, made.value_schema = table.topic, table.key_schema, table.value_schema
-    made.value, made.source_partition, made.source_offset = value, table.partition, offset
+    made.topic, made.key, made.key_schema = table.topic, table.key_of(after or before), table.key_schema
     made.partition, made.timestamp_ms, made.headers = None, None, ()
+    made.source_partition, made.source_offset = table.partition, None
+    if operation is None:
+        made.value = made.value_schema = None
+        return made
+    if table.hidden:
+        before, after = table.shown(before), table.shown(after)
+    made.value_schema = table.value_schema
+    made.value = {
+        "before": before, "after": after, "source": source, "transaction": None, "op": operation,
+        "ts_ms": ms, "ts_us": ms * 1000, "ts_ns": ms * 1_000_000,
+    }  # fmt: skip
     return made
 
 
 def snapshot_records(table: Table[Any], rows: Iterable[Row], source: Json, offset: Json) -> list[SourceRecord]:
     """Return records for rows with exactly the table's columns. They share `offset`, so one poll must return all."""
-    blank, records = blank_envelope(source["ts_ms"]) | {"source": source}, []
-    for row in rows:
-        value = blank.copy()
-        value["after"] = {**row}
-        records.append(row_record(table, value, offset))
+    records = [record_of((table, "r", None, row, source, source["ts_ms"])) for row in rows]
+    for record in records:
+        record.source_offset = offset
     return records
 
 

@@ -2,32 +2,25 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import time
 from collections.abc import Iterator, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from ottla.connect.api import ConnectError, Json, SourceContext, SourceRecord
+from ottla.connect.connectors.changes.batch import ChangeBatch, Entries
 from ottla.connect.connectors.changes.chunks import Chunk, Scan, Snapshot
-from ottla.connect.connectors.changes.config import LogConfig, is_listed, unmatched
-from ottla.connect.connectors.changes.envelope import (
-    Change,
-    Operation,
-    Row,
-    Table,
-    TableId,
-    blank_envelope,
-    mark,
-    row_record,
-    snapshot_records,
-)
+from ottla.connect.connectors.changes.config import LogConfig
+from ottla.connect.connectors.changes.envelope import Change, Operation, Row, Table, TableId, mark, snapshot_records
+from ottla.connect.connectors.changes.signals import lists_offset, on_signal, queue_added
 from ottla.connect.connectors.changes.task import WAIT_S, Batches, TablesTask, now_ms
 from ottla.connect.connectors.changes.transactions import Transactions
 
 log = logging.getLogger("ottla.connect.changes")
 
 L = TypeVar("L", bound=LogConfig)
+_POLL_INTERVAL_S: Final = 0.005
+"""Minimum time between polls that are not full. A poll costs as much as dozens of rows."""
 
 
 class Queries(Protocol):
@@ -72,14 +65,16 @@ class LogTask(TablesTask[L]):
         self.transactions = Transactions(config) if config.provide_transaction_metadata else None
         self.is_replaying = False
         """Whether the current change was delivered before a restart, and is only counted."""
-        self._lists = {"lists": json.dumps(config.lists)} if config.lists else {}
-        self._blank = blank_envelope(now_ms())
+        self._lists = lists_offset(config)
+        self._now_ms, self._next_poll_s = now_ms(), 0.0
         self._described: dict[TableId, Table[Any] | None] = {}
         self._first_table: TableId | None = None
-        is_plain = not (self.transactions or config.signal_data_collection or config.skip_messages_without_change)
-        self._plain_operations = {"c", "u"} - set(config.skipped_operations) if is_plain else set()
+        signals = config.signal_data_collection
+        self._signals = TableId(*signals.partition(".")[::2]) if signals else None
+        special = {*config.skipped_operations, *"u" * config.skip_messages_without_change}
+        self._plain_operations = set() if self.transactions else {"c", "u", "d"} - special
 
-    def read_log(self, records: list[SourceRecord]) -> bool:
+    def read_log(self, records: Entries) -> bool:
         """Append the records of the next changes, up to `max.batch.size`. Return False if the log is idle."""
         raise NotImplementedError
 
@@ -101,24 +96,12 @@ class LogTask(TablesTask[L]):
     def plan(self, offset: Json, initial: Sequence[TableId], added: Sequence[TableId] = ()) -> Json:
         """Set up the chunked snapshots at startup, and return the entries that they add to the offset.
 
-        Args:
-            offset: The committed offset. Tables that its include lists did not select are read incrementally.
-            initial: The tables of an initial snapshot that is read in chunks.
-            added: Other tables that are captured for the first time.
+        `initial` has the tables of an initial snapshot that is read in chunks. `queue_added` describes the rest.
         """
-        config, tables = self.config, self.database.tables()
-        for entry in unmatched(config.table_include_list, tables):
-            log.warning("%s in table.include.list matches no captured table: check the name and the grants", entry)
         self.chunks = Snapshot(initial, offset)
         if initial and not offset:
             self._first_table = self.chunks.scans[0].table
-        earlier, queued = json.loads(offset.get("lists", "{}")), {scan.table for scan in self.chunks.scans}
-        for table in tables if offset and config.takes_snapshot else ():
-            is_new = table in added or not config.selects(table, earlier)
-            if is_new and table not in queued and str(table) != config.signal_data_collection:
-                log.info("%s is captured for the first time: reading its rows", table)
-                self.chunks.add(table)
-        self.chunks.cancel(lambda table: not config.wants(table))
+        queue_added(self.config, self.chunks, offset, self.database.tables(), added)
         return {**self.chunks.offset, **self._lists}
 
     def describe(self, table: TableId) -> Table[Any] | None:
@@ -141,7 +124,7 @@ class LogTask(TablesTask[L]):
         while self.follows or self.chunks.scans:
             if scan := self.chunks.next_scan():
                 yield from self._read_chunk(scan)
-            records: list[SourceRecord] = []
+            records: Entries = []
             try:
                 self._fill(records)
             except ConnectError:
@@ -150,7 +133,7 @@ class LogTask(TablesTask[L]):
                 raise
             yield self._finished(records)
 
-    def _fill(self, records: list[SourceRecord]) -> None:
+    def _fill(self, records: Entries) -> None:
         until, is_busy = time.monotonic() + WAIT_S, True  # a deadline is needed, because a busy log is never idle
         while len(records) < self.config.max_batch_size:
             if self.chunks.pending is not None:
@@ -160,14 +143,18 @@ class LogTask(TablesTask[L]):
                     return
             if not is_busy or time.monotonic() >= until:
                 return
-            self._blank = blank_envelope(now_ms())
-            is_busy = self.read_log(records) and self.chunks.next_scan() is None
+            self._now_ms = now_ms()
+            is_busy = self.read_log(records)
+            if not is_busy and records and (left_s := self._next_poll_s - time.monotonic()) > 0:
+                time.sleep(left_s)
+                is_busy = True
+            is_busy &= self.chunks.next_scan() is None
 
-    def _finished(self, records: list[SourceRecord]) -> list[SourceRecord]:
-        self.offset = offset = {**self.log_offset(), **self.chunks.offset, **self._lists}
-        for record in records:
-            record.source_offset = offset
-        return records
+    def _finished(self, records: Entries) -> ChangeBatch:
+        self.offset = {**self.log_offset(), **self.chunks.offset, **self._lists}
+        if records:
+            self._next_poll_s = time.monotonic() + _POLL_INTERVAL_S
+        return ChangeBatch(records, self.config.partition, self.offset)
 
     # Snapshots
 
@@ -210,43 +197,37 @@ class LogTask(TablesTask[L]):
 
     def _chunk_records(
         self, scan: Scan, table: Table[Any] | None, rows: Sequence[Row], is_first: bool, is_last: bool
-    ) -> list[SourceRecord]:
+    ) -> Entries:
         is_end = not self.chunks.scans or not self.chunks.scans[0].is_initial
         if scan.is_initial:
             self.rows_expected *= not is_end
             self.count_rows(len(rows))
         if table is None or not rows:
             return []
-        source = self.source(table.id, now_ms()) | {"snapshot": "true" if scan.is_initial else "incremental"}
-        records = snapshot_records(table, rows, source, self.offset)
+        ms = now_ms()
+        source = self.source(table.id, ms) | {"snapshot": "true" if scan.is_initial else "incremental"}
+        ends = snapshot_records(table, [rows[0], *rows[1:][-1:]], source, self.offset)
         if scan.is_initial:
-            mark_table(records, is_first=is_first, is_last=is_last, is_first_table=table.id == self._first_table)
+            mark_table(ends, is_first=is_first, is_last=is_last, is_first_table=table.id == self._first_table)
             if is_end:
-                mark(records[-1], "last")
-        return records
+                mark(ends[-1], "last")
+        return [ends[0], *[(table, "r", None, row, source, ms) for row in rows[1:-1]], *ends[1:]]
 
     # Changes
 
     def emit(
-        self,
-        records: list[SourceRecord],
-        table: Table[Any],
-        operation: Operation,
-        before: Any,
-        after: Any,
-        source: Json,
+        self, records: Entries, table: Table[Any], operation: Operation, before: Any, after: Any, source: Json
     ) -> None:
-        """Append the records for a change. The rows are dictionaries of exactly the table's columns, and are reused."""
-        if operation in self._plain_operations and (before is None or _has_same_key(table, before, after)):
-            value = self._blank.copy()
-            value["after"], value["source"], value["op"] = after, source, operation
-            if before is not None:
-                value["before"] = table.shown(table.convert(before))
-            records.append(row_record(table, value, self.offset))
-            return
+        """Append the records for a change. `RowEntry` describes the arguments, but the key may change."""
         config = self.config
-        if operation == "c" and str(table.id) == config.signal_data_collection and not self.is_replaying:
-            self._on_signal(*(*after.values(), None, None)[:3])
+        if self._signals and operation == "c" and table.id == self._signals and not self.is_replaying:
+            for queued in on_signal(self.chunks, [*after.values()], self.database.tables, _condition_of):
+                self._described.pop(queued, None)
+        if operation in self._plain_operations and (operation != "u" or _has_same_key(table, before, after)):
+            records.append((table, operation, before, after, source, self._now_ms))
+            if after is None and config.tombstones_on_delete:
+                records.append((table, None, before, None, source, self._now_ms))
+            return
         if operation == "u" and config.skip_messages_without_change and before == after:
             return
         made = self.on_change(Change(table, operation, before, after, source))
@@ -258,31 +239,9 @@ class LogTask(TablesTask[L]):
             for row in filter(None, rows):
                 self.chunks.on_change(table, row)
 
-    def _on_signal(self, name: Any, kind: Any, text: Any) -> None:
-        try:
-            data = json.loads(text or "{}")
-            listed = ",".join(pattern.replace('"', "") for pattern in data.get("data-collections", ()))
-            if kind == "execute-snapshot":
-                self._execute_snapshot(listed, data.get("additional-conditions", ()))
-            elif kind == "stop-snapshot":
-                self.chunks.cancel(lambda table: is_listed(str(table), listed, None))
-            elif kind in ("pause-snapshot", "resume-snapshot"):
-                self.chunks.is_paused = kind == "pause-snapshot"
-            elif kind == "log":
-                log.info("signal %s: %s", name, data.get("message"))
-            elif not str(kind).startswith("snapshot-window-"):  # Debezium's own watermarks
-                log.warning("the signal %s is ignored: its type %s is not supported", name, kind)
-        except (ValueError, TypeError, AttributeError, KeyError) as error:
-            log.error("the signal %s is ignored: its data is invalid: %r", name, error)
 
-    def _execute_snapshot(self, listed: str, conditions: Sequence[Json]) -> None:
-        tables = sorted(self.database.tables(), key=str)
-        for entry in unmatched(listed, tables):
-            log.warning("%s in a signal's data-collections matches no captured table", entry)
-        for table in (table for table in tables if listed and is_listed(str(table), listed, None)):
-            filters = (each["filter"] for each in conditions if is_listed(str(table), each["data-collection"], None))
-            self._described.pop(table, None)
-            self.chunks.add(table, " AND ".join(f"({text})" for text in filters) or None)
+def _condition_of(filters: list[Any]) -> str:
+    return " AND ".join(f"({text})" for text in filters)
 
 
 def mark_table(records: Sequence[SourceRecord], *, is_first: bool, is_last: bool, is_first_table: bool) -> None:
@@ -295,8 +254,8 @@ def mark_table(records: Sequence[SourceRecord], *, is_first: bool, is_last: bool
         mark(records[0], "first")
 
 
-def _has_same_key(table: Table[Any], before: Row, after: Row) -> bool:
-    return all(before[name] == after[name] for name in table.key)
+def _has_same_key(table: Table[Any], before: Row | None, after: Row) -> bool:
+    return before is None or all(before[name] == after[name] for name in table.key)
 
 
 def _shape(table: Table[Any] | None) -> Any:

@@ -30,6 +30,8 @@ Batches = Generator[Sequence[SourceRecord], None, None]
 WAIT_S: Final = 0.5
 """Maximum time that a poll waits for a change."""
 ADVANCE_INTERVAL_S: Final = 5.0
+INITIAL_SNAPSHOT: Final = ("snapshot", "snapshot_key")
+"""The entries of an offset at which the initial snapshot resumes."""
 LOST: Final = "Changes may be lost. Set snapshot.mode=when_needed to read everything again"
 _SERVER_NAME: Final = named(struct({"serverName": STRING}), "connector.common.ServerNameKey")
 _HEARTBEAT: Final = named(struct({"ts_ms": INT64}), "connector.common.Heartbeat")
@@ -101,7 +103,7 @@ class ChangesTask(SourceTask[C]):
                 if held and records:
                     yield held
                 held = records or held
-            self.offset = {name: value for name, value in self.offset.items() if not name.startswith("snapshot")}
+            self.offset = {name: value for name, value in self.offset.items() if name not in INITIAL_SNAPSHOT}
             for record in held:
                 record.source_offset = self.offset
             if held:

@@ -1,7 +1,7 @@
 """Debezium's settings that change its records or the database, each with the values that need no implementation.
 
-Validation rejects any other value, unless the connector declares the setting. Settings that are absent here and from
-the connector's configuration only tune Debezium's own threads, queues, locks, metrics and schema history.
+Validation rejects any other value, unless the connector declares the setting. It warns of all other unknown settings,
+such as those that tune Debezium's own threads, queues, locks, metrics and schema history.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 _WITHOUT_DEFAULT: Final = """
     column.propagate.source.type datatype.propagate.source.type converters post.processors message.key.columns
     signal.data.collection signal.kafka.topic notification.enabled.channels heartbeat.action.query topic.heartbeat.name
-    database.initial.statements database.ssl.keystore database.ssl.truststore database.sslpassword
+    database.initial.statements database.ssl.keystore database.ssl.truststore database.sslpassword database.sslfactory
     replica.identity.autoset.values slot.stream.params sourceinfo.struct.maker transaction.metadata.factory
     field.renames capture.start.op.time"""
 _FALSE: Final = """

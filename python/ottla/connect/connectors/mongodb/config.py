@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated
+from typing import Annotated, Final
 
-from ottla.connect.api import Json, Secret, Setting
-from ottla.connect.connectors.changes.config import ChangesConfig, is_listed, names
+from ottla.connect.api import ConfigError, Json, Secret, Setting
+from ottla.connect.connectors.changes.config import SignalsConfig, is_listed, names
 from ottla.connect.connectors.changes.envelope import TableId
 from ottla.connect.paths import url_paths
 
+_SYSTEM: Final = ("admin", "config", "local")
+
 
 @dataclass(frozen=True, kw_only=True)
-class MongoDbConfig(ChangesConfig):
+class MongoDbConfig(SignalsConfig):
     mongodb_connection_string: Annotated[
         Secret, Setting("mongodb://HOST:PORT/?replicaSet=NAME; TLS is set here too.", paths=url_paths)
     ]
@@ -49,17 +51,17 @@ class MongoDbConfig(ChangesConfig):
         tuple[str, ...], Setting("Operations to skip: create, update, delete.", choices=("c", "u", "d", "t", "none"))
     ] = ()
 
+    def __post_init__(self) -> None:
+        signals, target = self.signal_data_collection, self.capture_target
+        if signals and target and not signals.startswith(target + "."):
+            raise ConfigError("signal.data.collection", f"signal.data.collection must be in capture.target, {target}")
+
     @property
     def partition(self) -> Json:
         return {"server_id": self.topic_prefix}
 
     def wants_database(self, name: str) -> bool:
-        is_system = name in ("admin", "config", "local")
-        return not is_system and is_listed(name, self.database_include_list, self.database_exclude_list)
+        return name not in _SYSTEM and is_listed(name, self.database_include_list, self.database_exclude_list)
 
-    def wants(self, collection: TableId) -> bool:
-        return (
-            self.wants_database(collection.database)
-            and not collection.table.startswith("system.")
-            and is_listed(str(collection), self.collection_include_list, self.collection_exclude_list)
-        )
+    def selects(self, table: TableId, lists: Json) -> bool:
+        return table.database not in _SYSTEM and not table.table.startswith("system.") and super().selects(table, lists)

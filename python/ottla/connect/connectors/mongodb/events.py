@@ -45,7 +45,10 @@ def _text(document: Any) -> str | None:
 
 
 def records_of(config: MongoDbConfig, event: Json, offset: Json, *, now_ms: int) -> list[SourceRecord]:
-    """Return the record for an event whose type is in `OPERATIONS`, followed by a tombstone for a deletion."""
+    """Return the record for an event whose type is in `OPERATIONS`, followed by a tombstone for a deletion.
+
+    An event of the type `read` has `snapshot`, the value of `source.snapshot`, in place of `clusterTime`.
+    """
     database, collection, operation = event["ns"]["db"], event["ns"]["coll"], OPERATIONS[event["operationType"]]
     topic, key_schema, value_schema = _topic(config, database, collection)
     if update := event.get("updateDescription"):
@@ -60,11 +63,12 @@ def records_of(config: MongoDbConfig, event: Json, offset: Json, *, now_ms: int)
     own: dict[str, Any] = {"collection": collection, "ord": order, "lsid": _text(event.get("lsid"))}
     own["txnNumber"] = int(event["txnNumber"]) if "txnNumber" in event else None
     own["wallTime"] = ms_of(event["wallTime"]) if "wallTime" in event else None
+    source = source_of("mongodb", config.topic_prefix, database, ts_ms, **own)
     value = {
         "before": _text(event.get("fullDocumentBeforeChange")),
         "after": _text(event.get("fullDocument")),
         "updateDescription": update,
-        "source": source_of("mongodb", config.topic_prefix, database, ts_ms, snapshot=not at, **own),
+        "source": source if at else {**source, "snapshot": event["snapshot"]},
         "op": operation,
         "ts_ms": now_ms,
         "transaction": None,

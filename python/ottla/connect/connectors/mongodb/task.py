@@ -2,29 +2,35 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import re
 import time
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from typing import Any, Final
 
 import bson
+from bson import json_util
+from bson.errors import BSONError
 from pymongo import MongoClient, errors
 from pymongo.change_stream import ChangeStream
 
 from ottla.connect.api import ConfigError, ConnectError, Json, SourceRecord
+from ottla.connect.connectors.changes.chunks import Chunk, Scan, Snapshot
 from ottla.connect.connectors.changes.config import list_expression
 from ottla.connect.connectors.changes.envelope import TableId
-from ottla.connect.connectors.changes.task import LOST, WAIT_S, Batches, ChangesTask, now_ms
+from ottla.connect.connectors.changes.signals import lists_offset, on_signal, queue_added
+from ottla.connect.connectors.changes.task import INITIAL_SNAPSHOT, LOST, WAIT_S, Batches, ChangesTask, now_ms
 from ottla.connect.connectors.mongodb.config import MongoDbConfig
 from ottla.connect.connectors.mongodb.events import OPERATIONS, records_of
 
 log = logging.getLogger("ottla.connect.mongodb")
 
 _HISTORY_LOST: Final = (280, 286)
+_NO_SNAPSHOT: Final = (239, 246)
 _ADDRESS: Final = "mongodb.connection.string"
 _REMEDIES: Final = {
     13: ("mongodb.user", "mongodb.user needs the role readAnyDatabase, or read on the database in capture.target"),
@@ -85,7 +91,24 @@ def _pipeline(config: MongoDbConfig) -> list[Json]:
                 tests.append({"$eq": [{"$regexMatch": match}, is_wanted]})
         return {"$expr": {"$and": tests}}
 
-    return [{"$match": {"$or": [{"operationType": "invalidate"}, is_captured("ns"), is_captured("to")]}}]
+    wanted = [{"operationType": "invalidate"}, is_captured("ns"), is_captured("to")]
+    if config.signal_data_collection:
+        database, _, collection = config.signal_data_collection.partition(".")
+        wanted.append({"ns.db": database, "ns.coll": collection})
+    return [{"$match": {"$or": wanted}}]
+
+
+def _position(time: bson.Timestamp) -> int:
+    return time.time << 32 | time.inc
+
+
+def _id_text(document: Json) -> str:
+    return bson.encode({"_id": document["_id"]}).hex()
+
+
+def _condition_of(filters: list[Any]) -> str:
+    """Join the filters of a signal, each a query document or its text in extended JSON."""
+    return json_util.dumps({"$and": [json.loads(each) if isinstance(each, str) else each for each in filters]})
 
 
 def _imported(offset: Json) -> Json:
@@ -118,7 +141,7 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
     """The task of the MongoDB source.
 
     The offset has `resume_token`. During the snapshot, `snapshot` and `snapshot_key` are the last collection and `_id`
-    read.
+    read. `snapshot_end` is the cluster time at which it ended. `LogTask` describes the other entries.
     """
 
     explained = staticmethod(explained)
@@ -135,7 +158,17 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
                 raise
             log.warning("the oplog no longer holds the position: reading all documents again")
             return self.connect({})
-        return offset or {"resume_token": token["_data"], "snapshot": self.config.takes_snapshot}
+        initial = INITIAL_SNAPSHOT if offset.get("snapshot") else ()
+        self._chunks = Snapshot((), {name: value for name, value in offset.items() if name not in initial})
+        queue_added(self.config, self._chunks, offset, self._collections())
+        self._lists = lists_offset(self.config)
+        self._reached = 0
+        """The cluster time up to which all events have been read."""
+        start = offset or {"resume_token": token["_data"], "snapshot": self.config.takes_snapshot}
+        return {name: value for name, value in start.items() if name != "lists"} | {
+            **self._chunks.offset,
+            **self._lists,
+        }
 
     def _collections(self) -> list[TableId]:
         config, client = self.config, self._client
@@ -160,38 +193,118 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
                     while documents := list(islice(cursor, self.config.max_batch_size)):
                         self.count_rows(len(documents))
                         yield self._read(found, documents, last)
+        self.offset = {**self.offset, "snapshot_end": _position(client.admin.command("ping")["operationTime"])}
 
     def _read(self, collection: TableId, documents: list[Json], last: str | None) -> list[SourceRecord]:
-        records, shared = [], {"operationType": "read", "ns": {"db": collection.database, "coll": collection.table}}
+        records = []
         for document in documents:
-            if (key := bson.encode({"_id": document["_id"]}).hex()) != last:
+            if (key := _id_text(document)) != last:
                 self.offset = {**self.offset, "snapshot": str(collection), "snapshot_key": key}
-                event = {**shared, "documentKey": document, "fullDocument": document}
-                records += records_of(self.config, event, self.offset, now_ms=now_ms())
+                records += self._snapshot_records(collection, [document], "true")
         return records
 
+    def _snapshot_records(self, collection: TableId, documents: Sequence[Json], kind: str) -> list[SourceRecord]:
+        shared = {
+            "operationType": "read",
+            "ns": {"db": collection.database, "coll": collection.table},
+            "snapshot": kind,
+        }
+        events = ({**shared, "documentKey": document, "fullDocument": document} for document in documents)
+        return [record for event in events for record in records_of(self.config, event, self.offset, now_ms=now_ms())]
+
     def changes(self) -> Batches:
+        names = ("resume_token", "sec", "ord")
+        self._resume: Json = {name: self.offset[name] for name in names if name in self.offset}
+        self._snapshot_end: int = self.offset.get("snapshot_end", 0)
         while True:  # dropping the watched database ends a stream
-            with watch(self._client, self.config, self.offset) as stream:
+            with watch(self._client, self.config, self._resume) as stream:
                 while stream.alive:
                     yield self._next(stream)
 
+    def _update_offset(self) -> None:
+        end = {"snapshot_end": self._snapshot_end} if self._reached < self._snapshot_end else {}
+        self.offset = {**self._resume, **end, **self._chunks.offset, **self._lists}
+
     def _next(self, stream: Any) -> list[SourceRecord]:
-        records: list[SourceRecord] = []
+        if scan := self._chunks.next_scan():
+            self._read_chunk(scan)
+        if records := self._take_chunk():
+            return records
         until = time.monotonic() + WAIT_S
         while stream.alive and len(records) < self.config.max_batch_size and time.monotonic() < until:
             event = stream.try_next()
             while event is not None and (split := event.pop("splitEvent", None)) and split["fragment"] < split["of"]:
                 event |= stream.next()
-            self.offset = {"resume_token": stream.resume_token["_data"]}
-            if event is None:
+            token = stream.resume_token["_data"]
+            # A token starts with a type byte and its cluster time. More events of a transaction may have the same time.
+            self._reached = max(self._reached, int(token[2:18], 16) - (event is not None))
+            records += self._take_chunk()
+            self._resume = {"resume_token": token}
+            is_wanted = event is not None and self._on_event(event)
+            self._update_offset()
+            if is_wanted:
+                records += records_of(self.config, event, self.offset, now_ms=now_ms())
+            if event is None or self._chunks.next_scan():
                 break
-            places = [TableId(event[at]["db"], event[at].get("coll", "")) for at in ("ns", "to") if at in event]
-            if not any(map(self.config.wants, places)):
-                continue
-            if event["operationType"] in OPERATIONS:
-                if OPERATIONS[event["operationType"]] not in self.config.skipped_operations:
-                    records += records_of(self.config, event, self.offset, now_ms=now_ms())
-            else:
-                log.warning("%s of %s: the topics do not show this", event["operationType"], places[0])
         return records
+
+    def _on_event(self, event: Json) -> bool:
+        """Handle signals and renamed collections. Return whether the event needs a record."""
+        config, kind = self.config, event["operationType"]
+        places = [TableId(event[at]["db"], event[at].get("coll", "")) for at in ("ns", "to") if at in event]
+        if not any(map(config.wants, places)):
+            return False
+        if kind == "insert" and config.has_signals(places[0]):
+            signal = event["fullDocument"]
+            on_signal(self._chunks, [*map(signal.get, ("_id", "type", "data"))], self._collections, _condition_of)
+        if kind in OPERATIONS:
+            return OPERATIONS[kind] not in config.skipped_operations
+        log.warning("%s of %s: the topics do not show this", kind, places[0])
+        if kind == "rename":
+            new = places[1] if config.wants(places[1]) else None
+            self._chunks.on_renamed(places[0], new)
+            if new and self._reached < self._snapshot_end:  # the initial snapshot may have missed it under both names
+                self._chunks.add(new)
+        return False
+
+    # Incremental snapshots
+
+    def _read_chunk(self, scan: Scan) -> None:
+        """Read documents as of one cluster time. They are held until the change stream has reached that time."""
+        database, after = self._client[scan.table.database], self._chunks.after
+        query: dict[str, Any] = {"find": scan.table.table, "hint": {"_id": 1}, "sort": {"_id": 1}, "singleBatch": True}
+        query["limit"] = query["batchSize"] = self.config.incremental_snapshot_chunk_size
+        try:
+            query["filter"] = json_util.loads(scan.condition or "{}")
+            if after:
+                query["min"] = last = bson.decode(bytes.fromhex(after[0]), database.codec_options)
+                query["filter"] = {"$and": [query["filter"], {"_id": {"$ne": last["_id"]}}]}
+            options: Any = database.codec_options
+            try:
+                reply = database.command(query, readConcern={"level": "snapshot"}, codec_options=options)
+            except errors.OperationFailure as error:
+                if error.code not in _NO_SNAPSHOT:
+                    raise
+                # These documents may be ahead of the stream, which then repeats their changes.
+                reply = database.command(query, readConcern={"level": "majority"}, codec_options=options)
+        except (errors.OperationFailure, BSONError, ValueError, TypeError, ArithmeticError) as error:
+            if scan.condition is None:
+                raise
+            log.error("the incremental snapshot of %s is abandoned: check its filter: %s", scan.table, error)
+            self._chunks.finish_table()
+            return
+        documents, at = reply["cursor"]["firstBatch"], reply["cursor"].get("atClusterTime")
+        self._chunks.pending = Chunk(
+            table=None,
+            rows=documents,
+            until=_position(at) if at else 0,
+            last_key=[_id_text(documents[-1])] if documents else after,
+            is_last=not documents,  # a response also ends at 16 MB
+        )
+
+    def _take_chunk(self) -> list[SourceRecord]:
+        scans = self._chunks.scans
+        if (chunk := self._chunks.take(self._reached)) is None:
+            return []
+        self._update_offset()
+        return self._snapshot_records(scans[0].table, chunk.rows, "incremental")

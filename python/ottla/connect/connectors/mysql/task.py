@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, closing, nullcontext
 from typing import Any
 
 from ottla.connect.api import ConnectError, Json, SourceRecord
+from ottla.connect.connectors.changes.batch import Entries
 from ottla.connect.connectors.changes.envelope import TableId, source_of
 from ottla.connect.connectors.changes.log_task import LogTask
 from ottla.connect.connectors.changes.task import WAIT_S, Batches
@@ -58,7 +59,8 @@ class MySqlTask(LogTask[MySqlConfig]):
         self._log = BinaryLog(start, self._layouts, is_mariadb=database.is_mariadb)
 
         self._items: Iterator[Rows | Statement | None] = iter(())
-        own: dict[str, Any] = {"row": 0, **dict.fromkeys(("table", "gtid", "thread", "query"))}
+        own: dict[str, Any] = dict.fromkeys(("table", "server_id", "gtid", "file", "pos", "row", "thread", "query"))
+        own["row"] = 0
         self._source = dict(source_of("mariadb" if database.is_mariadb else "mysql", config.topic_prefix, "", 0, **own))
         return {**self._log.offset, **self.plan(offset, initial)}
 
@@ -88,7 +90,7 @@ class MySqlTask(LogTask[MySqlConfig]):
         found["file"], found["pos"] = at.file, at.start if ts_ms is None else at.end
         return found
 
-    def read_log(self, records: list[SourceRecord]) -> bool:
+    def read_log(self, records: Entries) -> bool:
         limit, emit = self.config.max_batch_size, self.emit
         for item in self._items:
             if item is None:
@@ -115,8 +117,8 @@ class MySqlTask(LogTask[MySqlConfig]):
         self._items = self._log.read(events)
         return True
 
-    def _on_ddl(self, statement: Statement) -> list[SourceRecord]:
-        changes, records = ddl.parse(statement.text, statement.database), list[SourceRecord]()
+    def _on_ddl(self, statement: Statement) -> Entries:
+        changes, records = ddl.parse(statement.text, statement.database), Entries()
         self._layouts.on_ddl(changes)
         for table_id in [table for table in self._described if _names(statement.text, table)]:
             self.on_altered(table_id)
@@ -126,7 +128,9 @@ class MySqlTask(LogTask[MySqlConfig]):
                 self.chunks.on_renamed(change.origin, change.table if self.config.wants(change.table) else None)
             elif change.kind == "TRUNCATE" and (table := self.describe(change.table)):
                 self.emit(records, table, "t", None, None, self.source(table.id))
-        return records + self._schema_changes(statement, changes) if self.config.include_schema_changes else records
+        if self.config.include_schema_changes:
+            records += self._schema_changes(statement, changes)
+        return records
 
     def _schema_changes(self, statement: Statement, changes: list[ddl.TableChange]) -> list[SourceRecord]:
         config, records = self.config, []

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from ottla.connect import api
 from ottla.connect.api import INT64, STRING, ConfigError, ConnectError, Json, SourceRecord, optional
+from ottla.connect.connectors.changes.batch import Entries
 from ottla.connect.connectors.changes.config import is_listed
 from ottla.connect.connectors.changes.envelope import (
     TRANSACTION,
@@ -25,7 +26,7 @@ from ottla.connect.connectors.changes.envelope import (
     times,
 )
 from ottla.connect.connectors.changes.log_task import LogTask, mark_table
-from ottla.connect.connectors.changes.task import ADVANCE_INTERVAL_S, LOST, WAIT_S, Batches, now_ms
+from ottla.connect.connectors.changes.task import ADVANCE_INTERVAL_S, INITIAL_SNAPSHOT, LOST, WAIT_S, Batches, now_ms
 from ottla.connect.connectors.changes.types import unavailable
 from ottla.connect.connectors.postgresql import pgoutput
 from ottla.connect.connectors.postgresql.columns import SOURCE
@@ -102,7 +103,7 @@ class PostgresTask(LogTask[PostgresConfig]):
         self._wanted = database.publication.tables(warns=self.follows)
         self._lsn = start["lsn_commit"]
         if start.get("snapshot"):  # these offset entries belong to the initial snapshot, not to a chunked snapshot
-            offset = {name: value for name, value in offset.items() if name not in ("snapshot", "snapshot_key")}
+            offset = {name: value for name, value in offset.items() if name not in INITIAL_SNAPSHOT}
         return {name: value for name, value in start.items() if name != "lists"} | dict(self.plan(offset, (), added))
 
     def _start(self, offset: Json) -> tuple[dict[str, Any], Json]:
@@ -204,7 +205,7 @@ class PostgresTask(LogTask[PostgresConfig]):
     def transaction_id(self) -> str:
         return f"{self._source['txId']}:{self._transaction}"
 
-    def read_log(self, records: list[SourceRecord]) -> bool:
+    def read_log(self, records: Entries) -> bool:
         read, limit = self._replication.read, self.config.max_batch_size
         for count in range(limit):
             if (data := read(0 if records or count else WAIT_S)) is None:
@@ -223,7 +224,7 @@ class PostgresTask(LogTask[PostgresConfig]):
                 break
         return True
 
-    def _next_change(self, records: list[SourceRecord], lsn: int) -> list[SourceRecord]:
+    def _next_change(self, records: Entries, lsn: int) -> Entries:
         """Count a change, and return the list for its records. That is a temporary one if they were delivered."""
         self._count += 1
         self.is_replaying = (self._transaction, self._count) <= self._delivered
@@ -239,7 +240,7 @@ class PostgresTask(LogTask[PostgresConfig]):
         source["lsn"], source["sequence"] = lsn, f'["{self._lsn}","{lsn}"]'
         return source
 
-    def _on_row(self, records: list[SourceRecord], lsn: int, data: bytes) -> None:
+    def _on_row(self, records: Entries, lsn: int, data: bytes) -> None:
         if (logged := self._tables[_OID(data, START + 1)[0]]) is None:
             self._next_change(records, lsn)
             return
@@ -260,7 +261,7 @@ class PostgresTask(LogTask[PostgresConfig]):
                 self.note_change(table, operation, before)
             self.chunks.on_partial_change(table, known)
 
-    def _on_message(self, records: list[SourceRecord], lsn: int, message: Any) -> None:
+    def _on_message(self, records: Entries, lsn: int, message: Any) -> None:
         source = self._source
         match message:
             case pgoutput.Begin(final_lsn, time_us, xid):

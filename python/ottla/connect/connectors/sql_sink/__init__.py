@@ -29,7 +29,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
     def start(self) -> None:
         self._target = Target(self.config)
         self._columns: dict[str, dict[str, ColumnType]] = {}
-        self._moves = Moves()
+        self._moves = Moves(self._target, may_create=self.config.auto_create)
         self._keys: set[tuple[str, ...]] = set()
         self._guarded: set[TopicPartition] = set()
         """The partitions that have a row in `offsets.table`."""
@@ -94,14 +94,14 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
                 rejected.append((record, error))
         ends = {at: record.offset + 1 for record in records if (at := record.origin) in self._guarded}
         self._target.execute("BEGIN")
-        moves = self._moves.copy()
+        memory = self._moves.memory.copy()
         try:
             stored = {partition: self._lock_offset(partition) for partition in sorted(ends)}
             rejected += self._attempt([(r, write) for r, write in writes if r.offset >= stored.get(r.origin, 0)])
             self._write([self._offset_row(at, end) for at, end in ends.items() if end > stored[at]])
         except RetriableError:
             self._target.execute("ROLLBACK")
-            self._moves = moves
+            self._moves.memory = memory
             raise
         self._is_pending = True
         for record, cause in rejected:
@@ -121,13 +121,13 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
     def _attempt(self, writes: Sequence[tuple[SinkRecord, Write]]) -> list[tuple[SinkRecord, DataError]]:
         """Write in order, and return the records that the database rejects, found by bisecting the batch."""
         self._target.execute("SAVEPOINT batch")
-        moves = self._moves.copy()
+        memory = self._moves.memory.copy()
         try:
             self._write([write for _, write in writes])
         except DataError as error:
             self._target.execute("ROLLBACK TO SAVEPOINT batch")
             self._target.execute("RELEASE SAVEPOINT batch")
-            self._moves, half = moves, len(writes) // 2
+            self._moves.memory, half = memory, len(writes) // 2
             return self._attempt(writes[:half]) + self._attempt(writes[half:]) if half else [(writes[0][0], error)]
         self._target.execute("RELEASE SAVEPOINT batch")
         return []
@@ -137,7 +137,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         for _, group in groupby(writes, key=lambda write: id(write) if write.move else write.shape):
             alike = list(group)
             if alike[0].move:
-                alike = self._moves.resolved(target, alike[0], list(self._columns.get(alike[0].table, ())))
+                alike = self._moves.resolved(alike[0], alike[0].move, list(self._columns.get(alike[0].table, ())))
             if alike:
                 target.execute_many(target.dialect.statement(alike[0]), [write.parameters for write in alike])
 
@@ -156,6 +156,8 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
                 except DataError as error:  # PostgreSQL fails this way if another task creates the table concurrently
                     raise RetriableError(str(error)) from error
             self._columns[table] = target.columns(table) or {}
+        if write.move:
+            self._moves.prepare(write, write.move)
         if write.action == "UPSERT" and (table, *write.key) not in self._keys:
             if not target.has_unique_key(table, [*write.key]):
                 raise ConfigError("pk.fields", f"{table} needs a primary key on {', '.join(write.key)} (pk.fields)")

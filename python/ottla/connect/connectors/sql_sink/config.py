@@ -94,6 +94,7 @@ class DebeziumJdbcConfig(JdbcConfig):
     """The configuration of Debezium's JDBC sink. Its names fill the fields of `JdbcConfig`."""
 
     refused = ((r"fields\.blacklist$", "use field.exclude.list"),)
+    reports_unknown: ClassVar = True
     unsupported: ClassVar = {
         **dict.fromkeys(("collection.naming.strategy", "table.naming.strategy", "column.naming.strategy"), ()),
         **dict.fromkeys(("use.time.zone", "database.time_zone"), ("UTC",)),

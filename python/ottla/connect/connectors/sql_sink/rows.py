@@ -64,6 +64,8 @@ class Move(NamedTuple):
     """One half of a change to a row's key, which PostgreSQL's source sends as a deletion and a creation."""
 
     transaction: Any
+    lsn: int
+    """0 if the record has no `source`."""
     old_key: dict[str, Cell] | None
     """None if the header does not give it in a usable form."""
     is_tombstone: bool
@@ -148,7 +150,7 @@ def _move(record: SinkRecord, key: dict[str, Cell], source: Mapping[str, Any]) -
             old_key = dict(zip(key, _cells(headers[OLD_KEY], record.key_schema).values(), strict=True))
         except (AttributeError, TypeError, ValueError, DataError):
             old_key = None
-    return Move(source.get("txId"), old_key, record.value is None)
+    return Move(source.get("txId"), lsn if type(lsn := source.get("lsn")) is int else 0, old_key, record.value is None)
 
 
 def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dict[str, Cell]:

@@ -1,0 +1,27 @@
+"""The comparison of a batch's direct serialization with that of its records."""
+
+from __future__ import annotations
+
+from functools import cache
+
+from ottla.connect.pipeline import Converters, SourceBatch, StageError
+
+
+@cache
+def json_converters() -> list[Converters]:
+    """Return each option of `JsonConverter` on its own, for keys and for values."""
+    options = {"schemas.enable": "false", "decimal.format": "NUMERIC", "replace.null.with.default": "false"}
+    classes = {"key.converter": "JsonConverter", "value.converter": "JsonConverter"}
+    changes = [{f"{part}.{name}": text} for part in classes for name, text in options.items()]
+    return [Converters(classes | change, {}) for change in changes]
+
+
+def assert_same_bytes(batch: SourceBatch) -> None:
+    """The direct path writes what the converters write, and declines only a batch in which they reject a record."""
+    for converters in json_converters():
+        direct = batch.to_kafka(converters, 7)
+        try:
+            expected = [converters.to_kafka(record, 7) for record in batch]
+        except StageError:
+            expected = None
+        assert direct == expected
