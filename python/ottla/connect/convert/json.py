@@ -115,7 +115,7 @@ class JsonConverter:
         self._writers = PerSchema(lambda s: writer(s, numeric=numeric, keep_null=keep_null))
         self._beginnings: PerSchema[bytes] = PerSchema(lambda s: b'{"schema":%b,"payload":' % write_json(to_json(s)))
         fixed = from_json(read_json(config.schema_content.encode())) if config.schema_content else None
-        self._numeric, self._keep_null = numeric, keep_null
+        self.is_numeric, self._keep_null = numeric, keep_null
         self._fixed = (fixed, decoder(fixed, keep_null=keep_null)) if fixed is not None else None
         self._last: tuple[bytes, Schema | None, Convert] = b"", None, decoder(None)
         """The last envelope up to its payload, with its schema."""
@@ -144,7 +144,7 @@ class JsonConverter:
 
     def preparer(self, schema: Schema) -> Convert:
         """Return a function that turns a value into one for which `msgspec.json` writes the converter's payload."""
-        return preparer(schema, numeric=self._numeric, keep_null=self._keep_null)
+        return preparer(schema, numeric=self.is_numeric, keep_null=self._keep_null)
 
     def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]:
         if data is None:

@@ -69,15 +69,13 @@ def writer(schema: Schema, *, numeric: bool, keep_null: bool, name: str = "") ->
 
 def preparer(schema: Schema, *, numeric: bool, keep_null: bool) -> Convert:
     """Return a function that turns a value into one for which `msgspec.json` writes the same text as `writer`."""
-    write = writer(schema, numeric=numeric, keep_null=keep_null)
-    if schema.name == DECIMAL_NAME and not numeric:
-        scale = scale_of(schema)
-        return lambda value: unscaled(value, scale) if type(value) is Decimal else Raw(write(value).encode())
-    return lambda value: Raw(write(value).encode())
+    scope = {"write": writer(schema, numeric=numeric, keep_null=keep_null), "Raw": Raw}
+    prepare: Convert = eval(f"lambda v: v if {plain_test('v', schema)} else Raw(write(v).encode())", scope)
+    return prepare
 
 
 def plain_test(v: str, schema: Schema) -> str:
-    """Return an expression that is true if the variable `v` needs no `preparer`."""
+    """Return an expression that is true if `preparer` would return the variable `v` unchanged."""
     null = f"{v} is None" if schema.optional and schema.default is None else "False"
     if plain_form(schema):
         return null

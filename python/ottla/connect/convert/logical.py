@@ -84,7 +84,14 @@ def unscaled(value: Decimal, scale: int) -> bytes:
     number = value.scaleb(scale, _EXACT)
     if not number.is_finite() or number != (whole := int(number)):
         raise DataError(f"{value} has more than {scale} decimal places, the scale of its schema")
-    return whole.to_bytes((whole if whole >= 0 else ~whole).bit_length() // 8 + 1, "big", signed=True)
+    return signed_bytes(whole)
+
+
+def signed_bytes(number: int) -> bytes:
+    """Encode a number in the fewest bytes of big-endian two's complement."""
+    if number >= 0:
+        return number.to_bytes(number.bit_length() // 8 + 1)
+    return number.to_bytes((~number).bit_length() // 8 + 1, signed=True)
 
 
 def plain_form(schema: Schema) -> tuple[type | tuple[type, ...], Callable[[Any], Any], Callable[[Any], Any]] | None:

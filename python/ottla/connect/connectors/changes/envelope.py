@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from operator import itemgetter
 from typing import Any, Final, Generic, Literal, NamedTuple, Protocol, TypeVar
 
 from ottla.connect.api import INT64, STRING, Header, Json, Schema, SourceRecord, optional, struct
@@ -15,6 +16,13 @@ Row = Mapping[str, Any]
 Operation = Literal["r", "c", "u", "d", "t"]
 """Read by the snapshot, created, updated, deleted, truncated."""
 Converter = Callable[[Any], Any]
+Shortcut = tuple[type, Converter]
+"""A type of driver values, and a function that does the work of a column's `convert` and of `JsonConverter` for them.
+
+It returns what `msgspec.json` writes as the converter would with decimals in base64, or raises an exception.
+"""
+Advance = Callable[[Json, int], Json]
+"""Returns a new dictionary: a row's `source` from that of its run of rows, and its own position."""
 
 UNAVAILABLE: Final = "__debezium_unavailable_value"
 """The placeholder for a large value that an update did not change and the database log therefore omits."""
@@ -87,11 +95,15 @@ class ColumnLike(Protocol):
     def convert(self) -> Converter | None:
         """The function from a driver value (or null) to a schema value. None if no conversion is needed."""
 
+    @property
+    def shortcut(self) -> Shortcut | None: ...
+
 
 class PlainColumn(NamedTuple):
     name: str
     schema: Schema
     convert: Converter | None
+    shortcut: Shortcut | None = None
 
 
 C = TypeVar("C", bound=ColumnLike)
@@ -155,6 +167,15 @@ class Table(Generic[C]):
         """The functions that `ChangeBatch` has compiled for this table, by converters."""
         return {}
 
+    @cached_property
+    def key_values(self) -> Callable[[Sequence[Any]], Any]:
+        """The function from the values of all `columns` to those of the key, for comparisons."""
+        return itemgetter(*map(list(self.by_name).index, self.key)) if self.key else lambda _: None
+
+    def row(self, values: Iterable[Any] | None) -> Any:
+        """Name the values of all `columns`. None stays None."""
+        return None if values is None else dict(zip(self.by_name, values))  # noqa: B905  the keyword is slow
+
     def identity_of(self, row: Row) -> tuple[Any, ...]:
         """Return the unconverted values of the primary key."""
         return tuple([row[name] for name in self.identity])
@@ -180,13 +201,6 @@ class Table(Generic[C]):
         return {k: v for k, v in row.items() if k not in self.hidden} if self.hidden and row is not None else row
 
 
-RowEntry = tuple[Table[Any], Operation | None, Any, Any, Json, int]
-"""A table, an operation (None for a tombstone), the rows before and after it, `source`, and the time in ms.
-
-The rows are unconverted, and have exactly the table's columns and the same key. `source` has the order of its schema.
-"""
-
-
 @dataclass(frozen=True)
 class Change:
     """A change to one row."""
@@ -203,8 +217,7 @@ def records_of(change: Change, *, now_ms: int, offset: Json, tombstones: bool) -
 
     A key change becomes a deletion and a creation, marked with Debezium's headers.
     """
-    table = change.table
-    blank = {"before": None, "after": None, "source": change.source, "transaction": None, "op": None, **times(now_ms)}
+    table, blank = change.table, blank_envelope(now_ms) | {"source": change.source}
 
     def record(operation: Operation | None, key: Any, before: Any, after: Any, *headers: Header) -> SourceRecord:
         value = blank | {"before": table.shown(before), "after": table.shown(after), "op": operation}
@@ -231,37 +244,33 @@ def records_of(change: Change, *, now_ms: int, offset: Json, tombstones: bool) -
     return deletion() if change.operation == "d" else [record(change.operation, new_key, before, after)]
 
 
-def record_of(entry: RowEntry) -> SourceRecord:
-    """Return the record for an entry, without an offset."""
-    table, operation, before, after, source, ms = entry
-    if before is not None:
-        before = table.convert(before)
-    if after is not None:
-        after = {**after}
-        for name, convert in table.converters:
-            after[name] = convert(after[name])
+def blank_envelope(now_ms: int) -> dict[str, Any]:
+    """Return an envelope with only its times. Copying it is faster than building one for each record."""
+    return {"before": None, "after": None, "source": None, "transaction": None, "op": "r", **times(now_ms)}
+
+
+def row_record(table: Table[Any], value: dict[str, Any], offset: Json | None) -> SourceRecord:
+    """Return the record for an envelope whose `after` has exactly the table's columns, and convert that in place."""
+    after, key = value["after"], table.key
+    for name, convert in table.converters:
+        after[name] = convert(after[name])
     made = _new(SourceRecord)  # calling the constructor with keywords would double the time of this function
-    made.topic, made.key, made.key_schema = table.topic, table.key_of(after or before), table.key_schema
-    made.partition, made.timestamp_ms, made.headers = None, None, ()
-    made.source_partition, made.source_offset = table.partition, None
-    if operation is None:
-        made.value = made.value_schema = None
-        return made
+    made.key = {key[0]: after[key[0]]} if len(key) == 1 else table.key_of(after)
     if table.hidden:
-        before, after = table.shown(before), table.shown(after)
-    made.value_schema = table.value_schema
-    made.value = {
-        "before": before, "after": after, "source": source, "transaction": None, "op": operation,
-        "ts_ms": ms, "ts_us": ms * 1000, "ts_ns": ms * 1_000_000,
-    }  # fmt: skip
+        value["after"] = table.shown(after)
+    made.topic, made.key_schema, made.value_schema = table.topic, table.key_schema, table.value_schema
+    made.value, made.source_partition, made.source_offset = value, table.partition, offset
+    made.partition, made.timestamp_ms, made.headers = None, None, ()
     return made
 
 
 def snapshot_records(table: Table[Any], rows: Iterable[Row], source: Json, offset: Json) -> list[SourceRecord]:
     """Return records for rows with exactly the table's columns. They share `offset`, so one poll must return all."""
-    records = [record_of((table, "r", None, row, source, source["ts_ms"])) for row in rows]
-    for record in records:
-        record.source_offset = offset
+    blank, records = blank_envelope(source["ts_ms"]) | {"source": source}, []
+    for row in rows:
+        value = blank.copy()
+        value["after"] = {**row}
+        records.append(row_record(table, value, offset))
     return records
 
 

@@ -66,7 +66,7 @@ class LogTask(TablesTask[L]):
         self.is_replaying = False
         """Whether the current change was delivered before a restart, and is only counted."""
         self._lists = lists_offset(config)
-        self._now_ms, self._next_poll_s = now_ms(), 0.0
+        self.now_ms, self._next_poll_s = now_ms(), 0.0
         self._described: dict[TableId, Table[Any] | None] = {}
         self._first_table: TableId | None = None
         signals = config.signal_data_collection
@@ -88,6 +88,11 @@ class LogTask(TablesTask[L]):
 
     def source(self, table: TableId, ts_ms: int) -> dict[str, Any]:
         """Return `source` for the current position."""
+        raise NotImplementedError
+
+    @staticmethod
+    def advanced(source: Json, position: int) -> Json:
+        """Implement `Advance`."""
         raise NotImplementedError
 
     def transaction_id(self) -> str:
@@ -143,7 +148,7 @@ class LogTask(TablesTask[L]):
                     return
             if not is_busy or time.monotonic() >= until:
                 return
-            self._now_ms = now_ms()
+            self.now_ms = now_ms()
             is_busy = self.read_log(records)
             if not is_busy and records and (left_s := self._next_poll_s - time.monotonic()) > 0:
                 time.sleep(left_s)
@@ -154,7 +159,7 @@ class LogTask(TablesTask[L]):
         self.offset = {**self.log_offset(), **self.chunks.offset, **self._lists}
         if records:
             self._next_poll_s = time.monotonic() + _POLL_INTERVAL_S
-        return ChangeBatch(records, self.config.partition, self.offset)
+        return ChangeBatch(records, self.advanced, self.config.partition, self.offset)
 
     # Snapshots
 
@@ -211,27 +216,41 @@ class LogTask(TablesTask[L]):
             mark_table(ends, is_first=is_first, is_last=is_last, is_first_table=table.id == self._first_table)
             if is_end:
                 mark(ends[-1], "last")
-        return [ends[0], *[(table, "r", None, row, source, ms) for row in rows[1:-1]], *ends[1:]]
+        return [ends[0], *[(table, "r", None, row.values(), source, None, ms) for row in rows[1:-1]], *ends[1:]]
 
     # Changes
 
     def emit(
-        self, records: Entries, table: Table[Any], operation: Operation, before: Any, after: Any, source: Json
+        self,
+        records: Entries,
+        table: Table[Any],
+        operation: Operation,
+        before: Any,
+        after: Any,
+        source: Json,
+        position: int | None = None,
     ) -> None:
         """Append the records for a change. `RowEntry` describes the arguments, but the key may change."""
         config = self.config
         if self._signals and operation == "c" and table.id == self._signals and not self.is_replaying:
-            for queued in on_signal(self.chunks, [*after.values()], self.database.tables, _condition_of):
+            for queued in on_signal(self.chunks, after, self.database.tables, _condition_of):
                 self._described.pop(queued, None)
-        if operation in self._plain_operations and (operation != "u" or _has_same_key(table, before, after)):
-            records.append((table, operation, before, after, source, self._now_ms))
+        if operation in self._plain_operations and (
+            before is None or after is None or table.key_values(before) == table.key_values(after)
+        ):
+            records.append((table, operation, before, after, source, position, self.now_ms))
             if after is None and config.tombstones_on_delete:
-                records.append((table, None, before, None, source, self._now_ms))
+                records.append((table, None, before, None, source, position, self.now_ms))
             return
         if operation == "u" and config.skip_messages_without_change and before == after:
             return
-        made = self.on_change(Change(table, operation, before, after, source))
+        source = source if position is None else self.advanced(source, position)
+        made = self.on_change(Change(table, operation, table.row(before), table.row(after), source))
         records += self.transactions.numbered(made, table.id, self.transaction_id()) if self.transactions else made
+
+    def has_plain_inserts(self, table: Table[Any]) -> bool:
+        """Return whether an insert only needs its `RowEntry`, instead of `note_change` and `emit`."""
+        return "c" in self._plain_operations and not self.chunks.scans and table.id != self._signals
 
     def note_change(self, table: Table[Any], operation: Operation, *rows: Row | None) -> None:
         """Keep rows that changed in the log out of a running snapshot. Call this before `emit`."""
@@ -252,10 +271,6 @@ def mark_table(records: Sequence[SourceRecord], *, is_first: bool, is_last: bool
         mark(records[-1], "last_in_data_collection")
     if is_first and is_first_table:
         mark(records[0], "first")
-
-
-def _has_same_key(table: Table[Any], before: Row | None, after: Row) -> bool:
-    return before is None or all(before[name] == after[name] for name in table.key)
 
 
 def _shape(table: Table[Any] | None) -> Any:

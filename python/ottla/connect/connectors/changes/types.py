@@ -37,6 +37,8 @@ Type = tuple[Schema, Converter]
 EPOCH: Final = datetime(1970, 1, 1)
 MICROSECOND: Final = timedelta(microseconds=1)
 MILLISECOND: Final = timedelta(milliseconds=1)
+UNITS_US: Final[dict[str | None, int]] = {"io.debezium.time.Timestamp": 1000, "io.debezium.time.MicroTimestamp": 1}
+"""The unit of timestamps in microseconds, by the name of their schema."""
 _EXACT: Final = Context(prec=200_000)
 
 

@@ -27,10 +27,11 @@ log = logging.getLogger("ottla.connect.mysql")
 _QUERY, _ROTATE, _FORMAT, _XID, _LOAD, _TABLE_MAP, _INCIDENT, _HEARTBEAT = 2, 4, 15, 16, 18, 19, 26, 27
 _GTID, _ANONYMOUS_GTID, _XA_PREPARE, _PAYLOAD, _TAGGED_GTID = 33, 34, 38, 40, 42
 _MARIADB_GTID, _COMPRESSED_QUERY = 162, 165
+_COMMITS, _WITHOUT_POSITION = frozenset({_XID, _XA_PREPARE}), frozenset({_FORMAT, _PAYLOAD})
 _HEADER: Final = struct.Struct("<IBIII").unpack_from
 """The time in seconds, the type, the server id, the size, and the position after the event. Flags follow."""
-_GTID_BODY: Final = struct.Struct("<16sQ17xIHB").unpack_from
-"""The server, the transaction's number, and three parts of the commit time in microseconds."""
+_GTID_BODY: Final = struct.Struct("<16sQ17xQ").unpack_from
+"""The server, the transaction's number, and the commit time in microseconds in the low 55 bits."""
 _QUERY_BODY: Final = struct.Struct("<I4xB2xH").unpack_from
 """The thread id, and the sizes of the database's name and of the session's variables."""
 _ACCOUNTS: Final = re.compile(r"\w+\s+(OR\s+REPLACE\s+)?(USER|ROLE|SERVER)\b", re.IGNORECASE)
@@ -113,21 +114,17 @@ class BinaryLog:
                     self.time_us, self.server_id = self._commit_time_us or time_s * 1_000_000, server_id
                     yield layout, changes, self._delivered() if self._events_to_skip or self._imported else 0
                 continue
-            if kind == _PAYLOAD:
-                self.start = end - size
-                yield from self.read(self._unpacked(event[:last], end))
-                continue
-            if end and kind != _FORMAT:
+            if end and kind not in _WITHOUT_POSITION:
                 self.end = end
             if kind == _TABLE_MAP:
                 body = event[19:last]
-                self._tables[body[:6]] = known[body] if body in known else self._layouts.parse(body)
-            elif kind in (_XID, _XA_PREPARE):
+                self._tables[body[:6]] = known.get(body) or self._layouts.parse(body)
+            elif kind in _COMMITS:
                 self._commit()
                 yield None
             elif kind == _GTID:
-                server, self._number, low, middle, high = _GTID_BODY(event.ljust(68, b"\0"), 20)
-                self._commit_time_us = low | middle << 32 | (high & 127) << 48 if last >= 68 else 0
+                server, self._number, time_us = _GTID_BODY(event if size > 68 else event.ljust(69, b"\0"), 20)
+                self._commit_time_us = time_us & 0x7F_FFFF_FFFF_FFFF if last >= 68 else 0
                 self._origin, self._is_open = _uuid(server), True
                 self.gtid = f"{self._origin}:{self._number}"
             elif kind == _QUERY and event[last - 6 : last] == b"\0BEGIN" and not self._imported:
@@ -136,6 +133,9 @@ class BinaryLog:
             elif kind in (_QUERY, _COMPRESSED_QUERY, _LOAD):
                 self.start, self.time_us, self.server_id = max(end - size, 0), time_s * 1_000_000, server_id
                 yield from self._on_query(kind, event[:last])
+            elif kind == _PAYLOAD:
+                self.start = end - size
+                yield from self.read(self._unpacked(event[:last], end))
             else:
                 self._on_other(kind, server_id, event, last)
 

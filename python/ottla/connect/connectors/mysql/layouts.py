@@ -25,7 +25,7 @@ from ottla.connect.connectors.mysql.table_map import Logged, columns_of, table_o
 log = logging.getLogger("ottla.connect.mysql")
 
 RowChange = tuple[Operation, Any, Any]
-"""The operation, and the row before and after it."""
+"""The operation, and the values of the captured columns before and after it."""
 READ_AGAIN: Final = "and read all rows again (snapshot.mode=always for one start)."
 ROW_EVENTS: Final[dict[int, Operation]] = {
     **{first + at: kind for first in (23, 30, 166, 169) for at, kind in enumerate(("c", "u", "d"))},  # type: ignore[misc]
@@ -50,6 +50,8 @@ class Layout:
     def __init__(self, table: Table, logged: Sequence[Logged], fields: Sequence[Field], row_end: str | None) -> None:
         self.table, self._fields, self._row_end = table, fields, row_end
         self._json = [at for at, column in enumerate(logged) if column.kind == "json"]
+        self.is_versioned = row_end is not None
+        self._names = [name for name, _, _ in fields if name]
         self._count_size = 1 if len(fields) < 251 else 3
         self._bitmap_size = (len(fields) + 7) // 8
         self._readers: dict[tuple[bytes, int], ReadImage] = {}
@@ -66,7 +68,8 @@ class Layout:
         bitmap = event[at : at + size]
         if bitmap != self._bitmap:
             self._bitmap, self._read = bitmap, self._reader(bitmap)
-        read, found = self._read, list[RowChange]()
+        read = self._read
+        found: list[RowChange] = []
         at += size
         if operation == "u":
             bitmap, at = event[at : at + size], at + size
@@ -106,22 +109,21 @@ class Layout:
             self._readers[bitmap, partial] = image_reader([f for at, f in enumerate(fields) if present >> at & 1])
         return self._readers[bitmap, partial]
 
-    def _patched(self, before: dict[str, Any], bitmap: bytes, event: bytes, at: int) -> tuple[dict[str, Any], int]:
+    def _patched(self, before: tuple[Any, ...], bitmap: bytes, event: bytes, at: int) -> tuple[tuple[Any, ...], int]:
         size = (len(self._json) + 7) // 8 * (event[at] & 1)
         partial = Reader(event[at + 1 : at + 1 + size]).little(size)
         after, at = self._reader(bitmap, partial)(event, at + 1 + size)
-        for name, value in after.items():
-            if isinstance(value, bytearray):
-                after[name] = json_binary.patched(before[name], bytes(value))
-        return after, at
+        pairs = zip(before, after, strict=True)
+        return tuple(json_binary.patched(old, bytes(new)) if type(new) is bytearray else new for old, new in pairs), at
 
     def _current(self, changes: list[RowChange], row_end: str) -> list[RowChange]:
         """Drop history rows. MariaDB logs a deletion as an update of the row's end, which is otherwise the maximum."""
+        at = self._names.index(row_end)
 
         def current(row: Any) -> Any:
             if row is None:
                 return None
-            end = row.pop(row_end) if row_end == _ROW_END else row[row_end]
+            end, row = row[at], row[:at] + row[at + 1 :] if row_end == _ROW_END else row
             return row if end.year >= 2038 and (end.second, end.microsecond) in ((7, 999_999), (15, 999_999)) else None
 
         pairs = ((current(before), current(after)) for _, before, after in changes)
@@ -160,6 +162,8 @@ class Layouts:
 
     def parse(self, body: bytes) -> Layout | None:
         """Return the layout for a table map, or None if the table is not captured. Only its name is parsed then."""
+        if body in self.by_table_map:
+            return self.by_table_map[body]
         if len(self.by_table_map) >= 10_000:
             self.by_table_map.clear()
         table_id, rest = table_of(body)
@@ -197,6 +201,8 @@ class Layouts:
         key = tuple(name for name in key if name != row_end)
         if present and set(present.identity) <= by_name.keys() and set(key) in (set(), set(present.identity)):
             key = present.identity
+        keys = {*key, *self._config.table(table_id, columns, key, SOURCE).key}  # these are compared with a query's
+        columns = [replace(column, is_stored=column.name not in keys) for column in columns]
         table = self._config.table(table_id, columns, key, SOURCE)
         fields = [field_of(each, table.by_name.get(each.name), self._charset) for each in logged]
         if row_end not in by_name:

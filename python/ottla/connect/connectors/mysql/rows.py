@@ -18,8 +18,8 @@ from ottla.connect.connectors.mysql.columns import Column
 from ottla.connect.connectors.mysql.numbers import decimal_decoder, time_decoder
 from ottla.connect.connectors.mysql.table_map import Logged
 
-ReadImage = Callable[[bytes, int], tuple[dict[str, Any], int]]
-"""Decodes the image at an index of an event, and returns it with the index after it."""
+ReadImage = Callable[[bytes, int], tuple[tuple[Any, ...], int]]
+"""Decodes the image at an index of an event, and returns its captured values with the index after it."""
 Field = tuple[str | None, int, Callable[[bytes], Any] | struct.Struct]
 """A column's name if it is captured, its size (negative: the size of its length), and its decoder."""
 
@@ -43,6 +43,8 @@ def field_of(logged: Logged, column: Column | None, charset: Callable[[str], Dec
     if code := _INTEGERS.get(kind) or {"float": "f", "double": "d"}.get(kind):
         layout = struct.Struct("<" + (code.upper() if unsigned and kind in _INTEGERS else code))
         return name, layout.size, layout
+    if column is not None and column.stored is not None:
+        return name, column.stored[0], bytes
     match kind:
         case "mediumint":
             return name, 3, lambda data: int.from_bytes(data, "little", signed=not unsigned)
@@ -86,7 +88,7 @@ def _content(column: Column | None, charset: Callable[[str], Decode]) -> Callabl
 
 
 def image_reader(fields: Sequence[Field]) -> ReadImage:
-    """Compile the decoder for images with these columns. The generated code refers to names only by index."""
+    """Compile the decoder for images with these columns."""
     scope: dict[str, Any] = {"number": int.from_bytes}
     size = (len(fields) + 7) // 8
     nulls = "data[at]" if size == 1 else f"number(data[at:at + {size}], 'little')"
@@ -95,7 +97,8 @@ def image_reader(fields: Sequence[Field]) -> ReadImage:
         if size >= 0:
             step = f"start = at; at += {size}"
         else:
-            length = "data[at]" if size == -1 else "number(data[at:start], 'little')"
+            lengths = {-1: "data[at]", -2: "(data[at] | data[at + 1] << 8)"}
+            length = lengths.get(size, "number(data[at:start], 'little')")
             step = f"start = at + {-size}; at = start + {length}"
         if name is None:
             lines.append(f"if not nulls & {1 << index}: {step}")
@@ -103,10 +106,11 @@ def image_reader(fields: Sequence[Field]) -> ReadImage:
         if isinstance(decode, struct.Struct):
             scope[f"decode{index}"], step = decode.unpack_from, f"v{index}, = decode{index}(data, at); at += {size}"
         else:
-            scope[f"decode{index}"], step = decode, f"{step}; v{index} = decode{index}(data[start:at])"
+            forms: dict[Any, str] = {bytes: "data[start:at]", bytes.decode: "data[start:at].decode()"}
+            scope[f"decode{index}"] = decode
+            step += f"; v{index} = " + forms.get(decode, f"decode{index}(data[start:at])")
         lines += [f"if nulls & {1 << index}: v{index} = None", f"else: {step}"]
-        scope[f"name{index}"] = name
-        entries.append(f"name{index}: v{index}")
-    exec("\n ".join([*lines, f"return {{{', '.join(entries)}}}, at"]), scope)
+        entries.append(f"v{index}, ")
+    exec("\n ".join([*lines, f"return ({''.join(entries)}), at"]), scope)
     read: ReadImage = scope["read"]
     return read

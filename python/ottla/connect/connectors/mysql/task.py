@@ -90,8 +90,12 @@ class MySqlTask(LogTask[MySqlConfig]):
         found["file"], found["pos"] = at.file, at.start if ts_ms is None else at.end
         return found
 
+    @staticmethod
+    def advanced(source: Json, position: int) -> Json:
+        return {**source, "row": position}
+
     def read_log(self, records: Entries) -> bool:
-        limit, emit = self.config.max_batch_size, self.emit
+        limit, ms = self.config.max_batch_size, self.now_ms
         for item in self._items:
             if item is None:
                 if self.transactions:
@@ -102,20 +106,27 @@ class MySqlTask(LogTask[MySqlConfig]):
             else:
                 layout, changes, delivered = item
                 table, source = layout.table, self.source(layout.table.id)
-                for index, (operation, before, after) in enumerate(changes):
-                    if index:
-                        source = source.copy()
-                        source["row"] = index
-                    if self.chunks.scans:
-                        self.note_change(table, operation, before, after)
-                    self.is_replaying = index < delivered
-                    emit([] if self.is_replaying else records, table, operation, before, after, source)
+                if changes[0][0] != "c" or delivered or layout.is_versioned or not self.has_plain_inserts(table):
+                    self._on_rows(records, item, source)
+                elif len(changes) == 1:
+                    records.append((table, "c", None, changes[0][2], source, None, ms))
+                else:
+                    records += [(table, "c", None, change[2], source, at, ms) for at, change in enumerate(changes)]
             if len(records) >= limit:
                 return True
         if (events := self._dump.receive(0 if records else WAIT_S)) is None:
             return False
         self._items = self._log.read(events)
         return True
+
+    def _on_rows(self, records: Entries, rows: Rows, source: Json) -> None:
+        layout, changes, delivered = rows
+        table = layout.table
+        for at, (operation, before, after) in enumerate(changes):
+            if self.chunks.scans:
+                self.note_change(table, operation, table.row(before), table.row(after))
+            self.is_replaying = at < delivered
+            self.emit([] if self.is_replaying else records, table, operation, before, after, source, at)
 
     def _on_ddl(self, statement: Statement) -> Entries:
         changes, records = ddl.parse(statement.text, statement.database), Entries()

@@ -32,6 +32,7 @@ class Column(NamedTuple):
     schema: Schema
     convert: Converter
     data_type: str
+    shortcut: None = None
 
     @property
     def selection(self) -> str:

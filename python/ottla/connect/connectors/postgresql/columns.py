@@ -6,6 +6,7 @@ import json
 import re
 from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
@@ -24,13 +25,25 @@ from ottla.connect.api import (
     map_of,
     optional,
 )
-from ottla.connect.connectors.changes.envelope import Converter, PlainColumn, named, source_schema
-from ottla.connect.connectors.changes.types import JSON, Modes, Type, enum_schema, unavailable, zero
+from ottla.connect.connectors.changes.envelope import Converter, PlainColumn, Shortcut, named, source_schema
+from ottla.connect.connectors.changes.types import (
+    EPOCH,
+    JSON,
+    MICROSECOND,
+    UNITS_US,
+    Modes,
+    Type,
+    enum_schema,
+    unavailable,
+    zero,
+)
 from ottla.connect.connectors.postgresql.config import PostgresConfig
 from ottla.connect.connectors.postgresql.pgoutput import Unavailable
 from ottla.connect.connectors.postgresql.shapes import SHAPES
 from ottla.connect.connectors.postgresql.times import time_type
 from ottla.connect.convert.json_values import encoder
+from ottla.connect.convert.logical import scale_of, signed_bytes
+from ottla.connect.schema import DECIMAL_NAME
 
 SOURCE: Final = source_schema(
     "postgresql",
@@ -157,6 +170,19 @@ def _array_parser(parse: Converter) -> Converter:
     return parse_array
 
 
+def _shortcut(kind: SqlType, schema: Schema) -> Shortcut | None:
+    if kind.is_array or kind.labels is not None:
+        return None
+    if kind.name in ("int2", "int4", "int8"):
+        return str, int
+    if kind.name == "numeric" and schema.name == DECIMAL_NAME and scale_of(schema) >= 0:
+        return str, lambda text: signed_bytes(int(text.replace(".", "")))  # the text has the column's scale
+    if unit_us := UNITS_US.get(schema.name):
+        parse, unit = datetime.fromisoformat, unit_us * MICROSECOND
+        return str, lambda text: (parse(text) - EPOCH) // unit
+    return None
+
+
 def column(
     name: str, kind: SqlType, config: PostgresConfig, *, is_required: bool, default: str | None, has_nulls: bool
 ) -> PlainColumn:
@@ -180,7 +206,9 @@ def column(
     schema = replace(schema, optional=has_nulls or not is_required)
     null = None if schema.optional else zero(schema)
     if parse is str:
-        return PlainColumn(name, schema, None if null is None else lambda text: null if text is None else text)
+        if null is None:
+            return PlainColumn(name, schema, None)
+        return PlainColumn(name, schema, lambda text: null if text is None else text, (str, str))
     omitted = unavailable(schema, config.unavailable_value_placeholder)
 
     def convert(text: str | None) -> Any:
@@ -191,4 +219,4 @@ def column(
         except (ValueError, ArithmeticError):
             return text
 
-    return PlainColumn(name, schema, convert)
+    return PlainColumn(name, schema, convert, _shortcut(kind, schema))

@@ -111,7 +111,8 @@ def rows(data: bytes, unavailable: Unavailable) -> tuple[Values | None, Values |
     """Decode the XLogData of a row change. Return the old and new row, and whether the old one is only a key."""
     at, end, before, is_key = START + 5, len(data), None, False
     while at < end:
-        which, values = data[at], Values()
+        which = data[at]
+        values: Values = []
         count, at = data[at + 1] << 8 | data[at + 2], at + 3
         for _ in range(count):
             if data[at] == _TEXT:

@@ -49,25 +49,29 @@ class _Logged:
     def __init__(self, relation: Relation, database: Database) -> None:
         self._relation, self._database, self._with_nulls = relation, database, set[str]()
         self._names = [attribute.name for attribute in relation.attributes]
+        self.source: Json = {}
+        """What the changes of `transaction` share."""
+        self.transaction = 0
         self._describe()
 
     def _describe(self) -> None:
         self.table = table = self._database.logged(self._relation, self._with_nulls)
-        self._excluded = [name for name in self._names if name not in table.by_name]
-        self._required = [column.name for column in table.columns if not column.schema.optional]
-        self._lists = [c.name for c in table.columns if c.schema.element and not c.schema.element.optional]
+        captured = [at for at, name in enumerate(self._names) if name in table.by_name]
+        self._captured = captured if len(captured) < len(self._names) else None
+        columns = list(enumerate(table.columns))
+        self._required = [(at, column.name) for at, column in columns if not column.schema.optional]
+        self._lists = [(at, c.name) for at, c in columns if c.schema.element and not c.schema.element.optional]
 
-    def row(self, values: Values, *, is_key: bool = False) -> dict[str, Any]:
-        """Name the values. A null where the schema allows none changes `table`, so that the null is kept."""
-        row = dict(zip(self._names, values))  # noqa: B905  the keyword would slow down every row
-        for name in self._excluded:
-            del row[name]
-        if not is_key and (self._lists or None in values):
-            nulls = [name for name in self._required if row[name] is None]
-            if nulls := nulls + [name for name in self._lists if "NULL" in (row[name] or "")]:
+    def row(self, values: Values, is_key: bool = False) -> Values:
+        """Return the captured values. A null where the schema allows none changes `table`, so that the null is kept."""
+        if self._captured is not None:
+            values = [values[at] for at in self._captured]
+        if not is_key and (self._lists or not all(values)):
+            nulls = [name for at, name in self._required if values[at] is None]
+            if nulls := nulls + [name for at, name in self._lists if "NULL" in (values[at] or "")]:
                 self._with_nulls.update(nulls)
                 self._describe()
-        return row
+        return values
 
 
 class PostgresTask(LogTask[PostgresConfig]):
@@ -234,23 +238,30 @@ class PostgresTask(LogTask[PostgresConfig]):
             self.is_replaying |= (lsn, self._imported_count) <= last
         return [] if self.is_replaying else records
 
-    def _source_at(self, table: TableId, lsn: int) -> dict[str, Any]:
-        source = self._source.copy()
-        source["schema"], source["table"] = table
-        source["lsn"], source["sequence"] = lsn, f'["{self._lsn}","{lsn}"]'
-        return source
+    @staticmethod
+    def advanced(source: Json, position: int) -> Json:
+        return {**source, "lsn": position, "sequence": f'["{source["lsn"]}","{position}"]'}
+
+    def _shared_source(self, table: TableId) -> Json:
+        """Return the `source` for `advanced`, whose `lsn` is the end of the last transaction."""
+        return {**self._source, "schema": table.database, "table": table.table, "lsn": self._lsn}
 
     def _on_row(self, records: Entries, lsn: int, data: bytes) -> None:
+        if self._imported or self._delivered[0]:
+            records = self._next_change(records, lsn)
+        else:
+            self._count, self.is_replaying = self._count + 1, False
         if (logged := self._tables[_OID(data, START + 1)[0]]) is None:
-            self._next_change(records, lsn)
             return
         old, new, is_key = pgoutput.rows(data, self._unavailable)
-        before = None if old is None else logged.row(old, is_key=is_key)
+        before = None if old is None else logged.row(old, is_key)
         after = None if new is None else logged.row(new)
         table, operation = logged.table, OPERATIONS[data[START]]
         if self.chunks.scans:
-            self._note(table, operation, before, after)
-        self.emit(self._next_change(records, lsn), table, operation, before, after, self._source_at(table.id, lsn))
+            self._note(table, operation, table.row(before), table.row(after))
+        if logged.transaction != self._transaction:
+            logged.transaction, logged.source = self._transaction, self._shared_source(table.id)
+        self.emit(records, table, operation, before, after, logged.source, lsn)
 
     def _note(self, table: Table[PlainColumn], operation: Any, before: Row | None, after: Row | None) -> None:
         known = {name: value for name, value in (after or {}).items() if value is not self._unavailable}
@@ -283,7 +294,7 @@ class PostgresTask(LogTask[PostgresConfig]):
                 kept = self._next_change(records, lsn)
                 if logged := self._tables[oid]:
                     self.on_altered(logged.table.id)
-                    self.emit(kept, logged.table, "t", None, None, self._source_at(logged.table.id, lsn))
+                    self.emit(kept, logged.table, "t", None, None, self._shared_source(logged.table.id), lsn)
             case pgoutput.TypeName(oid, name):
                 self.database.type_names[oid] = name
             case pgoutput.Origin():
@@ -302,7 +313,11 @@ class PostgresTask(LogTask[PostgresConfig]):
         block = api.struct({"prefix": optional(STRING), "content": optional(binary)})
         fields = {"op": STRING, "ts_ms": optional(INT64), "source": SOURCE, "transaction": TRANSACTION}
         fields["message"] = named(block, "connector.postgresql.Message")
-        value = {"op": "m", "ts_ms": now_ms(), "source": self._source_at(TableId("", ""), message.lsn)}
+        value = {
+            "op": "m",
+            "ts_ms": now_ms(),
+            "source": self.advanced(self._shared_source(TableId("", "")), message.lsn),
+        }
         record = SourceRecord(
             topic=config.topic("message"),
             key={"prefix": message.prefix},
