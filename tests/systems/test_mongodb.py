@@ -179,11 +179,13 @@ def test_bad_settings(tmp_path: Path) -> None:
 
 def test_large_events(server: MongoDb, shop: Any) -> None:
     """An update event has the new value twice, and MongoDB limits an event to 16 MB."""
+    shop.client.admin.command("replSetResizeOplog", minRetentionHours=1)  # the events exceed the oplog's size
     with Source(settings(server), snapshot_mode="no_data") as source:
         for collection in (shop.other, shop.carts):
             collection.insert_one({"_id": 1})
             collection.update_one({}, {"$set": {"large": "x" * 9_000_000}})
         _, updated = (record.value for record in source.records(2))
+    shop.client.admin.command("replSetResizeOplog", minRetentionHours=0)
     assert len(updated["after"]) > len(updated["updateDescription"]["updatedFields"]) > 9_000_000
 
 

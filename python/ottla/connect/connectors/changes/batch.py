@@ -20,11 +20,11 @@ from ottla.connect.convert.json_writer import plain_test
 from ottla.connect.pipeline import Converters, Produced, SourceBatch, StageError
 from ottla.connect.schema import DECIMAL_NAME
 
-RowEntry = tuple[Table[Any], Operation | None, Any, Any, Json, int | None, int]
+RowEntry = tuple[Table[Any], Operation | None, Any, Any, Any, int | None, int]
 """A table, an operation (None for a tombstone), the rows before and after it, `source`, a position, and the time in ms.
 
 The rows are the unconverted values of the table's columns, and have the same key. `source` has the order of its schema.
-Entries may share it, and then all have a position for `Advance`, or none has.
+If the position is not None, `source` and the position are the arguments for `Advance` instead.
 """
 Entries = list[SourceRecord | RowEntry]
 _Write = Callable[[RowEntry, int], Produced]
@@ -84,7 +84,7 @@ def _compile(table: Table[Any], advance: Advance, keys: JsonConverter, values: J
     encode, beginning = msgspec.json.Encoder().encode, values.beginning(table.value_schema)
     defaults = {f.name: f.schema.default for f in table.source.fields if f.schema.default and values.replaces_null}
 
-    def ending(source: Json, position: int | None, operation: str, ms: int) -> list[bytes]:
+    def ending(source: Any, position: int | None, operation: str, ms: int) -> list[bytes]:
         source = source if position is None else advance(source, _HOLE)
         source = {**source, **{name: default for name, default in defaults.items() if source[name] is None}}
         text = encode(_Envelope(None, None, source, None, operation, ms, ms * 1000, ms * 1_000_000))

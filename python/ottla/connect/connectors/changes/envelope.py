@@ -21,8 +21,8 @@ Shortcut = tuple[type, Converter]
 
 It returns what `msgspec.json` writes as the converter would with decimals in base64, or raises an exception.
 """
-Advance = Callable[[Json, int], Json]
-"""Returns a new dictionary: a row's `source` from that of its run of rows, and its own position."""
+Advance = Callable[[Any, int], Json]
+"""Returns a new dictionary: a row's `source`, from what a run of rows shares and from the row's own position."""
 
 UNAVAILABLE: Final = "__debezium_unavailable_value"
 """The placeholder for a large value that an update did not change and the database log therefore omits."""

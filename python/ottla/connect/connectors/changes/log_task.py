@@ -90,8 +90,7 @@ class LogTask(TablesTask[L]):
         """Return `source` for the current position."""
         raise NotImplementedError
 
-    @staticmethod
-    def advanced(source: Json, position: int) -> Json:
+    def advanced(self, shared: Any, position: int) -> Json:
         """Implement `Advance`."""
         raise NotImplementedError
 
@@ -227,7 +226,7 @@ class LogTask(TablesTask[L]):
         operation: Operation,
         before: Any,
         after: Any,
-        source: Json,
+        source: Any,
         position: int | None = None,
     ) -> None:
         """Append the records for a change. `RowEntry` describes the arguments, but the key may change."""

@@ -10,7 +10,6 @@ import logging
 import re
 import struct
 from collections.abc import Iterator
-from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -51,11 +50,6 @@ class Statement(NamedTuple):
     is_ddl: bool
 
 
-@lru_cache(maxsize=100)
-def _uuid(data: bytes) -> str:
-    return str(UUID(bytes=data))
-
-
 class BinaryLog:
     """The state of the reader. Its attributes describe the event that `read` yielded last."""
 
@@ -69,7 +63,7 @@ class BinaryLog:
         self.gtids = None if not text else MariaDbGtids(text) if is_mariadb else MySqlGtids(text)
         self.checksum_size = 0
         self.committed = self.file, self.end
-        self._origin, self._number, self._commit_time_us = "", 0, 0
+        self._server, self._origin, self._number, self._commit_time_us = b"", "", 0, 0
         self._is_open = False
         """Whether a transaction's first event was read, but not its last."""
         self._has_begun = False
@@ -125,8 +119,9 @@ class BinaryLog:
             elif kind == _GTID:
                 server, self._number, time_us = _GTID_BODY(event if size > 68 else event.ljust(69, b"\0"), 20)
                 self._commit_time_us = time_us & 0x7F_FFFF_FFFF_FFFF if last >= 68 else 0
-                self._origin, self._is_open = _uuid(server), True
-                self.gtid = f"{self._origin}:{self._number}"
+                if server != self._server:
+                    self._server, self._origin = server, str(UUID(bytes=server))
+                self._is_open, self.gtid = True, f"{self._origin}:{self._number}"
             elif kind == _QUERY and event[last - 6 : last] == b"\0BEGIN" and not self._imported:
                 self._is_open = self._has_begun = True
                 self.thread = _QUERY_BODY(event, 19)[0]

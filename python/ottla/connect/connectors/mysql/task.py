@@ -82,20 +82,19 @@ class MySqlTask(LogTask[MySqlConfig]):
         return self._log.gtid or "file={},pos={}".format(*self._log.committed)
 
     def source(self, table: TableId, ts_ms: int | None = None) -> dict[str, Any]:
-        at, found = self._log, self._source.copy()
-        ts_us = at.time_us if ts_ms is None else ts_ms * 1000
+        at = self._log
+        ts_us, position = (at.time_us, at.start) if ts_ms is None else (ts_ms * 1000, at.end)
+        return self.advanced((table, ts_us, at.server_id, at.gtid, at.thread, at.file, position), 0)
+
+    def advanced(self, shared: Any, position: int) -> dict[str, Any]:
+        found = self._source.copy()
+        table, ts_us, found["server_id"], found["gtid"], found["thread"], found["file"], found["pos"] = shared
         found["ts_ms"], found["ts_us"], found["ts_ns"] = ts_us // 1000, ts_us, ts_us * 1000
-        found["db"], found["table"] = table
-        found["server_id"], found["gtid"], found["thread"] = at.server_id, at.gtid, at.thread
-        found["file"], found["pos"] = at.file, at.start if ts_ms is None else at.end
+        (found["db"], found["table"]), found["row"] = table, position
         return found
 
-    @staticmethod
-    def advanced(source: Json, position: int) -> Json:
-        return {**source, "row": position}
-
     def read_log(self, records: Entries) -> bool:
-        limit, ms = self.config.max_batch_size, self.now_ms
+        limit, ms, at = self.config.max_batch_size, self.now_ms, self._log
         for item in self._items:
             if item is None:
                 if self.transactions:
@@ -105,13 +104,14 @@ class MySqlTask(LogTask[MySqlConfig]):
                 continue  # the source offset moves past this statement with the next item
             else:
                 layout, changes, delivered = item
-                table, source = layout.table, self.source(layout.table.id)
+                table = layout.table
+                source = table.id, at.time_us, at.server_id, at.gtid, at.thread, at.file, at.start
                 if changes[0][0] != "c" or delivered or layout.is_versioned or not self.has_plain_inserts(table):
                     self._on_rows(records, item, source)
                 elif len(changes) == 1:
-                    records.append((table, "c", None, changes[0][2], source, None, ms))
+                    records.append((table, "c", None, changes[0][2], source, 0, ms))
                 else:
-                    records += [(table, "c", None, change[2], source, at, ms) for at, change in enumerate(changes)]
+                    records += [(table, "c", None, change[2], source, row, ms) for row, change in enumerate(changes)]
             if len(records) >= limit:
                 return True
         if (events := self._dump.receive(0 if records else WAIT_S)) is None:
@@ -119,7 +119,7 @@ class MySqlTask(LogTask[MySqlConfig]):
         self._items = self._log.read(events)
         return True
 
-    def _on_rows(self, records: Entries, rows: Rows, source: Json) -> None:
+    def _on_rows(self, records: Entries, rows: Rows, source: Any) -> None:
         layout, changes, delivered = rows
         table = layout.table
         for at, (operation, before, after) in enumerate(changes):

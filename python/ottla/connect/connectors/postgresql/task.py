@@ -238,9 +238,8 @@ class PostgresTask(LogTask[PostgresConfig]):
             self.is_replaying |= (lsn, self._imported_count) <= last
         return [] if self.is_replaying else records
 
-    @staticmethod
-    def advanced(source: Json, position: int) -> Json:
-        return {**source, "lsn": position, "sequence": f'["{source["lsn"]}","{position}"]'}
+    def advanced(self, shared: Any, position: int) -> Json:
+        return {**shared, "lsn": position, "sequence": f'["{shared["lsn"]}","{position}"]'}
 
     def _shared_source(self, table: TableId) -> Json:
         """Return the `source` for `advanced`, whose `lsn` is the end of the last transaction."""
