@@ -98,6 +98,13 @@ def _defaults(records: Records) -> None:
         record["value"]["after"]["a"] = 1
 
 
+@corrects("mysql", "string_modes_and_delimiter")
+def _padding_of_a_default(records: Records) -> None:
+    """Debezium keeps the escapes of the zero bytes."""
+    for record in records:
+        field(record, "b")["default"] = b64encode(b"a\0\0").decode()
+
+
 @corrects("postgresql", "numeric")
 def _negative_scale(records: Records) -> None:
     put(records, (1, 101), c=b64encode(bytes([12])).decode())

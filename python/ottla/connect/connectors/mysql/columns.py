@@ -242,7 +242,8 @@ def _parsed(column: Column, text: str) -> Any:
     if kind == "bit":
         return (int(text) if data is None else int.from_bytes(data)).to_bytes(((column.arguments or (1,))[0] + 7) // 8)
     if kind in _BINARIES:
-        return text.encode() if data is None else data
+        size = (column.arguments or (1,))[0] if kind == "binary" else 0
+        return (text.encode() if data is None else data).ljust(size, b"\0")
     if kind in _DATES:
         moment = EPOCH if text == NOW else datetime.fromisoformat(text)
         return date(moment.year, moment.month, moment.day) if kind == "date" else moment

@@ -29,8 +29,9 @@ _KEY: Final = """
     ) i, unnest(indkey) WITH ORDINALITY k(number, place), pg_attribute
     WHERE attrelid = indrelid AND attnum = number AND place <= indnkeyatts ORDER BY place"""
 _COLUMNS: Final = """
-    SELECT attname, atttypid, atttypmod, attnotnull, CASE attgenerated WHEN '' THEN pg_get_expr(adbin, adrelid) END
-    FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+    SELECT attname, atttypid, atttypmod, attnotnull OR typnotnull,
+        CASE attgenerated WHEN '' THEN pg_get_expr(adbin, adrelid) END
+    FROM pg_attribute JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
     WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped ORDER BY attnum"""
 _TYPES: Final = """
     SELECT t.oid, typname, typbasetype, typtypmod,
