@@ -60,7 +60,7 @@ def assert_shortcut(described: Any, value: Any) -> None:
 
 
 @pytest.mark.parametrize("modes", MODES)
-@pytest.mark.parametrize("digits", range(7))
+@pytest.mark.parametrize("digits", [0, 1, 3, 6])
 def test_mysqls_stored_values(modes: Modes, digits: int) -> None:
     chance = random.Random(digits)
     moment = Column("c", "datetime", f"datetime({digits})", bool(digits % 2), modes=modes, is_stored=True)

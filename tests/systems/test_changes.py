@@ -10,9 +10,11 @@ from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest.mock import Mock
 
 import pytest
 
+from ottla.connect.api import ConnectError
 from tests.systems.databases import PostgreSql
 from tests.systems.debezium_cases import debezium, session
 from tests.systems.pipes import Source
@@ -99,6 +101,21 @@ def test_incremental_snapshots_by_signal(shop: Shop) -> None:
         (last,) = (v for v in source.values(2) if v and v["source"]["table"] == "t")
     assert found == [("t", "u" if n == 3 else "r", n, int(n == 3)) for n in range(1, 8)]
     assert (last["after"]["id"], last["source"]["snapshot"]) == (0, "incremental")
+
+
+@only(MySql)
+def test_a_signal_that_fails_is_read_again(shop: Shop) -> None:
+    shop.run("CREATE TABLE signals (id VARCHAR(42) PRIMARY KEY, type VARCHAR(32), data VARCHAR(2048))")
+    with (source := shop.source(snapshot_mode="no_data", signal_data_collection="shop.signals")):
+        shop.run("BEGIN; INSERT INTO t VALUES (1, 1)")
+        shop.signal("execute-snapshot", data_collections=["shop.t"])
+        shop.run("COMMIT")
+        source.task.database.tables = Mock(side_effect=ConnectError("the connection is lost"))
+        with pytest.raises(ConnectError, match="is lost"):
+            source.records(9)
+    with source:
+        while ("t", "r", 1, 1) not in told(source, 1, "t"):
+            pass
 
 
 def test_a_table_that_is_added_to_the_list_is_read(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:

@@ -249,7 +249,7 @@ def blank_envelope(now_ms: int) -> dict[str, Any]:
     return {"before": None, "after": None, "source": None, "transaction": None, "op": "r", **times(now_ms)}
 
 
-def row_record(table: Table[Any], value: dict[str, Any], offset: Json | None) -> SourceRecord:
+def row_record(table: Table[Any], value: dict[str, Any], offset: Json) -> SourceRecord:
     """Return the record for an envelope whose `after` has exactly the table's columns, and convert that in place."""
     after, key = value["after"], table.key
     for name, convert in table.converters:

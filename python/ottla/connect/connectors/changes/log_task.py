@@ -71,7 +71,7 @@ class LogTask(TablesTask[L]):
         self._first_table: TableId | None = None
         signals = config.signal_data_collection
         self._signals = TableId(*signals.partition(".")[::2]) if signals else None
-        special = {*config.skipped_operations, *"u" * config.skip_messages_without_change}
+        special = {*config.skipped_operations, *["u"] * config.skip_messages_without_change}
         self._plain_operations = set() if self.transactions else {"c", "u", "d"} - special
 
     def read_log(self, records: Entries) -> bool:
@@ -232,8 +232,12 @@ class LogTask(TablesTask[L]):
         """Append the records for a change. `RowEntry` describes the arguments, but the key may change."""
         config = self.config
         if self._signals and operation == "c" and table.id == self._signals and not self.is_replaying:
-            for queued in on_signal(self.chunks, after, self.database.tables, _condition_of):
-                self._described.pop(queued, None)
+            try:
+                for queued in on_signal(self.chunks, after, self.database.tables, _condition_of):
+                    self._described.pop(queued, None)
+            except ConnectError:
+                records.clear()  # their offset would point after the signal
+                raise
         if operation in self._plain_operations and (
             before is None or after is None or table.key_values(before) == table.key_values(after)
         ):

@@ -91,7 +91,7 @@ def _pipeline(config: MongoDbConfig) -> list[Json]:
                 tests.append({"$eq": [{"$regexMatch": match}, is_wanted]})
         return {"$expr": {"$and": tests}}
 
-    wanted = [{"operationType": "invalidate"}, is_captured("ns"), is_captured("to")]
+    wanted: list[Json] = [{"operationType": "invalidate"}, is_captured("ns"), is_captured("to")]
     if config.signal_data_collection:
         database, _, collection = config.signal_data_collection.partition(".")
         wanted.append({"ns.db": database, "ns.coll": collection})

@@ -135,7 +135,8 @@ class Moves:
         return [write]
 
     def _creation(self, write: Write, move: Move, columns: Sequence[str], *, exists: bool) -> Write:
-        target, table, old = self._target, write.table, None
+        target, table = self._target, write.table
+        old: dict[str, Any] | None = None
         omitted = [name for name in write.omitted if target.folded(name) in columns]
         if move.old_key:
             name = _name("values", table, move.old_key)

@@ -150,7 +150,10 @@ def _move(record: SinkRecord, key: dict[str, Cell], source: Mapping[str, Any]) -
             old_key = dict(zip(key, _cells(headers[OLD_KEY], record.key_schema).values(), strict=True))
         except (AttributeError, TypeError, ValueError, DataError):
             old_key = None
-    return Move(source.get("txId"), lsn if type(lsn := source.get("lsn")) is int else 0, old_key, record.value is None)
+    lsn = source.get("lsn")
+    return Move(
+        source.get("txId"), lsn if isinstance(lsn, int) and 0 < lsn < 2**63 else 0, old_key, record.value is None
+    )
 
 
 def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dict[str, Cell]:
