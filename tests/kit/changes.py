@@ -9,10 +9,10 @@ from ottla.connect.pipeline import Converters, SourceBatch, StageError
 
 @cache
 def json_converters() -> list[Converters]:
-    """Return each option of `JsonConverter` on its own, for keys and for values."""
+    """Return converters with the defaults for keys and all other options for values, and the reverse."""
     options = {"schemas.enable": "false", "decimal.format": "NUMERIC", "replace.null.with.default": "false"}
     classes = {"key.converter": "JsonConverter", "value.converter": "JsonConverter"}
-    changes = [{f"{part}.{name}": text} for part in classes for name, text in options.items()]
+    changes = [{f"{part}.{name}": text for name, text in options.items()} for part in classes]
     return [Converters(classes | change, {}) for change in changes]
 
 
