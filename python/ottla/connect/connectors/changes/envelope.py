@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from operator import itemgetter
 from typing import Any, Final, Generic, Literal, NamedTuple, Protocol, TypeVar
 
 from ottla.connect.api import INT64, STRING, Header, Json, Schema, SourceRecord, optional, struct
@@ -15,6 +16,13 @@ Row = Mapping[str, Any]
 Operation = Literal["r", "c", "u", "d", "t"]
 """Read by the snapshot, created, updated, deleted, truncated."""
 Converter = Callable[[Any], Any]
+Shortcut = tuple[type, Converter]
+"""A type of driver values, and a function that does the work of a column's `convert` and of `JsonConverter` for them.
+
+It returns what `msgspec.json` writes as the converter would with decimals in base64, or raises an exception.
+"""
+Advance = Callable[[Any, int], Json]
+"""Returns a new dictionary: a row's `source`, from what a run of rows shares and from the row's own position."""
 
 UNAVAILABLE: Final = "__debezium_unavailable_value"
 """The placeholder for a large value that an update did not change and the database log therefore omits."""
@@ -50,8 +58,8 @@ def source_schema(package: str, **own: Schema) -> Schema:
 
 def source_of(connector: str, prefix: str, db: str, ts_ms: int, *, snapshot: bool = False, **own: Any) -> Json:
     """Return a value of `source_schema`. `ts_ms` is the time of the change in the database."""
-    shared = {"version": "ottla", "connector": connector, "name": prefix, "db": db, "sequence": None}
-    return {**shared, "snapshot": "true" if snapshot else None, **times(ts_ms), **own}
+    shared = {"version": "ottla", "connector": connector, "name": prefix, "ts_ms": ts_ms}
+    return {**shared, "snapshot": "true" if snapshot else None, "db": db, "sequence": None, **times(ts_ms), **own}
 
 
 def times(ts_ms: int) -> dict[str, int]:
@@ -87,11 +95,15 @@ class ColumnLike(Protocol):
     def convert(self) -> Converter | None:
         """The function from a driver value (or null) to a schema value. None if no conversion is needed."""
 
+    @property
+    def shortcut(self) -> Shortcut | None: ...
+
 
 class PlainColumn(NamedTuple):
     name: str
     schema: Schema
     convert: Converter | None
+    shortcut: Shortcut | None = None
 
 
 C = TypeVar("C", bound=ColumnLike)
@@ -149,6 +161,20 @@ class Table(Generic[C]):
     @cached_property
     def converters(self) -> list[tuple[str, Converter]]:
         return [(column.name, column.convert) for column in self.columns if column.convert is not None]
+
+    @cached_property
+    def serializers(self) -> dict[Any, Any]:
+        """The functions that `ChangeBatch` has compiled for this table, by converters."""
+        return {}
+
+    @cached_property
+    def key_values(self) -> Callable[[Sequence[Any]], Any]:
+        """The function from the values of all `columns` to those of the key, for comparisons."""
+        return itemgetter(*map(list(self.by_name).index, self.key)) if self.key else lambda _: None
+
+    def row(self, values: Iterable[Any] | None) -> Any:
+        """Name the values of all `columns`. None stays None."""
+        return None if values is None else dict(zip(self.by_name, values))  # noqa: B905  the keyword is slow
 
     def identity_of(self, row: Row) -> tuple[Any, ...]:
         """Return the unconverted values of the primary key."""

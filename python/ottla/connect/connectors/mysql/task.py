@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, closing, nullcontext
 from typing import Any
 
 from ottla.connect.api import ConnectError, Json, SourceRecord
+from ottla.connect.connectors.changes.batch import Entries
 from ottla.connect.connectors.changes.envelope import TableId, source_of
 from ottla.connect.connectors.changes.log_task import LogTask
 from ottla.connect.connectors.changes.task import WAIT_S, Batches
@@ -58,7 +59,8 @@ class MySqlTask(LogTask[MySqlConfig]):
         self._log = BinaryLog(start, self._layouts, is_mariadb=database.is_mariadb)
 
         self._items: Iterator[Rows | Statement | None] = iter(())
-        own: dict[str, Any] = {"row": 0, **dict.fromkeys(("table", "gtid", "thread", "query"))}
+        own: dict[str, Any] = dict.fromkeys(("table", "server_id", "gtid", "file", "pos", "row", "thread", "query"))
+        own["row"] = 0
         self._source = dict(source_of("mariadb" if database.is_mariadb else "mysql", config.topic_prefix, "", 0, **own))
         return {**self._log.offset, **self.plan(offset, initial)}
 
@@ -80,16 +82,19 @@ class MySqlTask(LogTask[MySqlConfig]):
         return self._log.gtid or "file={},pos={}".format(*self._log.committed)
 
     def source(self, table: TableId, ts_ms: int | None = None) -> dict[str, Any]:
-        at, found = self._log, self._source.copy()
-        ts_us = at.time_us if ts_ms is None else ts_ms * 1000
+        at = self._log
+        ts_us, position = (at.time_us, at.start) if ts_ms is None else (ts_ms * 1000, at.end)
+        return self.advanced((table, ts_us, at.server_id, at.gtid, at.thread, at.file, position), 0)
+
+    def advanced(self, shared: Any, position: int) -> dict[str, Any]:
+        found = self._source.copy()
+        table, ts_us, found["server_id"], found["gtid"], found["thread"], found["file"], found["pos"] = shared
         found["ts_ms"], found["ts_us"], found["ts_ns"] = ts_us // 1000, ts_us, ts_us * 1000
-        found["db"], found["table"] = table
-        found["server_id"], found["gtid"], found["thread"] = at.server_id, at.gtid, at.thread
-        found["file"], found["pos"] = at.file, at.start if ts_ms is None else at.end
+        (found["db"], found["table"]), found["row"] = table, position
         return found
 
-    def read_log(self, records: list[SourceRecord]) -> bool:
-        limit, emit = self.config.max_batch_size, self.emit
+    def read_log(self, records: Entries) -> bool:
+        limit, ms, at = self.config.max_batch_size, self.now_ms, self._log
         for item in self._items:
             if item is None:
                 if self.transactions:
@@ -99,15 +104,14 @@ class MySqlTask(LogTask[MySqlConfig]):
                 continue  # the source offset moves past this statement with the next item
             else:
                 layout, changes, delivered = item
-                table, source = layout.table, self.source(layout.table.id)
-                for index, (operation, before, after) in enumerate(changes):
-                    if index:
-                        source = source.copy()
-                        source["row"] = index
-                    if self.chunks.scans:
-                        self.note_change(table, operation, before, after)
-                    self.is_replaying = index < delivered
-                    emit([] if self.is_replaying else records, table, operation, before, after, source)
+                table = layout.table
+                source = table.id, at.time_us, at.server_id, at.gtid, at.thread, at.file, at.start
+                if changes[0][0] != "c" or delivered or layout.is_versioned or not self.has_plain_inserts(table):
+                    self._on_rows(records, item, source)
+                elif len(changes) == 1:
+                    records.append((table, "c", None, changes[0][2], source, 0, ms))
+                else:
+                    records += [(table, "c", None, change[2], source, row, ms) for row, change in enumerate(changes)]
             if len(records) >= limit:
                 return True
         if (events := self._dump.receive(0 if records else WAIT_S)) is None:
@@ -115,8 +119,17 @@ class MySqlTask(LogTask[MySqlConfig]):
         self._items = self._log.read(events)
         return True
 
-    def _on_ddl(self, statement: Statement) -> list[SourceRecord]:
-        changes, records = ddl.parse(statement.text, statement.database), list[SourceRecord]()
+    def _on_rows(self, records: Entries, rows: Rows, source: Any) -> None:
+        layout, changes, delivered = rows
+        table = layout.table
+        for at, (operation, before, after) in enumerate(changes):
+            if self.chunks.scans:
+                self.note_change(table, operation, table.row(before), table.row(after))
+            self.is_replaying = at < delivered
+            self.emit([] if self.is_replaying else records, table, operation, before, after, source, at)
+
+    def _on_ddl(self, statement: Statement) -> Entries:
+        changes, records = ddl.parse(statement.text, statement.database), Entries()
         self._layouts.on_ddl(changes)
         for table_id in [table for table in self._described if _names(statement.text, table)]:
             self.on_altered(table_id)
@@ -126,7 +139,9 @@ class MySqlTask(LogTask[MySqlConfig]):
                 self.chunks.on_renamed(change.origin, change.table if self.config.wants(change.table) else None)
             elif change.kind == "TRUNCATE" and (table := self.describe(change.table)):
                 self.emit(records, table, "t", None, None, self.source(table.id))
-        return records + self._schema_changes(statement, changes) if self.config.include_schema_changes else records
+        if self.config.include_schema_changes:
+            records += self._schema_changes(statement, changes)
+        return records
 
     def _schema_changes(self, statement: Statement, changes: list[ddl.TableChange]) -> list[SourceRecord]:
         config, records = self.config, []
