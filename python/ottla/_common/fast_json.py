@@ -8,13 +8,14 @@ from typing import Any, Final
 
 import msgspec
 
-_decode: Final = msgspec.json.Decoder().decode
+strict_loads: Final = msgspec.json.Decoder().decode
+"""Has the results of `loads` without its Python frame, but rejects some input that `loads` accepts."""
 
 
 def loads(data: bytes) -> Any:
     """Like `json.loads`. That function decides about all that msgspec rejects, such as NaN, UTF-16 and 1e999."""
     try:
-        return _decode(data)
+        return strict_loads(data)
     except (msgspec.DecodeError, ValueError, RecursionError):
         return json.loads(data)
 

@@ -34,7 +34,7 @@ ApplicationState: TypeAlias = Literal[
 Reaction: TypeAlias = Literal["replace-thread", "shutdown-client", "shutdown-application"]
 CLOSE_TIMEOUT_S: Final = 60.0
 QUERY_TIMEOUT_S: Final = 30.0
-GC_THRESHOLD: Final = 100_000
+GC_THRESHOLD: Final = 500_000
 """Caches and stores hold many small objects without cycles. Python's default would scan them again and again."""
 
 logger = logging.getLogger("ottla.streams")

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeAlias
 
+from ottla.client.lowlevel import partition_for
 from ottla.streams.operators.node import Node
 from ottla.streams.records import RecordMetadata
 from ottla.streams.serdes import Serde
@@ -20,6 +21,17 @@ Partitioner: TypeAlias = Callable[[str, Any, Any, int], "Iterable[int] | None"]
 Returns the partitions to write to, or `None` to use the hash of the key.
 """
 OffsetReset: TypeAlias = Literal["earliest", "latest", "none"]
+
+
+@dataclass(frozen=True, slots=True)
+class WindowedPartitioner:
+    """Partitions windowed keys by the inner key alone. Kafka's `WindowedStreamPartitioner`."""
+
+    inner: Serde[Any]
+
+    def __call__(self, topic: str, key: Any, value: Any, partitions: int) -> list[int] | None:
+        """Return the partition of the inner key."""
+        return None if key is None else [partition_for(self.inner.serialize(key.key), partitions)]
 
 
 @dataclass(slots=True, kw_only=True)

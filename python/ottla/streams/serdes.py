@@ -24,6 +24,8 @@ class WindowedSerde(Serde[Windowed[K]]):
     """A serde for `Windowed` keys. `KStream.to` partitions such keys by the inner key alone."""
 
     inner: Serde[K]
+    has_end: bool | None = None
+    """Whether the window's end precedes its start in the serialized key, or `None` for a custom format."""
 
 
 def _number(kind: str, form: str) -> Serde[Any]:
@@ -97,7 +99,7 @@ def time_windowed(inner: Serde[K], size_ms: int) -> Serde[Windowed[K]]:
         (start,) = _START.unpack(data[-8:])
         return Windowed(inner.deserialize(data[:-8]), Window(start, min(start + size_ms, _MAX)))
 
-    return WindowedSerde(serialize, deserialize, inner)
+    return WindowedSerde(serialize, deserialize, inner, has_end=False)
 
 
 def session_windowed(inner: Serde[K]) -> Serde[Windowed[K]]:
@@ -119,7 +121,7 @@ def session_windowed(inner: Serde[K]) -> Serde[Windowed[K]]:
         end, start = _END_AND_START.unpack(data[-16:])
         return Windowed(inner.deserialize(data[:-16]), Window(start, end))
 
-    return WindowedSerde(serialize, deserialize, inner)
+    return WindowedSerde(serialize, deserialize, inner, has_end=True)
 
 
 def changed(inner: Serde[Any]) -> Serde[Change]:

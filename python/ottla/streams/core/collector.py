@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
+from itertools import repeat
 from typing import Final, NamedTuple, TypeAlias
 
 from ottla.streams.errors import SerializationError
@@ -41,6 +42,22 @@ class RecordCollector:
         self.record_bytes_max = sys.maxsize
         """A record whose key, value and headers exceed this size goes to the production exception handler."""
         self.rows: list[OutputRow] = []
+
+    def extend(
+        self,
+        topic: str,
+        partitions: Iterable[int | None],
+        keys: Sequence[bytes | None],
+        values: Sequence[bytes | None],
+        timestamps: list[int],
+        headers: list[Headers],
+    ) -> bool:
+        """Append the rows of these columns. Appends none and returns False if one may be too large."""
+        size = sum(max(map(len, filter(None, column)), default=0) for column in (keys, values))
+        if size + max(map(header_bytes, filter(None, headers)), default=0) > self.record_bytes_max:
+            return False
+        self.rows += zip(repeat(topic), partitions, keys, values, timestamps, headers)
+        return True
 
     def take_rows(self) -> list[OutputRow]:
         rows, self.rows = self.rows, []

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
+from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from ottla._common import fast_json
 from ottla.streams.config import StreamsConfig
 from ottla.streams.core.heap import Heap
 from ottla.streams.errors import StreamsError
@@ -15,6 +17,7 @@ from ottla.streams.operators.node import Columns, Node, convert_all
 from ottla.streams.records import NO_TIMESTAMP, InputRecord, Record, SourceRecord
 
 QUEUE_BYTES_MAX = 8 << 20
+_key_of: Final = attrgetter("key")
 
 Queued: TypeAlias = tuple[Any, Any, int, SourceRecord]
 """Key, value, timestamp and source of a deserialized record. Timestamp -1 marks a placeholder for skipped records."""
@@ -38,6 +41,7 @@ class RecordQueue:
         "_head",
         "_key",
         "_on_error",
+        "_quick_value",
         "_raw",
         "_size",
         "_topic",
@@ -63,6 +67,8 @@ class RecordQueue:
         self._topic = topic
         self._key = (spec.key_serde or config.default_key_serde).deserialize
         self._value = (spec.value_serde or config.default_value_serde).deserialize
+        self._quick_value = fast_json.strict_loads if self._value is fast_json.loads else self._value
+        """If this fails, `_read_head` tries `_value`."""
         self._extractor = spec.timestamp_extractor or config.default_timestamp_extractor
         self._on_error = on_error
         self._raw: deque[SourceRecord] = deque()
@@ -83,6 +89,10 @@ class RecordQueue:
         """The offset of the first buffered record."""
         assert self._head is not None
         return self._head[3].offset
+
+    def next_keys(self, count: int) -> Iterator[bytes | None]:
+        """The serialized keys of up to `count` records after the first one."""
+        return map(_key_of, islice(self._raw, count))
 
     def is_full(self, records_max: int) -> bool:
         """Whether it holds `records_max` records, or about `QUEUE_BYTES_MAX` of keys and values."""
@@ -106,7 +116,7 @@ class RecordQueue:
 
     def take_run(self, limit: int, before: int, deadline: Deadline) -> Iterator[Queued]:
         """Take up to `limit` records: the first one, and the next ones while their timestamps are below `before`."""
-        raw, read_key, read_value = self._raw, self._key, self._value
+        raw, read_key, read_value = self._raw, self._key, self._quick_value
         clock, until = deadline
         if self._extractor is not None:
             yield self.take()
@@ -154,7 +164,20 @@ class RecordQueue:
                 queue.time = head[2]
             queue._head = None
             yield head
-            queue._read_head()
+            if (raw := queue._raw) and queue._extractor is None and (source := raw[0]).timestamp >= 0:
+                try:  # the common case of `_read_head`, inlined for speed
+                    key, value = source.key, source.value
+                    key = key if key is None else queue._key(key)
+                    queue._head = (
+                        key,
+                        value if value is None else queue._quick_value(value),
+                        source.timestamp,
+                        raw.popleft(),
+                    )
+                except Exception:
+                    queue._read_head()
+            else:
+                queue._read_head()
             limit -= 1
             if (head := queue._head) is None or not limit or clock() > until:
                 return

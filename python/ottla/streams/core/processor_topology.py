@@ -2,26 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Any, Final
 
-from ottla.streams.config import log_and_fail
+from ottla.streams.config import StreamsConfig, log_and_fail
 from ottla.streams.core.context import TaskContext
 from ottla.streams.core.error_handling import HandledError, handle_error
 from ottla.streams.core.sink import SinkNode
 from ottla.streams.errors import StreamsError
 from ottla.streams.node_specs import ProcessorSpec, SinkSpec, SourceSpec
+from ottla.streams.operators import stateless
+from ottla.streams.operators.aggregate import StreamAggregate, StreamReduce, TableAggregate
 from ottla.streams.operators.foreign_key import SubscriptionSend
 from ottla.streams.operators.node import Node, PassThrough, Process
+from ottla.streams.operators.sessions import SessionAggregate
 from ottla.streams.operators.stateless import Branch
 from ottla.streams.operators.stream_join import JoinWindow
+from ottla.streams.operators.windowed import SlidingAggregate, WindowAggregate
 from ottla.streams.processor import WrappedNode
 from ottla.streams.records import Headers
 from ottla.streams.topology import Topology
 
 _FORWARD_SAME_RECORD: Final = (PassThrough, Branch, JoinWindow)
 """In Kafka these nodes forward the record object that they receive. All others create a new one."""
+_IGNORE_SOURCES: Final = (
+    PassThrough,
+    StreamAggregate,
+    StreamReduce,
+    TableAggregate,
+    WindowAggregate,
+    SlidingAggregate,
+    SessionAggregate,
+)
+"""These nodes and the stateless ones never read `TaskContext.source`."""
 
 
 def build_nodes(topology: Topology, names: Collection[str], context: TaskContext) -> dict[str, Node]:
@@ -52,6 +66,20 @@ def build_nodes(topology: Topology, names: Collection[str], context: TaskContext
         if config.kafka_exact and not (isinstance(node, _FORWARD_SAME_RECORD) and topology.nodes[node.name].parents):
             node.forward = _preserve_raw_bytes(context, node.forward)
     return nodes
+
+
+def reads_sources(topology: Topology, nodes: Iterable[Node], config: StreamsConfig) -> bool:
+    """Whether a handler, a function or a store may ask which input record caused the current one."""
+    has_handler = config.processing_handler is not log_and_fail or config.production_handler is not log_and_fail
+    if config.kafka_exact or config.dead_letter_topic is not None or config.processor_wrapper or has_handler:
+        return True
+    for node in nodes:
+        if isinstance(spec := topology.nodes[node.name], SinkSpec):
+            if callable(spec.topic):
+                return True
+        elif not isinstance(node, _IGNORE_SOURCES) and type(node).__module__ != stateless.__name__:
+            return True
+    return False
 
 
 def _entry_point(node: Node) -> Process:

@@ -4,17 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import repeat
-from typing import Any
+from operator import add
+from struct import Struct
+from typing import Any, Final
 
+from ottla.client.lowlevel import partition_for
 from ottla.errors import KafkaError
+from ottla.streams import serdes
 from ottla.streams.config import log_and_fail
 from ottla.streams.core.collector import header_bytes, too_large
 from ottla.streams.core.context import TaskContext
 from ottla.streams.core.error_handling import handle_error
 from ottla.streams.errors import StreamsError
-from ottla.streams.node_specs import SinkSpec
+from ottla.streams.node_specs import SinkSpec, WindowedPartitioner
 from ottla.streams.operators.node import Columns, Node, convert_all
 from ottla.streams.records import Headers, RecordMetadata
+from ottla.streams.stores.changes import Changes
+
+_LOSSLESS: Final = (serdes.STRING, serdes.JSON, serdes.LONG, serdes.BYTES, serdes.INTEGER, serdes.SHORT, serdes.DOUBLE)
+"""Bytes that these serdes have written need not be read and written again."""
+_pack_start, _pack_bounds = Struct(">q").pack, Struct(">qq").pack
 
 
 class SinkNode(Node):
@@ -67,26 +76,61 @@ class SinkNode(Node):
             )
         if spec.partitioner is None:
             return topic, (None,)
-        try:
-            partitions = self._collector.partition_count(topic)
-        except KafkaError as error:  # the record is not at fault, so no handler may skip it
-            handle_error(context, log_and_fail, self.name, error)
-            raise
-        chosen = spec.partitioner(topic, key, value, partitions)
+        chosen = spec.partitioner(topic, key, value, self._partition_count(topic))
         return topic, (None,) if chosen is None else chosen
+
+    def _partition_count(self, topic: str) -> int:
+        try:
+            return self._collector.partition_count(topic)
+        except KafkaError as error:  # the record is not at fault, so no handler may skip it
+            handle_error(self.context, log_and_fail, self.name, error)
+            raise
 
     def process_columns(self, columns: Columns) -> bool:
         if not self._is_plain:
             return False
         keys = convert_all(self._serialize_key, columns.keys)
         values = convert_all(self._serialize_value, columns.values)
-        if keys is None or values is None:
+        return keys is not None and self._extend(repeat(None), keys, values, columns.timestamps, columns.headers)
+
+    def process_changes(self, changes: Changes) -> bool:
+        spec, config = self._spec, self.context.config
+        key_serde, value_serde = (
+            spec.key_serde or config.default_key_serde,
+            spec.value_serde or config.default_value_serde,
+        )
+        if config.kafka_exact or not self._topic or changes.key_serde not in _LOSSLESS:
             return False
-        size = sum(max(map(len, filter(None, column)), default=0) for column in (keys, values))
-        if size + max(map(header_bytes, filter(None, columns.headers)), default=0) > self._collector.record_bytes_max:
+        partitions: Iterable[int | None] = repeat(None)
+        if changes.windows is None:
+            if key_serde != changes.key_serde or spec.partitioner is not None:
+                return False
+            keys = changes.keys
+        else:
+            if not isinstance(key_serde, serdes.WindowedSerde) or key_serde.has_end is None:
+                return False
+            if key_serde.inner != changes.key_serde or spec.partitioner != WindowedPartitioner(key_serde.inner):
+                return False
+            partitions = map(partition_for, changes.keys, repeat(self._partition_count(self._topic)))
+            starts, ends = changes.windows
+            suffixes = map(_pack_bounds, ends, starts) if key_serde.has_end else map(_pack_start, starts)
+            keys = list(map(add, changes.keys, suffixes))
+        values: list[Any] | None = changes.values
+        if value_serde != changes.value_serde or value_serde not in _LOSSLESS:
+            values = convert_all(changes.value_serde.deserialize, changes.values)
+            values = None if values is None else convert_all(self._serialize_value, values)
+        return self._extend(partitions, keys, values, changes.timestamps, changes.headers)
+
+    def _extend(
+        self,
+        partitions: Iterable[int | None],
+        keys: list[Any],
+        values: list[Any] | None,
+        timestamps: list[int],
+        headers: list[Headers],
+    ) -> bool:
+        """Append serialized columns. `values` is None if they could not be serialized."""
+        if values is None or not self._collector.extend(self._topic, partitions, keys, values, timestamps, headers):
             return False
         self.count += len(keys)
-        self._collector.rows += zip(
-            repeat(self._topic), repeat(None), keys, values, columns.timestamps, columns.headers
-        )
         return True

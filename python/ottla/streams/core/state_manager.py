@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import repeat
 from typing import Any
 
 from ottla.streams.core.collector import header_bytes, too_large
@@ -17,8 +18,39 @@ from ottla.streams.stores.builders import StoreSetup
 from ottla.streams.stores.cache import Cache, CacheBudget
 from ottla.streams.stores.engine import Engines
 from ottla.streams.stores.memory import MemoryEngines
-from ottla.streams.stores.typed import ChangeLog, StateStore
+from ottla.streams.stores.typed import StateStore
 from ottla.streams.topology import Topology
+
+
+class _ChangeLog:
+    """Appends a store's changelog records to the task's collector. Implements `ChangeLog`."""
+
+    __slots__ = ("_collector", "_context", "_partition", "_store", "_topic", "_topology")
+
+    def __init__(self, context: TaskContext, topic: str, topology: Topology, store: str) -> None:
+        self._context, self._collector, self._partition = context, context.collector, context.partition
+        self._topic, self._topology, self._store = topic, topology, store
+
+    def append(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
+        collector, row = self._collector, (self._topic, self._partition, key, value, timestamp, headers)
+        size = len(key) + len(value or b"")
+        if headers:
+            size += header_bytes(headers)
+        if size <= collector.record_bytes_max:
+            collector.rows.append(row)
+            return
+        node, error = self._topology.users_of(self._store)[0], too_large(f"a record for {self._topic}", size)
+        if should_fail(self._context, self._context.config.production_handler, node, error):
+            # A processor may catch the error. Queue the record anyway, so that the commit fails too.
+            collector.rows.append(row)
+            raise HandledError(node, error)
+
+    def extend(
+        self, keys: list[bytes], values: list[bytes | None], timestamps: list[int], headers: list[Headers]
+    ) -> None:
+        if not self._collector.extend(self._topic, repeat(self._partition), keys, values, timestamps, headers):
+            for row in zip(keys, values, timestamps, headers, strict=True):
+                self.append(*row)
 
 
 class StateManager:
@@ -46,7 +78,7 @@ class StateManager:
         builder = topology.stores.get(name) or topology.global_stores[name]
         is_global = name in topology.global_stores
         topic = None if is_global else topology.changelog_topic(name, config.application_id)
-        log = self._changelog(topic) if topic is not None and builder.logging else None
+        log = _ChangeLog(self._context, topic, topology, name) if topic is not None and builder.logging else None
         if topic is not None:
             self.changelogs[topic] = name
         budget = self.budget if builder.caching and config.cache_max_bytes and not is_global else None
@@ -55,25 +87,6 @@ class StateManager:
         if (cache := getattr(store, "_cache", None)) is not None:
             self.caches.append(cache)
         return store
-
-    def _changelog(self, topic: str) -> ChangeLog:
-        context = self._context
-        collector, partition = context.collector, context.partition
-
-        def log(key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
-            size = len(key) + len(value or b"")
-            if headers:
-                size += header_bytes(headers)
-            if size <= collector.record_bytes_max:
-                collector.rows.append((topic, partition, key, value, timestamp, headers))
-                return
-            node, error = self._topology.users_of(self.changelogs[topic])[0], too_large(f"a record for {topic}", size)
-            if should_fail(context, context.config.production_handler, node, error):
-                # A processor may catch the error. Queue the record anyway, so that the commit fails too.
-                collector.rows.append((topic, partition, key, value, timestamp, headers))
-                raise HandledError(node, error)
-
-        return log
 
     def restore(self, topic: str, records: Sequence[SourceRecord]) -> None:
         """Apply changelog records, before `Task.open`. Raises ProcessorStateError."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from ottla.streams.config import StreamsConfig
 from ottla.streams.core.collector import RecordCollector
@@ -22,12 +22,13 @@ from ottla.streams.core.error_handling import (
     should_fail,
 )
 from ottla.streams.core.partition_group import NO_DEADLINE, Deadline, PartitionGroup, Queued, RecordQueue
-from ottla.streams.core.processor_topology import build_nodes
+from ottla.streams.core.processor_topology import build_nodes, reads_sources
 from ottla.streams.core.punctuation import Punctuator, punctuate
 from ottla.streams.core.sink import SinkNode
 from ottla.streams.core.state_manager import StateManager
 from ottla.streams.errors import StreamsError
 from ottla.streams.node_specs import ProcessorSpec, SourceSpec
+from ottla.streams.operators.aggregate import StreamAggregate, StreamReduce, TableAggregate
 from ottla.streams.operators.batched import BufferingNode, MapBatches
 from ottla.streams.operators.node import Node
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, InputRecord, SourceRecord
@@ -35,6 +36,9 @@ from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.stores.engine import Engines
 from ottla.streams.topology import Topology
 from ottla.streams.windows import MAX_TIME
+
+_READ_BY_KEY: Final = (StreamAggregate, StreamReduce, TableAggregate)
+_PREFETCH_RECORDS: Final = 1_024
 
 
 class Task:
@@ -94,10 +98,24 @@ class Task:
                 for topic in spec.topics or (matched_topics or {}).get(pattern, (pattern,)):
                     full = topology.full_topic_name(topic, config.application_id)
                     self.inputs.queues[full] = RecordQueue(full, node, spec, config, on_error)
+        for cache in self.state.caches:
+            cache.keeps_sources = cache.keeps_clean or reads_sources(topology, self._nodes.values(), config)
+        self._read_by_key = {
+            name: self._stores_read_by_key(node, spec)
+            for name, node in self._nodes.items()
+            if isinstance(spec := topology.nodes[name], SourceSpec)
+        }
         self._buffering = [node for node in self._nodes.values() if isinstance(node, BufferingNode)]
         self._expiring = [store for store in self.state.stores.values() if getattr(store, "expiry", None) is not None]
         if opened:
             self.open()
+
+    def _stores_read_by_key(self, source: Node, spec: SourceSpec) -> list[Any]:
+        """The stores in which the children of a source look up the key of each record."""
+        readers = {child.name for child in source.children if isinstance(child, _READ_BY_KEY)}
+        key_serde = spec.key_serde or self.context.config.default_key_serde
+        stores = [store for (node, _), store in self.context.stores.items() if node in readers]
+        return [store for store in stores if hasattr(store, "prefetch") and store.key_serde == key_serde]
 
     def open(self) -> None:
         """Initialize the nodes and the user's processors. Raises StreamsError."""
@@ -146,13 +164,21 @@ class Task:
                 continue
             if other is not None or not self._forward_columns(queue, left):
                 before = MAX_TIME if other is None else other.head_timestamp()
-                self._forward(queue.node, queue.take_run(left, before, deadline))
+                run = left if other is not None else self._prefetch(queue, left)
+                self._forward(queue.node, queue.take_run(run, before, deadline))
             left -= max(1, buffered - len(queue))
             if queue:
                 ready.push(queue)
             if deadline.clock() > deadline.time:
                 break
         return limit - left
+
+    def _prefetch(self, queue: RecordQueue, limit: int) -> int:
+        """Let stores load the rows of the next records together. Returns how many of `limit` records that covers."""
+        for store in self._read_by_key[queue.node.name]:
+            limit = min(limit, _PREFETCH_RECORDS)
+            store.prefetch(queue.next_keys(limit - 1))
+        return limit
 
     def _forward_alternating(self, queue: RecordQueue, other: RecordQueue, limit: int, deadline: Deadline) -> int:
         """Process the two inputs of a join without a heap operation for each record. `queue` was just popped."""

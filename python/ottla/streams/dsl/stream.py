@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
-from ottla.client.lowlevel import partition_for
 from ottla.streams.dsl.flow import Flow, Table, choose_store
 from ottla.streams.dsl.plan import Custom, MaterializedStep, Repartition, Step
 from ottla.streams.names import checked_name
-from ottla.streams.node_specs import Partitioner, TopicExtractor
+from ottla.streams.node_specs import Partitioner, TopicExtractor, WindowedPartitioner
 from ottla.streams.operators.node import Node, PassThrough
 from ottla.streams.operators.stateless import Branch, SelectKey
 from ottla.streams.operators.table import TableSource
@@ -67,17 +65,12 @@ def to(
     sink = flow.plan.new_name("KSTREAM-SINK-", name)
     keys, values = key_serde or flow.key_serde, value_serde or flow.value_serde
     if partitioner is None and isinstance(keys, WindowedSerde):
-        partitioner = partial(_partition_of_windowed, keys.inner)
+        partitioner = WindowedPartitioner(keys.inner)
 
     def write(topology: Topology, parents: list[str]) -> None:
         topology.add_sink(sink, topic, *parents, key_serde=keys, value_serde=values, partitioner=partitioner)
 
     flow.then(Custom(sink, write))
-
-
-def _partition_of_windowed(inner: Serde[Any], topic: str, key: Any, value: Any, partitions: int) -> list[int] | None:
-    """Kafka's WindowedStreamPartitioner."""
-    return None if key is None else [partition_for(inner.serialize(key.key), partitions)]
 
 
 def repartition(

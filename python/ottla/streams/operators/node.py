@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Mapping
+from itertools import repeat
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import StreamsError
 from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp, VersionedRecord, new_tuple
+from ottla.streams.stores.changes import Changes
 from ottla.streams.windows import Windowed
 
 Process: TypeAlias = Callable[[Any, Any, int, Headers], None]
@@ -90,6 +92,10 @@ class Node:
 
     def process_columns(self, columns: Columns) -> bool:
         """Process a whole batch. Returns False, having processed nothing, if the node needs single records."""
+        return False
+
+    def process_changes(self, changes: Changes) -> bool:
+        """Like `process_columns`, for the flush of an upstream cache."""
         return False
 
 
@@ -201,6 +207,22 @@ class TableNode(Node):
         assert self.store_name is not None
         return StoreView(self.store_name)
 
+    def _flushed(self, changes: Changes) -> None:
+        """Forward the entries of a flushed cache, each in the context of the input record that caused it."""
+        if len(self.children) == 1 and self.children[0].process_changes(changes):
+            return
+        context, forward, read = self.context, self.forward, changes.value_serde.deserialize
+        columns = changes.values, changes.old_values or repeat(None), changes.timestamps, changes.headers
+        current = context.source
+        try:
+            for context.source, key, new, old, timestamp, headers in zip(
+                changes.sources, changes.read_keys(), *columns, strict=False
+            ):
+                change = (None if new is None else read(new), None if old is None else read(old), True)
+                forward(key, new_tuple(Change, change), timestamp, headers)
+        finally:
+            context.source = current
+
 
 class StoredTable(TableNode):
     """A table node that may write its results to a key-value store. If that has a cache, the cache forwards them."""
@@ -223,17 +245,6 @@ class StoredTable(TableNode):
         """Delete an expired row like any other, so that downstream joins and aggregations are updated."""
         if (found := self.store.get(key)) is not None:
             self._update(key, None, found.value, timestamp, timestamp, ())
-
-    def _flushed(
-        self,
-        key: Any,
-        new: ValueAndTimestamp[Any] | None,
-        old: ValueAndTimestamp[Any] | None,
-        timestamp: int,
-        headers: Headers,
-    ) -> None:
-        change = new_tuple(Change, (None if new is None else new.value, None if old is None else old.value, True))
-        self.forward(key, change, timestamp if new is None else new.timestamp, headers)
 
     def _update(self, key: Any, new: Any, old: Any, new_timestamp: int, timestamp: int, headers: Headers) -> None:
         """Store a result, and forward it unless the cache will."""

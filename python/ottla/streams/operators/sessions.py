@@ -8,7 +8,8 @@ from typing import Any
 from ottla.streams.core.context import TaskContext
 from ottla.streams.operators.node import SessionView, TableNode, View
 from ottla.streams.operators.windowed import EmitClock
-from ottla.streams.records import NO_TIMESTAMP, Change, Headers, new_tuple
+from ottla.streams.records import NO_TIMESTAMP, Change, Headers
+from ottla.streams.stores.changes import Changes
 from ottla.streams.windows import SessionWindows, Window, Windowed
 
 
@@ -74,8 +75,8 @@ class SessionAggregate(TableNode):
         super().restore_times(times)
         self._clock.closed_until = max(self._clock.closed_until, times.get("closed", NO_TIMESTAMP))
 
-    def _flushed(self, key: Windowed[Any], new: Any, old: Any, timestamp: int, headers: Headers) -> None:
-        self.forward(key, new_tuple(Change, (new, old, True)), key.window.end, () if self._loses_headers else headers)
+    def _flushed(self, changes: Changes) -> None:
+        super()._flushed(changes._replace(headers=[()] * len(changes.keys)) if self._loses_headers else changes)
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None:
@@ -93,7 +94,7 @@ class SessionAggregate(TableNode):
         if not self._exact and earliest_end <= (expired := self.stream_time - store.retention_ms):
             earliest_end = expired + 1  # the cache may still hold an expired session
         data = store.key_serde.serialize(key)
-        for first, last, content in store.find_serialized(data, earliest_end, timestamp + self._gap):
+        for last, first, content in store.find_serialized(data, earliest_end, timestamp + self._gap):
             merged.append((first, last, found := store.value_serde.deserialize(content)))
             aggregate = self._merger(key, aggregate, found)
             start, end = first if first < start else start, last if last > end else end

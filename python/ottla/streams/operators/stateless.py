@@ -7,6 +7,7 @@ from typing import Any
 
 from ottla.streams.operators.node import Node, Process
 from ottla.streams.records import Headers
+from ottla.streams.stores.changes import Changes
 
 
 class Filter(Node):
@@ -108,6 +109,9 @@ class ToStream(Node):
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         self.forward(key, value[0], timestamp, headers)
+
+    def process_changes(self, changes: Changes) -> bool:
+        return len(self.children) == 1 and self.children[0].process_changes(changes)
 
 
 class Branch(Node):

@@ -10,7 +10,7 @@ from typing import Any
 
 from ottla.streams.core.context import TaskContext
 from ottla.streams.operators.node import TableNode, View, WindowView
-from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp, new_tuple
+from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp
 from ottla.streams.windows import SlidingWindows, TimeWindows, UnlimitedWindows, Window, Windowed
 
 
@@ -87,17 +87,6 @@ class _WindowAggregate(TableNode):
         super().restore_times(times)
         self._clock.closed_until = max(self._clock.closed_until, times.get("closed", NO_TIMESTAMP))
 
-    def _flushed(
-        self,
-        key: Windowed[Any],
-        new: ValueAndTimestamp[Any] | None,
-        old: ValueAndTimestamp[Any] | None,
-        timestamp: int,
-        headers: Headers,
-    ) -> None:
-        change = new_tuple(Change, (None if new is None else new.value, None if old is None else old.value, True))
-        self.forward(key, change, timestamp if new is None else new.timestamp, headers)
-
     def _update(
         self, key: Any, window: Window, new: Any, old: Any, new_timestamp: int, timestamp: int, headers: Headers
     ) -> None:
@@ -116,11 +105,11 @@ class _WindowAggregate(TableNode):
 class WindowAggregate(_WindowAggregate):
     """Hopping, tumbling and unlimited windows."""
 
-    __slots__ = ("_in_cache", "_windows")
+    __slots__ = ("_grace_ms", "_in_cache", "_size_ms", "_windows")
 
     def __init__(self, windows: TimeWindows | UnlimitedWindows, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self._windows = windows
+        self._windows, self._size_ms, self._grace_ms = windows, windows.size_ms, windows.grace_ms
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
@@ -135,9 +124,9 @@ class WindowAggregate(_WindowAggregate):
             return
         if timestamp > self.stream_time:  # noqa: PLR1730  # calling max() is several times slower
             self.stream_time = timestamp
-        close_time = self.stream_time - self._windows.grace_ms
+        close_time = self.stream_time - self._grace_ms
         if (in_cache := self._in_cache) is not None:
-            size = self._windows.size_ms
+            size = self._size_ms
             if (start := timestamp - timestamp % size) + size > close_time:
                 in_cache(key, start, value, timestamp, headers)
                 return

@@ -7,11 +7,11 @@ After a crash, the stores are as of the last such commit, and only the rest of e
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, filterfalse
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from ottla.streams.errors import StorageError, TaskCorruptedError
 from ottla.streams.runtime.disk_windows import DiskSessions, DiskWindows
@@ -25,9 +25,17 @@ _ROWS_FIRST: Final = 256
 _BUFFERED_BYTES: Final = 200
 """Python's memory overhead for a buffered row."""
 _INSERT_ROWS: Final = 200
+_SELECT_KEYS: Final = 128
+_PREFETCH_BYTES_MAX: Final = 2_048
+"""Larger values are read only when they are needed, so that a prefetch cannot exceed the budget by much."""
 _FIRST_NUMBER: Final = 1 << 20
 """Above the sequence numbers of files that have not recorded their latest one."""
 _UNKNOWN: Final[Any] = object()
+_blob: Final = bytearray
+"""`sqlite3` binds a bytearray directly. For bytes it first searches for an adapter, which costs more than a copy."""
+
+_Version: TypeAlias = tuple[int, bytes | None]
+_NO_VERSION: Final[_Version] = (-_MAX, None)
 
 
 class TaskDatabase:
@@ -62,7 +70,7 @@ class TaskDatabase:
         connection.execute("CREATE TABLE IF NOT EXISTS clocks (store TEXT PRIMARY KEY, latest INTEGER)")
         connection.execute("CREATE TABLE IF NOT EXISTS facts (name TEXT PRIMARY KEY, value)")
         self._timed: dict[str, DiskWindows | DiskSessions | DiskVersions] = {}
-        self._buffered: list[DiskKeyValues | DiskWindows | DiskSessions] = []
+        self._buffered: list[DiskKeyValues | DiskWindows | DiskSessions | DiskVersions] = []
         self.stores: set[str] = set()
         """The names of the stores in this file."""
         self._row_bytes = self.free_bytes = 0
@@ -84,8 +92,18 @@ class TaskDatabase:
             self._failure = (TaskCorruptedError if is_corrupt else StorageError)(text, node=self._node)
             raise self._failure from error
 
-    def insert(self, table: str, width: int, values: list[Any]) -> None:
-        """Insert or replace rows of `width` values each. One statement takes many rows, which halves their cost."""
+    def insert(self, table: str, width: int, values: list[Any], blobs: tuple[int, ...]) -> None:
+        """Insert or replace rows of `width` values each. One statement takes many rows, which halves their cost.
+
+        `blobs` are the columns that always hold bytes.
+        """
+
+        def part(first: int, size: int) -> list[Any]:
+            found = values[first : first + size]
+            for column in blobs:
+                found[column::width] = map(_blob, found[column::width])
+            return found
+
         row, step = f"({','.join('?' * width)})", width * _INSERT_ROWS
         whole = len(values) // step * step
         for text, first, last, size in (
@@ -93,7 +111,7 @@ class TaskDatabase:
             (row, whole, len(values), width),
         ):
             if first < last:
-                parts = (values[at : at + size] for at in range(first, last, size))
+                parts = (part(at, size) for at in range(first, last, size))
                 self.execute(f"INSERT OR REPLACE INTO {table} VALUES {text}", parts, many=True)
 
     @property
@@ -109,13 +127,19 @@ class TaskDatabase:
             if self.free_bytes < 0:
                 self.evict_rows()
 
+    def reserve(self, size_bytes: int) -> None:
+        """Count memory that a store has taken for rows, and evict if that exceeds the budget."""
+        self.free_bytes -= size_bytes
+        if self.free_bytes < 0:
+            self.evict_rows()
+
     def evict_rows(self) -> None:
         """Write the buffered rows, and drop rows from memory until a third of the budget is free.
 
         Key-value rows go first, because a missing window costs more to read.
         """
         for engine in self._buffered:
-            engine.evict() if isinstance(engine, DiskKeyValues) else engine.flush()
+            engine.flush() if isinstance(engine, DiskWindows | DiskSessions) else engine.evict()
         while (kept := sum(engine.size_bytes for engine in self._buffered)) > self._row_bytes * 2 // 3:
             max(self._buffered, key=lambda engine: engine.size_bytes).evict()
         self.free_bytes = self._row_bytes - kept
@@ -209,6 +233,7 @@ class TaskDatabase:
     def versions(self, name: str, retention_ms: int, *, loses_deletes: bool = False) -> DiskVersions:
         self.stores.add(name)
         engine = self._timed[name] = DiskVersions(self, _table(name), retention_ms, clock=self._clock(name))
+        self._buffered.append(engine)
         return engine
 
 
@@ -241,10 +266,28 @@ class DiskKeyValues:
             return self._rows.get(key)
         value: bytes | None = self._rows.get(key, _UNKNOWN)
         if value is _UNKNOWN:
-            row = self._execute(self._get, (key,), one=True)
+            row = self._execute(self._get, (_blob(key),), one=True)
             value = self._rows[key] = None if row is None else row[0]
-            self._grow(_BUFFERED_BYTES + len(key) + len(value or b""))
+            self._database.reserve(_BUFFERED_BYTES + len(key) + len(value or b""))
         return value
+
+    def prefetch(self, keys: Iterable[bytes | None]) -> None:
+        """Read many rows with each statement."""
+        if self._is_complete or len(missing := list(filterfalse(self._rows.__contains__, filter(None, keys)))) < 16:
+            return
+        value = f"CASE WHEN length(value) <= {_PREFETCH_BYTES_MAX} THEN value END"
+        wanted = ",".join(["(?)"] * _SELECT_KEYS)
+        query = f"SELECT key, {value} FROM (VALUES {wanted}) CROSS JOIN {self._table} ON key = column1"
+        rows: dict[bytes, bytes | None] = dict.fromkeys(missing)
+        for first in range(0, len(missing), _SELECT_KEYS):
+            part = list(map(_blob, missing[first : first + _SELECT_KEYS]))
+            for key, found in self._execute(query, [*part, *[None] * (_SELECT_KEYS - len(part))]):
+                if found is None:
+                    rows.pop(key, None)
+                else:
+                    rows[key] = found
+        self._rows.update(rows)
+        self._database.reserve(sum([_BUFFERED_BYTES + len(key) + len(row or b"") for key, row in rows.items()]))
 
     def put(self, key: bytes, value: bytes | None) -> None:
         rows, database = self._rows, self._database
@@ -261,23 +304,19 @@ class DiskKeyValues:
         self._rows.update(rows)
         self._dirty.update(rows)
         overhead = _BUFFERED_BYTES + sum(map(len, rows)) // max(1, len(rows))
-        self._grow((len(self._rows) - count) * overhead + sum(map(len, filter(None, rows.values()))) - old_bytes)
-
-    def _grow(self, size_bytes: int) -> None:
-        self._database.free_bytes -= size_bytes
-        if self._database.free_bytes < 0:
-            self._database.evict_rows()
+        grown = sum(map(len, filter(None, rows.values()))) - old_bytes
+        self._database.reserve((len(self._rows) - count) * overhead + grown)
 
     def flush(self) -> None:
         if self._dirty:
             keys = sorted(self._dirty)
             values = list(map(self._rows.__getitem__, keys))
-            if None in values:
+            if not all(values):
                 deleted = [(key,) for key, value in zip(keys, values, strict=True) if value is None]
                 self._execute(f"DELETE FROM {self._table} WHERE key = ?", deleted, many=True)
                 keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
                 values = [value for value in values if value is not None]
-            self._database.insert(self._table, 2, list(chain.from_iterable(zip(keys, values, strict=True))))
+            self._database.insert(self._table, 2, list(chain.from_iterable(zip(keys, values, strict=True))), (0, 1))
             self._dirty.clear()
 
     def evict(self) -> None:
@@ -316,60 +355,104 @@ def _later(read: Any) -> Iterator[tuple[bytes, bytes]]:
 
 
 class DiskVersions:
-    """The on-disk equivalent of `MemoryVersions`."""
+    """The on-disk equivalent of `MemoryVersions`.
 
-    __slots__ = ("_around", "_execute", "_put", "_retention_ms", "_table", "clock")
+    The latest version of each key in use is in memory, and newer versions are written in batches. Only reads and writes
+    of older versions reach SQLite.
+    """
+
+    __slots__ = (
+        "_around",
+        "_database",
+        "_execute",
+        "_latest",
+        "_pending",
+        "_prune",
+        "_retention_ms",
+        "_table",
+        "clock",
+    )
+
+    size_bytes: Final = 0
+    """The memory that an eviction keeps."""
 
     def __init__(self, database: TaskDatabase, table: str, retention_ms: int, *, clock: int) -> None:
         self._execute, self._table, self._retention_ms, self.clock = database.execute, table, retention_ms, clock
+        self._database = database
         self._execute(
             f"CREATE TABLE IF NOT EXISTS {table} (key BLOB, time INTEGER, value BLOB, PRIMARY KEY (key, time))"
             " WITHOUT ROWID"
         )
-        self._put = f"INSERT OR REPLACE INTO {table} VALUES (?, ?, ?)"
         self._around = f"SELECT time, value FROM {table} WHERE key = ? AND time "
+        self._latest: dict[bytes, _Version] = {}
+        self._pending: dict[tuple[bytes, int], bytes | None] = {}
+        self._prune: dict[bytes, int] = {}
+        """For each key with pending writes, the start of the history at its last write."""
 
-    @property
-    def _expired(self) -> int:
-        """The start of the history."""
-        return self.clock - self._retention_ms
+    def _newest(self, key: bytes) -> _Version:
+        if (version := self._latest.get(key)) is None:
+            version = self._latest[key] = self._before(key, _MAX) or _NO_VERSION
+            self._database.reserve(_BUFFERED_BYTES + len(key) + len(version[1] or b""))
+        return version
 
-    def _before(self, key: bytes, timestamp: int) -> tuple[int, bytes | None] | None:
+    def _before(self, key: bytes, timestamp: int) -> _Version | None:
         """The version that was valid at that time."""
-        query = self._around + "<= ? ORDER BY time DESC LIMIT 1"
-        return self._execute(query, (key, timestamp), one=True)  # type: ignore[no-any-return]
+        row: _Version | None = self._read("<= ? ORDER BY time DESC LIMIT 1", key, timestamp)
+        return row
 
     def _after(self, key: bytes, timestamp: int) -> int | None:
-        row = self._execute(self._around + "> ? ORDER BY time LIMIT 1", (key, timestamp), one=True)
+        row = self._read("> ? ORDER BY time LIMIT 1", key, timestamp)
         return None if row is None else int(row[0])
 
+    def _read(self, condition: str, key: bytes, timestamp: int, *, one: bool = True) -> Any:
+        if key in self._prune:
+            self.flush()
+        return self._execute(self._around + condition, (key, timestamp), one=one)
+
     def get(self, key: bytes) -> tuple[int, bytes] | None:
-        row = self._before(key, _MAX)
-        return None if row is None or row[1] is None else (row[0], row[1])
+        time, value = self._newest(key)
+        return None if value is None else (time, value)
 
     def get_as_of(self, key: bytes, timestamp: int) -> tuple[int, bytes, int | None] | None:
-        row = self._before(key, timestamp)
-        if row is None or row[1] is None:
+        time, value = self._newest(key)
+        if time <= timestamp:
+            return None if value is None else (time, value, None)
+        if timestamp < self.clock - self._retention_ms:
             return None
-        valid_to = self._after(key, row[0])
-        if valid_to is not None and timestamp < self._expired:
-            return None
-        return row[0], row[1], valid_to
+        time, value = self._before(key, timestamp) or _NO_VERSION
+        return None if value is None else (time, value, self._after(key, time))
 
     def put(self, key: bytes, value: bytes | None, timestamp: int) -> int | None:
-        if timestamp < self._expired:
+        if timestamp < self.clock - self._retention_ms:
             return None
         self.clock = max(self.clock, timestamp)
-        self._execute(self._put, (key, timestamp, value))
-        valid_to = self._after(key, timestamp)
-        # This version is the one valid at the start of the history retention period. Older versions can be deleted.
-        if (oldest := self._before(key, self._expired)) is not None:
-            self._execute(f"DELETE FROM {self._table} WHERE key = ? AND time < ?", (key, oldest[0]))
+        valid_to = None if self._newest(key)[0] <= timestamp else self._after(key, timestamp)
+        if valid_to is None:
+            self._latest[key] = (timestamp, value)
+        self._pending[key, timestamp], self._prune[key] = value, self.clock - self._retention_ms
+        self._database.reserve(2 * _BUFFERED_BYTES + len(key) + len(value or b""))
         return LATEST if valid_to is None else valid_to
 
+    def flush(self) -> None:
+        """Write the pending versions, and delete those before the one that is valid at the start of the history."""
+        if self._pending:
+            rows = [(*primary, self._pending[primary]) for primary in sorted(self._pending)]
+            self._database.insert(self._table, 3, list(chain.from_iterable(rows)), (0,))
+            oldest = f"SELECT MAX(time) FROM {self._table} WHERE key = :key AND time <= :start"
+            prune = f"DELETE FROM {self._table} WHERE key = :key AND time < ({oldest})"
+            starts = ({"key": key, "start": start} for key, start in sorted(self._prune.items()))
+            self._execute(prune, starts, many=True)
+            self._pending, self._prune = {}, {}
+
+    def evict(self) -> None:
+        """Write the pending versions, and drop all from memory."""
+        self.flush()
+        self._latest.clear()
+
     def history(self, key: bytes) -> list[tuple[int, bytes | None]]:
-        return list(self._execute(self._around + "<= ? ORDER BY time DESC", (key, _MAX)))
+        return list(self._read("<= ? ORDER BY time DESC", key, _MAX, one=False))
 
     def latest(self) -> Iterator[tuple[bytes, int, bytes]]:
+        self.flush()
         query = f"SELECT key, MAX(time), value FROM {self._table} GROUP BY key ORDER BY key"
         return iter([row for row in self._execute(query) if row[2] is not None])

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -18,8 +19,11 @@ _TRIM_BYTES_MIN: Final = 1 << 20
 _SCANS_MAX: Final = 2.0
 """The index by key is created once reads by key have scanned the table this many times over."""
 _SCAN_MIN: Final = 1 / 256
+_SAMPLE: Final = 17
+"""An eviction estimates the median time from one row in this many."""
 _NOTHING: Final[Iterator[Any]] = iter(())
 _first: Final = itemgetter(0)
+_value: Final = itemgetter(2)
 
 _Row: TypeAlias = tuple[int, int, bytes]
 """A window's start, sequence number and value, or a session's end, start and value."""
@@ -32,7 +36,7 @@ class Database(Protocol):
 
     def execute(self, statement: str, values: Any = (), *, many: bool = False, one: bool = False) -> Any: ...
 
-    def insert(self, table: str, width: int, values: list[Any]) -> None: ...
+    def insert(self, table: str, width: int, values: list[Any], blobs: tuple[int, ...]) -> None: ...
 
     def evict_rows(self) -> None: ...
 
@@ -41,6 +45,7 @@ class RecentRows:
     """Rows that expire `retention_ms` before the highest time seen. `columns` is the primary key, time first."""
 
     __slots__ = (
+        "_appended",
         "_columns",
         "_database",
         "_delete_at",
@@ -54,6 +59,7 @@ class RecentRows:
         "_scans",
         "_table",
         "_trim_at_bytes",
+        "_written_until",
         "clock",
         "size_bytes",
     )
@@ -61,13 +67,15 @@ class RecentRows:
     def __init__(self, database: Database, table: str, retention_ms: int, clock: int, columns: tuple[str, ...]) -> None:
         self._database, self._table, self._retention_ms, self._columns = database, table, retention_ms, columns
         self._execute: Callable[..., Any] = database.execute
-        self.clock = self._delete_at = clock
+        self.clock = self._delete_at = self._written_until = clock
         self._expired = clock - retention_ms
         """Rows at or before this time have expired."""
         self._rows: dict[bytes, list[_Row]] = {}
         """For each key, its sorted rows from `_recent_from` on."""
         self._dirty: dict[tuple[Any, Any, Any], bytes | None] = {}
         """The pending writes, by primary key."""
+        self._appended: list[Any] = []
+        """The columns of pending rows that are never updated, one row after the other. They arrive almost sorted."""
         self._dirty_from, self._scans = _MAX, 0.0
         self._recent_from, self.size_bytes, self._trim_at_bytes = -_MAX, 0, _TRIM_BYTES_MIN
         typed = ", ".join(f"{name} {'BLOB' if name == 'key' else 'INTEGER'}" for name in columns)
@@ -94,15 +102,15 @@ class RecentRows:
             self.size_bytes += _ROW_BYTES + len(key) + len(row[2])
         self._database.free_bytes -= self.size_bytes
 
-    def _advance(self, time: int) -> None:
-        self.clock, self._expired = time, time - self._retention_ms
-        if time >= self._delete_at:
-            # Reads filter out expired rows, so they can be deleted in batches.
-            self._delete_at = time + max(self._retention_ms // 8, 1_000)
-            self._execute(f"DELETE FROM {self._table} WHERE {self._columns[0]} <= ?", (self._expired,))
-            if self.size_bytes > self._trim_at_bytes and self._recent_from <= self._expired:
-                self._dirty = {primary: value for primary, value in self._dirty.items() if primary[0] > self._expired}
-                self._trim(self._expired + 1)
+    def _delete_expired(self) -> None:
+        """Reads filter out expired rows, so they can be deleted in batches."""
+        self._delete_at, expired = self.clock + max(self._retention_ms // 8, 1_000), self._expired
+        self._execute(f"DELETE FROM {self._table} WHERE {self._columns[0]} <= ?", (expired,))
+        if self.size_bytes > self._trim_at_bytes and self._recent_from <= expired:
+            self._dirty = {primary: value for primary, value in self._dirty.items() if primary[0] > expired}
+            appended = self._appended
+            del appended[: next((at for at in range(0, len(appended), 4) if appended[at] > expired), len(appended))]
+            self._trim(expired + 1)
 
     def _set(self, key: bytes, time: int, second: int, value: bytes | None) -> None:
         """Update a row in memory. The caller has added its pending write."""
@@ -115,10 +123,11 @@ class RecentRows:
         elif (rows := self._rows.get(key)) is None:
             if value is not None:
                 self._rows[key] = [(time, second, value)]
-        elif value is not None and rows[-1][0] < time:
-            rows.append((time, second, value))
+        elif (last := rows[-1])[0] < time:
+            if value is not None:
+                rows.append((time, second, value))
         else:
-            at = bisect_left(rows, (time, second))
+            at = len(rows) - 1 if last[0] == time and last[1] == second else bisect_left(rows, (time, second))
             if at < len(rows) and (old := rows[at])[0] == time and old[1] == second:
                 grown -= _ROW_BYTES + len(key) + len(rows.pop(at)[2])
             if value is not None:
@@ -135,9 +144,8 @@ class RecentRows:
 
     def flush(self) -> None:
         """Write the pending rows in the order of the table."""
-        if self._dirty:
-            values: list[Any] = []
-            deleted, expired = [], self._expired
+        if self._dirty or self._appended:
+            values, deleted, expired = self._appended, [], self._expired
             for primary, value in sorted(self._dirty.items(), key=_first):
                 if primary[0] <= expired:
                     continue
@@ -146,22 +154,24 @@ class RecentRows:
                 else:
                     values += primary
                     values.append(value)
-            self._database.insert(f"{self._table} ({', '.join(self._columns)}, value)", 4, values)
+            table = f"{self._table} ({', '.join(self._columns)}, value)"
+            self._database.insert(table, 4, values, (self._columns.index("key"), 3))
             where = " AND ".join(f"{name} = ?" for name in self._columns)
             self._execute(f"DELETE FROM {self._table} WHERE {where}", deleted, many=True)
-            self._dirty, self._dirty_from = {}, _MAX
+            self._dirty, self._appended, self._dirty_from, self._written_until = {}, [], _MAX, self.clock
 
     def evict(self) -> None:
-        """Write the pending rows, and drop at least the older half from memory."""
+        """Write the pending rows, and drop about the older half from memory."""
         self.flush()
-        if times := sorted(row[0] for rows in self._rows.values() for row in rows):
+        if times := sorted(map(_first, islice(chain.from_iterable(self._rows.values()), 0, None, _SAMPLE))):
             self._trim(max(times[len(times) // 2], self._expired) + 1)
 
     def _trim(self, first: int) -> None:
         """Drop the rows before this time from memory."""
         bound = (first,)
         self._rows = {key: rows[bisect_left(rows, bound) :] for key, rows in self._rows.items() if rows[-1][0] >= first}
-        size = sum([_ROW_BYTES + len(key) + len(row[2]) for key, rows in self._rows.items() for row in rows])
+        size = sum([(_ROW_BYTES + len(key)) * len(rows) for key, rows in self._rows.items()])
+        size += sum(map(len, map(_value, chain.from_iterable(self._rows.values()))))
         self._database.free_bytes += self.size_bytes - size
         self._recent_from, self.size_bytes = max(first, self._recent_from), size
         self._trim_at_bytes = max(2 * size, _TRIM_BYTES_MIN)
@@ -185,9 +195,11 @@ class RecentRows:
         if time <= self._expired:
             return None
         if time >= self._recent_from:
-            rows = self._rows.get(key, ())
-            at = bisect_left(rows, (time, second))
-            return row[2] if at < len(rows) and (row := rows[at])[0] == time and row[1] == second else None
+            if (rows := self._rows.get(key)) is None or (row := rows[-1])[0] < time:
+                return None
+            if row[0] > time or row[1] > second:
+                row = rows[bisect_left(rows, (time, second))]
+            return row[2] if row[0] == time and row[1] == second else None
         if primary in self._dirty:
             return self._dirty[primary]
         where = " AND ".join(f"{name} = ?" for name in self._columns)
@@ -211,7 +223,9 @@ class DiskWindows(RecentRows):
         if value is None and self._duplicates and not self._counts_deletes:
             return
         if start > self.clock:
-            self._advance(start)
+            self.clock, self._expired = start, start - self._retention_ms
+            if start >= self._delete_at:
+                self._delete_expired()
         if start <= self._expired:
             return
         if not self._duplicates:
@@ -219,7 +233,7 @@ class DiskWindows(RecentRows):
             self._set(key, start, 0, value)
         elif value is not None:
             self.number = number = self.number + 1
-            self._dirty[start, key, number] = value
+            self._appended += (start, key, number, value)
             self._set(key, start, number, value)
 
     def get(self, key: bytes, start: int) -> bytes | None:
@@ -255,26 +269,32 @@ class DiskSessions(RecentRows):
 
     def put(self, key: bytes, start: int, end: int, value: bytes | None) -> None:
         if end > self.clock:
-            self._advance(end)
+            self.clock, self._expired = end, end - self._retention_ms
+            if end >= self._delete_at:
+                self._delete_expired()
         elif end <= self._expired:
             return
-        self._dirty[end, start, key] = value
+        if value is None and end > self._written_until:  # the table cannot have this row
+            self._dirty.pop((end, start, key), None)
+        else:
+            self._dirty[end, start, key] = value
         self._set(key, end, start, value)
 
     def get(self, key: bytes, start: int, end: int) -> bytes | None:
         return self._get(key, end, start, (end, start, key))
 
-    def find(self, key: bytes, earliest_end: int, latest_start: int) -> Iterator[tuple[int, int, bytes]]:
+    def find(self, key: bytes, earliest_end: int, latest_start: int) -> list[_Row]:
         if earliest_end <= self._expired:
             earliest_end = self._expired + 1
         if earliest_end < self._recent_from:
-            query = f"SELECT started, ended, value FROM {self._table} WHERE key = ? AND ended >= ? AND started <= ?"
+            query = f"SELECT ended, started, value FROM {self._table} WHERE key = ? AND ended >= ? AND started <= ?"
             values = (key, earliest_end, min(latest_start, _MAX))
-            return iter(self._read_by_key(query + " ORDER BY ended, started", values, earliest_end, _MAX))
-        if (rows := self._rows.get(key)) is None or rows[-1][0] < earliest_end:
-            return _NOTHING
-        recent = rows[bisect_left(rows, (earliest_end,)) :]
-        return iter([(start, end, value) for end, start, value in recent if start <= latest_start])
+            return list(self._read_by_key(query + " ORDER BY ended, started", values, earliest_end, _MAX))
+        if (rows := self._rows.get(key)) is None or (last := rows[-1])[0] < earliest_end:
+            return []
+        if len(rows) == 1 or rows[-2][0] < earliest_end:
+            return [last] if last[1] <= latest_start else []
+        return [row for row in rows[bisect_left(rows, (earliest_end,)) :] if row[1] <= latest_start]
 
     def find_ended(self, first: int, last: int) -> Iterator[tuple[bytes, int, int, bytes]]:
         query = f"SELECT key, started, ended, value FROM {self._table} WHERE ended BETWEEN ? AND ?"

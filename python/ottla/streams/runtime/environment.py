@@ -202,6 +202,7 @@ class Environment:
         part = self._memory_bytes() // 2 // self.thread_count
         budget.max_bytes = min(self.config.cache_max_bytes // self.thread_count, part // 4)
         budget.max_entries = (part - budget.max_bytes) // ENTRY_MEMORY_BYTES
+        budget.keeps_clean = self.config.kafka_exact
 
     def database_bytes(self) -> int:
         """The memory budget of each open task's database."""

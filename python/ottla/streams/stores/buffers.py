@@ -17,15 +17,10 @@ from ottla.streams.records import (
     ValueAndTimestamp,
 )
 from ottla.streams.serdes import Serde
+from ottla.streams.stores.changes import ChangeLog
 from ottla.streams.stores.engine import KeyValueEngine
-from ottla.streams.stores.typed import (
-    ChangeLog,
-    StoreContext,
-    decode_timestamped,
-    encode_timestamped,
-    join_timestamped,
-    split_timestamped,
-)
+from ottla.streams.stores.timestamped import decode_timestamped, encode_timestamped, join_timestamped, split_timestamped
+from ottla.streams.stores.typed import StoreContext
 from ottla.streams.windows import MAX_TIME
 
 _TIME_AND_SIDE: Final = Struct(">q?")
@@ -117,7 +112,7 @@ class UnmatchedRecords:
             entries = [split_timestamped(entry, True) for entry in _blocks(value or b"")]
             listed = b"\1" + _SIZE.pack(len(entries)) + b"".join(_block(key[8:9] + entry[0]) for entry in entries)
             headers = [(f"{n}/{name}", content) for n, entry in enumerate(entries) for name, content in entry[2]]
-            self._log(key, listed if entries else None, timestamp, tuple(headers))
+            self._log.append(key, listed if entries else None, timestamp, tuple(headers))
 
 
 def _blocks(data: bytes) -> Iterator[bytes]:
@@ -182,9 +177,9 @@ class SuppressBuffer:
             for key in self._changed:
                 buffered = self._entries.get(key)
                 if buffered is None:
-                    self._log(key, None, self._context.timestamp, NO_HEADERS)
+                    self._log.append(key, None, self._context.timestamp, NO_HEADERS)
                 else:
-                    self._log(
+                    self._log.append(
                         key, _encode_buffered(buffered) + _TIME.pack(self._times[key]), buffered.timestamp, _FORMAT
                     )
         self._changed.clear()
@@ -359,7 +354,7 @@ class DelayBuffer:
             logged = _encode_buffered(
                 BufferValue(content, None, None, timestamp, headers, self._context.source)
             ) + bytes(8)
-            self._log(_time_first(timestamp, data, self._number), logged, timestamp, NO_HEADERS)
+            self._log.append(_time_first(timestamp, data, self._number), logged, timestamp, NO_HEADERS)
         return True
 
     def evict(self, emit: Callable[[Any, Any, int, Headers], None]) -> None:
@@ -373,7 +368,7 @@ class DelayBuffer:
             finally:
                 context.source = source
             if self._log is not None:
-                self._log(_time_first(timestamp, data, number), None, timestamp, NO_HEADERS)
+                self._log.append(_time_first(timestamp, data, number), None, timestamp, NO_HEADERS)
         del self._order[:due]
 
 

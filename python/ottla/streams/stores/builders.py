@@ -9,11 +9,11 @@ from typing import Any, Final, Literal, TypeAlias
 from ottla.streams.config import StreamsConfig
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.cache import CacheBudget
+from ottla.streams.stores.changes import ChangeLog
 from ottla.streams.stores.engine import Engines
 from ottla.streams.stores.expiry import ExpiryIndex
 from ottla.streams.stores.lru import LruStore
 from ottla.streams.stores.typed import (
-    ChangeLog,
     KeyValueStore,
     StateStore,
     StoreContext,

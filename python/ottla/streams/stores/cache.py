@@ -1,22 +1,26 @@
 """Record caches. Updates are buffered until the next commit, so only the last one per key is written and forwarded.
 
-All caches of a thread share one budget. The cache that exceeds it evicts its least recently used entry, and flushes if
-that entry is dirty. Source: Kafka's ThreadCache and NamedCache.
+All caches of a thread share one budget. Source: Kafka's ThreadCache and NamedCache.
 """
 
 from __future__ import annotations
 
 import sys
+from bisect import bisect_left, insort
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from itertools import compress
 from typing import Any, Final, TypeAlias
 
-import msgspec
-
-from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Headers
+from ottla.streams.records import NO_HEADERS, NO_SOURCE, NO_TIMESTAMP, Headers
+from ottla.streams.stores.changes import Changes, FlushListener
 
 CacheKey: TypeAlias = Any
-"""A serialized key, with its window if the store has windows."""
+"""A serialized key, or a tuple of that key and the bounds of its window."""
+Entry: TypeAlias = tuple[bytes | None, int, Headers, Any, int]
+"""The value (None is a pending delete), the timestamp, headers and source of the update, and the entry's size."""
+Write: TypeAlias = Callable[[list[CacheKey], list[Entry]], Changes | None]
+"""Writes entries to the store, in the order of their last updates. Returns them for the listener, if there is one."""
 
 _ENTRY_BYTES: Final = 45
 """The size that Kafka counts for an entry, excluding key, value, topic and headers."""
@@ -24,22 +28,14 @@ _SOURCE_BYTES: Final = 256
 """An entry references the input record that caused it. Records above this size count towards the entry's size."""
 ENTRY_MEMORY_BYTES: Final = 512 + _SOURCE_BYTES
 """Python's memory overhead for an entry, in addition to its counted size."""
-
-
-class Entry(msgspec.Struct, gc=False):
-    value: bytes | None
-    """None is a pending delete."""
-    timestamp: int
-    headers: Headers
-    source: Any
-    """The input record that caused the update."""
-    size: int
+_STEP_ENTRIES: Final = 256
+"""A flush passes over its entries many times. This many of them stay in the CPU's cache."""
 
 
 class CacheBudget:
     """The combined size and limits of one thread's caches."""
 
-    __slots__ = ("entries", "flushes", "is_frozen", "max_bytes", "max_entries", "used_bytes")
+    __slots__ = ("entries", "flushes", "is_frozen", "keeps_clean", "max_bytes", "max_entries", "used_bytes")
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
@@ -49,31 +45,128 @@ class CacheBudget:
         """The number of cache flushes so far."""
         self.is_frozen = False
         """Set during a query: its reads must not evict, since an eviction forwards records."""
+        self.keeps_clean = True
+        """Whether caches also hold entries that their stores already have, as Kafka's do."""
+
+    def create_cache(self, write: Write) -> Cache:
+        return LruCache(self, write) if self.keeps_clean else Cache(self, write)
 
 
 class Cache:
-    """The cache of one store.
+    """Holds only the pending updates of one store, whose engine keeps recent rows in memory anyway.
 
-    Args:
-        write: Writes an entry to the store and forwards it. Called in update order.
-        on_remove: Called with the key of each removed entry, for stores that index the cache.
+    The cache that exceeds the budget is flushed.
     """
 
-    __slots__ = ("_budget", "_bytes", "_dirty", "_on_remove", "_write", "entries")
+    __slots__ = ("_budget", "_by_key", "_write", "entries", "keeps_sources", "listener")
 
-    def __init__(
-        self,
-        budget: CacheBudget,
-        write: Callable[[CacheKey, Entry], None],
-        on_remove: Callable[[CacheKey], None] | None = None,
-    ) -> None:
-        self._budget = budget
-        self._write = write
-        self._on_remove = on_remove
-        self._bytes = 0
-        self._dirty: dict[CacheKey, None] = {}
-        self.entries: OrderedDict[CacheKey, Entry] = OrderedDict()
+    keeps_clean = False
+
+    def __init__(self, budget: CacheBudget, write: Write) -> None:
+        self._budget, self._write = budget, write
+        self.listener: FlushListener | None = None
+        self.keeps_sources = True
+        """Cleared if nothing can ask which input record caused an entry, so that those records are freed early."""
+        self.entries: dict[CacheKey, Entry] = {}
         """Ordered from least to most recently used."""
+        self._by_key: dict[bytes, list[CacheKey]] | None = None
+        """The index of `windows_of`, once that has been called."""
+
+    def get(self, cache_key: CacheKey) -> Entry | None:
+        return self.entries.get(cache_key)
+
+    def windows_of(self, key: bytes) -> Sequence[CacheKey]:
+        """The sorted cache keys of one key's windows."""
+        if (by_key := self._by_key) is None:
+            by_key = self._by_key = {}
+            for cache_key in self.entries:
+                insort(by_key.setdefault(cache_key[0], []), cache_key)
+        return by_key.get(key, ())
+
+    def put(
+        self, cache_key: CacheKey, key_bytes: int, value: bytes | None, timestamp: int, headers: Headers, source: Any
+    ) -> None:
+        """Buffer an update until the next flush."""
+        size = _ENTRY_BYTES + key_bytes + len(value or b"")
+        if self.keeps_sources:
+            size += len(source.topic or "")
+            if (input_bytes := len(source.value or b"")) > _SOURCE_BYTES:
+                size += input_bytes
+        else:
+            source = NO_SOURCE
+        if headers:
+            for name, content in headers:
+                size += len(name) + len(content or b"")
+        entries, budget = self.entries, self._budget
+        old = entries.pop(cache_key, None)
+        entries[cache_key] = (value, timestamp, headers, source, size)
+        if old is None:
+            budget.entries += 1
+            if self._by_key is not None:
+                insort(self._by_key.setdefault(cache_key[0], []), cache_key)
+        elif not (size := size - old[4]):
+            return
+        budget.used_bytes += size
+        if budget.used_bytes > budget.max_bytes or budget.entries > budget.max_entries:
+            self._evict()
+
+    def put_clean(self, cache_key: CacheKey, key_bytes: int, value: bytes) -> None:
+        """Offer a value that was read from the store."""
+
+    def remove(self, cache_key: CacheKey) -> Entry:
+        """Discard an entry without writing it."""
+        entry, budget = self.entries.pop(cache_key), self._budget
+        budget.used_bytes -= entry[4]
+        budget.entries -= 1
+        if self._by_key is not None:
+            windows = self._by_key[cache_key[0]]
+            del windows[bisect_left(windows, cache_key)]
+            if not windows:
+                del self._by_key[cache_key[0]]
+        return entry
+
+    @property
+    def dirty_entries(self) -> int:
+        """The number of entries that the next flush writes."""
+        return len(self.entries)
+
+    def flush(self) -> None:
+        if self.entries:
+            cache_keys, entries = list(self.entries), list(self.entries.values())
+            self.clear()
+            self._write_and_forward(cache_keys, entries)
+
+    def _write_and_forward(self, cache_keys: list[CacheKey], entries: list[Entry]) -> None:
+        """Write all entries before forwarding any, because a downstream node may read the store."""
+        self._budget.flushes += 1
+        steps = [slice(first, first + _STEP_ENTRIES) for first in range(0, len(entries), _STEP_ENTRIES)]
+        for changes in [self._write(cache_keys[step], entries[step]) for step in steps]:
+            if changes is not None and self.listener is not None:
+                self.listener(changes)
+
+    def clear(self) -> None:
+        """Discard all entries, including dirty ones."""
+        self._budget.used_bytes -= sum([entry[4] for entry in self.entries.values()])
+        self._budget.entries -= len(self.entries)
+        self.entries.clear()
+        self._by_key = None
+
+    def _evict(self) -> None:
+        self.flush()
+
+
+class LruCache(Cache):
+    """Kafka's cache. Above the budget, it evicts its least recently used entry, and flushes if that entry is dirty."""
+
+    __slots__ = ("_dirty",)
+
+    keeps_clean = True
+    entries: OrderedDict[CacheKey, Entry]
+
+    def __init__(self, budget: CacheBudget, write: Write) -> None:
+        super().__init__(budget, write)
+        self.entries = OrderedDict()
+        self._dirty: dict[CacheKey, None] = {}
 
     def get(self, cache_key: CacheKey) -> Entry | None:
         entry = self.entries.get(cache_key)
@@ -84,95 +177,54 @@ class Cache:
     def put(
         self, cache_key: CacheKey, key_bytes: int, value: bytes | None, timestamp: int, headers: Headers, source: Any
     ) -> None:
-        """Buffer an update until the next flush."""
-        size = _ENTRY_BYTES + key_bytes + len(source.topic or "")
-        if value is not None:
-            size += len(value)
-        if (input_bytes := len(source.value or b"")) > _SOURCE_BYTES:
-            size += input_bytes
-        if headers:
-            for name, content in headers:
-                size += len(name) + len(content or b"")
-        dirty = self._dirty
-        dirty.pop(cache_key, None)
-        dirty[cache_key] = None  # move it to the end
-        entries, budget = self.entries, self._budget
-        if (entry := entries.get(cache_key)) is None:
-            entries[cache_key] = Entry(value, timestamp, headers, source, size)
-            budget.entries += 1
-        else:
-            entries.move_to_end(cache_key)
-            if entry.size == size:
-                entry.value, entry.timestamp = value, timestamp
-                entry.headers, entry.source = headers, source
-                return
-            entries[cache_key] = Entry(value, timestamp, headers, source, size)
-            size -= entry.size
-        self._bytes += size
-        budget.used_bytes += size
-        while (budget.used_bytes > budget.max_bytes or budget.entries > budget.max_entries) and entries:
-            self._evict()
+        self._dirty.pop(cache_key, None)
+        self._dirty[cache_key] = None  # move it to the end
+        super().put(cache_key, key_bytes, value, timestamp, headers, source)
 
     def put_clean(self, cache_key: CacheKey, key_bytes: int, value: bytes) -> None:
-        """Cache a value that was read from the store."""
-        if not self._budget.is_frozen:
-            self._keep(cache_key, Entry(value, NO_TIMESTAMP, NO_HEADERS, None, _ENTRY_BYTES + key_bytes + len(value)))
+        if not (budget := self._budget).is_frozen:
+            size = _ENTRY_BYTES + key_bytes + len(value)
+            self.entries[cache_key] = (value, NO_TIMESTAMP, NO_HEADERS, None, size)
+            budget.entries += 1
+            budget.used_bytes += size
+            self._evict()
 
     @property
     def dirty_entries(self) -> int:
-        """The number of entries that the next flush writes."""
         return len(self._dirty)
 
     def flush(self) -> None:
         if self._dirty:
-            self._write_all()
+            self._write_all([], [])
 
     def clear(self) -> None:
-        """Discard all entries, including dirty ones, when the store closes."""
-        self._budget.used_bytes -= self._bytes
-        self._budget.entries -= len(self.entries)
-        self._bytes = 0
+        super().clear()
         self._dirty.clear()
-        self.entries.clear()
-
-    def _keep(self, cache_key: CacheKey, entry: Entry) -> None:
-        entries, budget = self.entries, self._budget
-        old = entries.get(cache_key)
-        entries[cache_key] = entry
-        grown = entry.size
-        if old is not None:
-            entries.move_to_end(cache_key)
-            grown -= old.size
-        else:
-            budget.entries += 1
-        self._bytes += grown
-        budget.used_bytes += grown
-        while (budget.used_bytes > budget.max_bytes or budget.entries > budget.max_entries) and entries:
-            self._evict()
 
     def _evict(self) -> None:
-        cache_key = next(iter(self.entries))
-        entry = self._remove(cache_key)
-        if cache_key in self._dirty:
-            del self._dirty[cache_key]
-            self._write_all((cache_key, entry))
+        entries, budget = self.entries, self._budget
+        while (budget.used_bytes > budget.max_bytes or budget.entries > budget.max_entries) and entries:
+            cache_key = next(iter(entries))
+            entry = self.remove(cache_key)
+            if cache_key in self._dirty:
+                del self._dirty[cache_key]
+                self._write_all([cache_key], [entry])
 
-    def _write_all(self, *evicted: tuple[CacheKey, Entry]) -> None:
+    def _write_all(self, evicted_keys: list[CacheKey], evicted: list[Entry]) -> None:
         """Write the evicted entries, then all dirty ones."""
-        self._budget.flushes += 1
         dirty, self._dirty = self._dirty, {}
-        cached, write = self.entries, self._write
-        for cache_key, entry in [*evicted, *zip(dirty, map(cached.__getitem__, dirty), strict=True)]:
-            write(cache_key, entry)
-        for cache_key, kept in zip(dirty, map(cached.get, dirty), strict=True):
-            if kept is not None and kept.value is None and cache_key not in self._dirty:
-                self._remove(cache_key)
+        self._write_and_forward([*evicted_keys, *dirty], [*evicted, *map(self.entries.__getitem__, dirty)])
+        for cache_key, kept in zip(dirty, map(self.entries.get, dirty), strict=True):
+            if kept is not None and kept[0] is None and cache_key not in self._dirty:
+                self.remove(cache_key)
 
-    def _remove(self, cache_key: CacheKey) -> Entry:
-        entry = self.entries.pop(cache_key)
-        self._bytes -= entry.size
-        self._budget.used_bytes -= entry.size
-        self._budget.entries -= 1
-        if self._on_remove is not None:
-            self._on_remove(cache_key)
-        return entry
+
+def without_absent_deletes(
+    keys: list[Any], entries: list[Entry], stored: list[bytes | None], olds: list[bytes | None]
+) -> tuple[list[Any], list[Entry], list[bytes | None], list[bytes | None]]:
+    """Remove the rows that have neither a new nor an old value. They are not logged or forwarded."""
+    is_kept = [new is not None or old is not None for new, old in zip(stored, olds, strict=True)]
+    if all(is_kept):
+        return keys, entries, stored, olds
+    keys, entries = list(compress(keys, is_kept)), list(compress(entries, is_kept))
+    return keys, entries, list(compress(stored, is_kept)), list(compress(olds, is_kept))

@@ -5,7 +5,7 @@ An engine serves one store of one task, from one thread. Iterators are snapshots
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Protocol
 
 
@@ -17,6 +17,9 @@ class KeyValueEngine(Protocol):
 
     def put_all(self, rows: dict[bytes, bytes | None]) -> None:
         """Like `put` for each row."""
+
+    def prefetch(self, keys: Iterable[bytes | None]) -> None:
+        """A hint that these keys will be read soon."""
 
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """The entries from `first` to `last` inclusive, in byte order."""
@@ -49,8 +52,8 @@ class SessionEngine(Protocol):
 
     def put(self, key: bytes, start: int, end: int, value: bytes | None) -> None: ...
 
-    def find(self, key: bytes, earliest_end: int, latest_start: int) -> Iterator[tuple[int, int, bytes]]:
-        """One key's sessions as (start, end, value), by end, then by start."""
+    def find(self, key: bytes, earliest_end: int, latest_start: int) -> list[tuple[int, int, bytes]]:
+        """One key's sessions as sorted (end, start, value)."""
 
     def find_ended(self, first: int, last: int) -> Iterator[tuple[bytes, int, int, bytes]]:
         """(key, start, end, value) for all sessions that end from `first` to `last` inclusive, by end."""

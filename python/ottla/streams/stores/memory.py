@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from ottla.streams.stores.engine import LATEST
@@ -36,6 +36,9 @@ class MemoryKeyValues:
     def put_all(self, rows: dict[bytes, bytes | None]) -> None:
         for key, value in rows.items():
             self.put(key, value)
+
+    def prefetch(self, keys: Iterable[bytes | None]) -> None:
+        pass
 
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         if self._ordered is None:
@@ -185,16 +188,14 @@ class MemorySessions:
     def get(self, key: bytes, start: int, end: int) -> bytes | None:
         return self._by_end.get(end, {}).get((start, key)) if end > self._latest - self._retention_ms else None
 
-    def find(self, key: bytes, earliest_end: int, latest_start: int) -> Iterator[tuple[int, int, bytes]]:
+    def find(self, key: bytes, earliest_end: int, latest_start: int) -> list[tuple[int, int, bytes]]:
         of_key = self._of_key.get(key, [])
         earliest_end = max(earliest_end, self._latest - self._retention_ms + 1)
-        return iter(
-            [
-                (start, end, self._by_end[end][start, key])
-                for end, start in of_key[bisect_left(of_key, (earliest_end, _BEFORE_TIME)) :]
-                if start <= latest_start
-            ]
-        )
+        return [
+            (end, start, self._by_end[end][start, key])
+            for end, start in of_key[bisect_left(of_key, (earliest_end, _BEFORE_TIME)) :]
+            if start <= latest_start
+        ]
 
     def find_ended(self, first: int, last: int) -> Iterator[tuple[bytes, int, int, bytes]]:
         found: list[tuple[bytes, int, int, bytes]] = []

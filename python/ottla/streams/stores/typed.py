@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from struct import Struct
-from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from ottla.streams.records import NO_HEADERS, Headers, SourceRecord, ValueAndTimestamp, VersionedRecord, new_tuple
 from ottla.streams.serdes import Serde
-from ottla.streams.stores.cache import Cache, CacheBudget, Entry
+from ottla.streams.stores.cache import CacheBudget, Entry, without_absent_deletes
+from ottla.streams.stores.changes import ChangeLog, Changes, FlushListener
 from ottla.streams.stores.engine import LATEST, KeyValueEngine, VersionedEngine
 from ottla.streams.stores.expiry import ExpiryIndex
+from ottla.streams.stores.timestamped import (
+    decode_timestamped,
+    encode_timestamped,
+    join_timestamped,
+    pack_time,
+    split_timestamped,
+    timestamped_changes,
+    unpack_time,
+)
 
 K = TypeVar("K")
 V = TypeVar("V")
-
-_TIME: Final = Struct(">q")
-_TIME_AND_SIZE: Final = Struct(">qi")
-_SIZE: Final = Struct(">i")
-_pack_time, _unpack_time = _TIME.pack, _TIME.unpack_from
 
 
 class StoreContext(Protocol):
@@ -27,12 +31,6 @@ class StoreContext(Protocol):
     timestamp: int
     headers: Headers
     source: Any
-
-
-ChangeLog: TypeAlias = Callable[[bytes, bytes | None, int, Headers], None]
-"""Writes a changelog record: key, value, timestamp, headers."""
-FlushListener: TypeAlias = Callable[[Any, Any, Any, int, Headers], None]
-"""Receives a flushed cache entry: key, new value, old value, timestamp, headers."""
 
 
 class StateStore(Protocol):
@@ -60,7 +58,7 @@ class _KeyValues(Generic[K, V]):
         "_cache",
         "_context",
         "_engine",
-        "_listener",
+        "_forwards",
         "_log",
         "_send_old",
         "expiry",
@@ -88,14 +86,14 @@ class _KeyValues(Generic[K, V]):
         self.key_serde = key_serde
         self._context = context
         self._log = log
-        self._cache = Cache(budget, self._flush_entry) if budget is not None else None
-        self._listener: FlushListener | None = None
+        self._cache = None if budget is None else budget.create_cache(self._flush_entries)
+        self._forwards = False
         self._send_old = False
 
     def on_flush(self, listener: FlushListener, *, send_old: bool) -> bool:
         """Register a listener for cache flushes. Returns False if there is no cache, so the caller must forward."""
-        self._listener = listener
-        self._send_old = send_old
+        if self._cache is not None:
+            self._cache.listener, self._forwards, self._send_old = listener, True, send_old
         return self._cache is not None
 
     def flush(self) -> None:
@@ -122,15 +120,18 @@ class _KeyValues(Generic[K, V]):
         """Apply only the last changelog record of each key, or return False if all are needed. For internal use."""
         if self.expiry is not None:
             return False
-        latest, restored = {record.key: record for record in records}, self._restored
-        self._engine.put_all(
-            {
-                key: None if (value := record.value) is None else restored(value, record.timestamp, record.headers)
-                for key, record in latest.items()
-                if key is not None
-            }
-        )
+        rows = self._restored_rows(records)
+        rows.pop(None, None)
+        self._engine.put_all(rows)
         return True
+
+    def _restored_rows(self, records: Sequence[SourceRecord]) -> dict[Any, bytes | None]:
+        restored = self._restored
+        return {r.key: None if r.value is None else restored(r.value, r.timestamp, r.headers) for r in records}
+
+    def prefetch(self, keys: Iterable[bytes | None]) -> None:
+        """Load the rows of serialized keys that will be read soon. For internal use."""
+        self._engine.prefetch(keys)
 
     def expire(self, stream_time: int) -> None:
         """Delete the keys whose time to live has ended, oldest first. The task calls this before each record."""
@@ -157,12 +158,10 @@ class _KeyValues(Generic[K, V]):
         cache = self._cache
         if cache is None:
             return self._engine.get(data)
-        entry = cache.entries.get(data)
-        if entry is not None:
-            cache.entries.move_to_end(data)
-            return entry.value
+        if (entry := cache.get(data)) is not None:
+            return entry[0]
         value = self._engine.get(data)
-        if value is not None:
+        if cache.keeps_clean and value is not None:
             cache.put_clean(data, len(data), value)
         return value
 
@@ -179,30 +178,14 @@ class _KeyValues(Generic[K, V]):
         self._engine.put(key, value)
         if self._log is not None:
             if value is None:
-                self._log(key, None, timestamp, NO_HEADERS)
+                self._log.append(key, None, timestamp, NO_HEADERS)
             else:
-                self._log(key, *self._logged(value, timestamp))
+                self._log.append(key, *self._logged(value, timestamp))
 
-    def _flush_entry(self, key: bytes, entry: Entry) -> None:
-        if self._listener is None:
-            self._write(key, entry.value, entry.timestamp)
-            return
-        old = self._engine.get(key) if entry.value is None or self._send_old else None
-        if entry.value is None and old is None:
-            return
-        self._write(key, entry.value, entry.timestamp)
-        context = self._context
-        source, context.source = context.source, entry.source
-        try:
-            self._listener(
-                self.key_serde.deserialize(key),
-                None if entry.value is None else self._decode(entry.value),
-                None if old is None or not self._send_old else self._decode(old),
-                entry.timestamp,
-                entry.headers,
-            )
-        finally:
-            context.source = source
+    def _flush_entries(self, keys: list[bytes], entries: list[Entry]) -> Changes | None:
+        for key, entry in zip(keys, entries, strict=True):
+            self._write(key, entry[0], entry[1])
+        return None
 
     def _range(self, first: K | None, last: K | None, *, reverse: bool = False) -> Iterator[tuple[K, Any]]:
         low, high = _serialize(self.key_serde, first), _serialize(self.key_serde, last)
@@ -216,7 +199,7 @@ class _KeyValues(Generic[K, V]):
             merged: dict[bytes, bytes | None] = dict(found)
             for key, entry in self._cache.entries.items():
                 if (low is None or low <= key) and (high is None or key <= high):
-                    merged[key] = entry.value
+                    merged[key] = entry[0]
             found = sorted(merged.items(), reverse=reverse)
         decode_key, decode = self.key_serde.deserialize, self._decode
         return ((decode_key(key), decode(value)) for key, value in found if value is not None)
@@ -335,7 +318,12 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         return split_timestamped(data, self.keeps_headers)
 
     def _restored(self, value: bytes, timestamp: int, headers: Headers) -> bytes:
-        return join_timestamped(value, timestamp, headers) if self.keeps_headers else _pack_time(timestamp) + value
+        return join_timestamped(value, timestamp, headers) if self.keeps_headers else pack_time(timestamp) + value
+
+    def _restored_rows(self, records: Sequence[SourceRecord]) -> dict[Any, bytes | None]:
+        if self.keeps_headers:
+            return super()._restored_rows(records)
+        return {r.key: None if r.value is None else pack_time(r.timestamp) + r.value for r in records}
 
     def get(self, key: K) -> ValueAndTimestamp[V] | None:
         """Return the value of a key with its timestamp, or `None` if the key is absent."""
@@ -343,7 +331,7 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         if data is None or self.keeps_headers:
             return None if data is None else self._decode(data)
         found: ValueAndTimestamp[V]
-        found = new_tuple(ValueAndTimestamp, (self.value_serde.deserialize(data[8:]), _unpack_time(data)[0], ()))
+        found = new_tuple(ValueAndTimestamp, (self.value_serde.deserialize(data[8:]), unpack_time(data)[0], ()))
         return found
 
     def get_value(self, key: K) -> V | None:
@@ -365,14 +353,14 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
             return None
         entries, put, put_clean, context = self._cache.entries, self._cache.put, self._cache.put_clean, self._context
         write_key, read, write = self.key_serde.serialize, self.value_serde.deserialize, self.value_serde.serialize
-        get = self._engine.get
+        get, keeps_clean = self._engine.get, self._cache.keeps_clean
 
         def aggregate(key: K, value: Any, timestamp: int, headers: Headers) -> None:
             if (entry := entries.get(data := write_key(key))) is not None:
-                old = entry.value
-            elif (old := get(data)) is not None:
+                old = entry[0]
+            elif (old := get(data)) is not None and keeps_clean:
                 put_clean(data, len(data), old)
-            time = _pack_time(timestamp)  # big-endian bytes sort like the numbers
+            time = pack_time(timestamp)  # big-endian bytes sort like the numbers
             if old is None:
                 new = aggregator(key, value, initializer())
             else:
@@ -381,21 +369,19 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
 
         return aggregate
 
-    def _flush_entry(self, key: bytes, entry: Entry) -> None:
-        data, listener, context = entry.value, self._listener, self._context
-        if data is None or listener is None or self._send_old or self.keeps_headers:
-            super()._flush_entry(key, entry)
-            return
-        content, (timestamp,) = data[8:], _unpack_time(data)  # the common case, inlined for speed
-        self._engine.put(key, data)
+    def _flush_entries(self, keys: list[bytes], entries: list[Entry]) -> Changes | None:
+        if not self._forwards:
+            return super()._flush_entries(keys, entries)
+        get, send_old = self._engine.get, self._send_old
+        stored, olds = [entry[0] for entry in entries], None
+        if send_old or not all(stored):
+            olds = [get(key) if send_old or data is None else None for key, data in zip(keys, stored, strict=True)]
+            keys, entries, stored, olds = without_absent_deletes(keys, entries, stored, olds)
+        self._engine.put_all(dict(zip(keys, stored, strict=True)))
+        changes, kept = timestamped_changes(self, keys, None, entries, olds if send_old else None)
         if self._log is not None:
-            self._log(key, content, timestamp, NO_HEADERS)
-        source, context.source = context.source, entry.source
-        try:
-            new = new_tuple(ValueAndTimestamp, (self.value_serde.deserialize(content), timestamp, NO_HEADERS))
-            listener(self.key_serde.deserialize(key), new, None, entry.timestamp, entry.headers)
-        finally:
-            context.source = source
+            self._log.extend(keys, changes.values, changes.timestamps, kept)
+        return changes
 
     def put(self, key: K, value: ValueAndTimestamp[V] | None) -> None:
         """Set the value of a key. A value of `None` deletes the key."""
@@ -420,13 +406,13 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
             self._put(key, encode_timestamped(self.value_serde, value, value_timestamp, kept), timestamp, headers)
         else:  # the common case, inlined for speed
             content, data = self.value_serde.serialize(value), self.key_serde.serialize(key)
-            stored = _pack_time(value_timestamp) + content
+            stored = pack_time(value_timestamp) + content
             if self._cache is not None:
                 self._cache.put(data, len(data), stored, timestamp, headers, self._context.source)
             else:
                 self._engine.put(data, stored)
                 if self._log is not None:
-                    self._log(data, content, value_timestamp, NO_HEADERS)
+                    self._log.append(data, content, value_timestamp, NO_HEADERS)
         return LATEST
 
     def put_if_absent(self, key: K, value: ValueAndTimestamp[V] | None) -> ValueAndTimestamp[V] | None:
@@ -536,7 +522,7 @@ class VersionedKeyValueStore(Generic[K, V]):
         data, new = self.key_serde.serialize(key), _serialize(self.value_serde, value)
         valid_to = self._engine.put(data, new, timestamp)
         if self._log is not None:
-            self._log(data, new, timestamp, NO_HEADERS)
+            self._log.append(data, new, timestamp, NO_HEADERS)
         return valid_to
 
     def update(
@@ -589,49 +575,3 @@ class VersionedKeyValueStore(Generic[K, V]):
         """Iterate over `(key, latest version)` pairs in ascending key order."""
         for key, timestamp, value in self._engine.latest():
             yield self.key_serde.deserialize(key), ValueAndTimestamp(self.value_serde.deserialize(value), timestamp)
-
-
-def encode_timestamped(serde: Serde[Any], value: Any, timestamp: int, headers: Headers | None) -> bytes:
-    """Encode the timestamp, then the size-prefixed headers unless they are None, then the value."""
-    if headers is None:
-        return _TIME.pack(timestamp) + serde.serialize(value)
-    return join_timestamped(serde.serialize(value), timestamp, headers)
-
-
-def join_timestamped(value: bytes, timestamp: int, headers: Headers | None) -> bytes:
-    """Like `encode_timestamped`, for a value that is already serialized."""
-    if headers is None:
-        return _TIME.pack(timestamp) + value
-    parts = []
-    for name, content in headers:
-        raw = name.encode()
-        parts += [_SIZE.pack(len(raw)), raw, _SIZE.pack(-1 if content is None else len(content)), content or b""]
-    block = b"".join(parts)
-    return _TIME_AND_SIZE.pack(timestamp, len(block)) + block + value
-
-
-def split_timestamped(data: bytes, keeps_headers: bool) -> tuple[bytes, int, Headers]:
-    """The inverse of `join_timestamped`: returns the serialized value, the timestamp and the headers."""
-    if not keeps_headers:
-        return data[8:], _TIME.unpack_from(data)[0], NO_HEADERS
-    timestamp, size = _TIME_AND_SIZE.unpack_from(data)
-    position, end = 12, 12 + size
-    headers = []
-    while position < end:
-        (length,) = _SIZE.unpack_from(data, position)
-        name = data[position + 4 : position + 4 + length].decode()
-        position += 4 + length
-        (length,) = _SIZE.unpack_from(data, position)
-        headers.append((name, None if length < 0 else data[position + 4 : position + 4 + length]))
-        position += 4 + max(length, 0)
-    return data[end:], timestamp, tuple(headers)
-
-
-def decode_timestamped(serde: Serde[V], data: bytes, keeps_headers: bool) -> ValueAndTimestamp[V]:
-    """The inverse of `encode_timestamped`."""
-    if not keeps_headers:
-        found: ValueAndTimestamp[V]
-        found = new_tuple(ValueAndTimestamp, (serde.deserialize(data[8:]), _unpack_time(data)[0], NO_HEADERS))
-        return found
-    value, timestamp, headers = split_timestamped(data, keeps_headers)
-    return ValueAndTimestamp(serde.deserialize(value), timestamp, headers)

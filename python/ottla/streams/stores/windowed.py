@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
-from operator import itemgetter
 from struct import Struct
 from typing import Any, Final, Generic, TypeVar
 
 from ottla.streams.records import NO_HEADERS, Headers, ValueAndTimestamp, new_tuple
 from ottla.streams.serdes import Serde
-from ottla.streams.stores.cache import Cache, CacheBudget, Entry
+from ottla.streams.stores.cache import CacheBudget, Entry, without_absent_deletes
+from ottla.streams.stores.changes import ChangeLog, Changes, FlushListener
 from ottla.streams.stores.engine import SessionEngine, WindowEngine
-from ottla.streams.stores.typed import (
-    ChangeLog,
-    FlushListener,
-    StoreContext,
+from ottla.streams.stores.timestamped import (
     decode_timestamped,
     encode_timestamped,
     join_timestamped,
+    pack_time,
     split_timestamped,
+    timestamped_changes,
 )
+from ottla.streams.stores.typed import StoreContext
 from ottla.streams.windows import MAX_TIME, Window, Windowed
 
 K = TypeVar("K")
@@ -28,18 +28,15 @@ V = TypeVar("V")
 
 _START_AND_NUMBER: Final = Struct(">qi")
 _END_AND_START: Final = Struct(">qq")
-_by_end: Final = itemgetter(1, 0)
-_pack_time, _unpack_time = Struct(">q").pack, Struct(">q").unpack_from
 
 
 class _Windows(Generic[K, V]):
-    """What window and session stores share. A cache key is (serialized key, window)."""
+    """What window and session stores share. A cache key is (serialized key, start) or (that key, end, start)."""
 
     __slots__ = (
         "_cache",
-        "_cached",
         "_context",
-        "_listener",
+        "_forwards",
         "_log",
         "_send_old",
         "key_serde",
@@ -65,16 +62,14 @@ class _Windows(Generic[K, V]):
         self.value_serde = value_serde
         self._context = context
         self._log = log
-        self._cache = Cache(budget, self._flush_entry, self._on_remove) if budget is not None else None
-        self._cached: dict[bytes, list[Any]] = {}
-        """The sorted windows of each key that are in the cache."""
-        self._listener: FlushListener | None = None
+        self._cache = None if budget is None else budget.create_cache(self._flush_entries)
+        self._forwards = False
         self._send_old = False
 
     def on_flush(self, listener: FlushListener, *, send_old: bool) -> bool:
         """Register a listener for cache flushes. Returns False if there is no cache, so the caller must forward."""
-        self._listener = listener
-        self._send_old = send_old
+        if self._cache is not None:
+            self._cache.listener, self._forwards, self._send_old = listener, True, send_old
         return self._cache is not None
 
     def flush(self) -> None:
@@ -87,30 +82,8 @@ class _Windows(Generic[K, V]):
         if self._cache is not None:
             self._cache.clear()
 
-    def _cache_put(self, key: bytes, window: Any, value: bytes | None, timestamp: int, headers: Headers) -> None:
-        assert self._cache is not None
-        cache_key = (key, window)
-        if cache_key not in self._cache.entries:
-            insort(self._cached.setdefault(key, []), window)
-        self._cache.put(cache_key, len(key) + self._window_bytes, value, timestamp, headers, self._context.source)
-
-    def _on_remove(self, cache_key: tuple[bytes, Any]) -> None:
-        windows = self._cached[cache_key[0]]
-        del windows[bisect_left(windows, cache_key[1])]
-        if not windows:
-            del self._cached[cache_key[0]]
-
-    def _flush_entry(self, cache_key: Any, entry: Entry) -> None:
+    def _flush_entries(self, cache_keys: list[Any], entries: list[Entry]) -> Changes | None:
         raise NotImplementedError
-
-    def _forward(self, key: Windowed[K], new: Any, old: Any, entry: Entry) -> None:
-        assert self._listener is not None
-        context = self._context
-        source, context.source = context.source, entry.source
-        try:
-            self._listener(key, new, old, entry.timestamp, entry.headers)
-        finally:
-            context.source = source
 
 
 class WindowStore(_Windows[K, V]):
@@ -176,15 +149,17 @@ class WindowStore(_Windows[K, V]):
         if self._cache is None:
             self._write(data, start, new, timestamp)
         else:
-            self._cache_put(data, start, new, timestamp, headers)
+            self._cache.put(
+                (data, start), len(data) + self._window_bytes, new, timestamp, headers, self._context.source
+            )
 
     def append(self, key: K, timestamp: int, content: bytes) -> None:
         """Add a serialized record to a join's store, which keeps duplicates and no headers. For internal use."""
         data = self.key_serde.serialize(key)
-        self._engine.put(data, timestamp, _pack_time(timestamp) + content)
+        self._engine.put(data, timestamp, pack_time(timestamp) + content)
         if self._log is not None:
             self._number = number = ((self._number or 0) + 1) & 0x7FFFFFFF
-            self._log(data + _START_AND_NUMBER.pack(timestamp, number), content, timestamp, NO_HEADERS)
+            self._log.append(data + _START_AND_NUMBER.pack(timestamp, number), content, timestamp, NO_HEADERS)
 
     def cached_aggregator(
         self, initializer: Callable[[], V], aggregator: Callable[[K, Any, V], V]
@@ -198,19 +173,17 @@ class WindowStore(_Windows[K, V]):
             return None
         entries, put, get, context = self._cache.entries, self._cache.put, self._engine.get, self._context
         write_key, read, write = self.key_serde.serialize, self.value_serde.deserialize, self.value_serde.serialize
-        cached, window_bytes = self._cached, self._window_bytes
+        window_bytes = self._window_bytes
 
         def aggregate(key: K, start: int, value: Any, timestamp: int, headers: Headers) -> None:
             cache_key = (data := write_key(key), start)
-            old = get(data, start) if (entry := entries.get(cache_key)) is None else entry.value
-            time = _pack_time(timestamp)  # big-endian bytes sort like the numbers
+            old = get(data, start) if (entry := entries.get(cache_key)) is None else entry[0]
+            time = pack_time(timestamp)  # big-endian bytes sort like the numbers
             if old is None:
                 new = aggregator(key, value, initializer())
             else:
                 new, time = aggregator(key, value, read(old[8:])), time if time > old else old[:8]
             stored = None if new is None else time + write(new)
-            if entry is None:
-                insort(cached.setdefault(data, []), start)
             put(cache_key, len(data) + window_bytes, stored, timestamp, headers, context.source)
 
         return aggregate
@@ -228,7 +201,7 @@ class WindowStore(_Windows[K, V]):
         """Return the value of a key in the window that starts at `start`, or `None` if there is none."""
         data = self.key_serde.serialize(key)
         if self._cache is not None and (entry := self._cache.get((data, start))) is not None:
-            value = entry.value
+            value = entry[0]
         else:
             value = self._engine.get(data, start)
         return None if value is None else decode_timestamped(self.value_serde, value, self.keeps_headers)
@@ -249,10 +222,10 @@ class WindowStore(_Windows[K, V]):
         """
         data = self.key_serde.serialize(key)
         found: Iterable[tuple[int, bytes | None]] = self._engine.fetch(data, first, last, reverse=reverse)
-        if self._cache is not None and (starts := self._cached.get(data)) is not None:
+        if self._cache is not None and (cached := self._cache.windows_of(data)):
             merged: dict[int, bytes | None] = dict(found)
-            for start in starts[bisect_left(starts, first) : bisect_right(starts, last)]:
-                merged[start] = self._cache.entries[data, start].value
+            for cache_key in cached[bisect_left(cached, (data, first)) : bisect_left(cached, (data, last + 1))]:
+                merged[cache_key[1]] = self._cache.entries[cache_key][0]
             found = sorted(merged.items(), reverse=reverse)
         serde, keeps_headers = self.value_serde, self.keeps_headers
         return ((start, decode_timestamped(serde, value, keeps_headers)) for start, value in found if value is not None)
@@ -272,7 +245,7 @@ class WindowStore(_Windows[K, V]):
             merged: dict[tuple[int, bytes], bytes | None] = {(start, key): value for start, key, value in found}
             for (key, start), entry in self._cache.entries.items():
                 if first <= start <= last:
-                    merged[start, key] = entry.value
+                    merged[start, key] = entry[0]
             found = [(start, key, value) for (start, key), value in sorted(merged.items())]
         for start, key, value in found:
             if value is not None:
@@ -293,9 +266,9 @@ class WindowStore(_Windows[K, V]):
                 self._number = (self._number + 1) & 0x7FFFFFFF
             logged = key + _START_AND_NUMBER.pack(start, self._number or 0)
             if value is None:
-                self._log(logged, None, timestamp, NO_HEADERS)
+                self._log.append(logged, None, timestamp, NO_HEADERS)
             else:
-                self._log(logged, *split_timestamped(value, self.keeps_headers))
+                self._log.append(logged, *split_timestamped(value, self.keeps_headers))
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
         """Apply a changelog record. The task calls this before it processes records."""
@@ -303,34 +276,29 @@ class WindowStore(_Windows[K, V]):
         kept = headers if self.keeps_headers else None
         self._engine.put(key[:-12], start, None if value is None else join_timestamped(value, timestamp, kept))
 
-    def _flush_entry(self, cache_key: tuple[bytes, int], entry: Entry) -> None:
-        key, start = cache_key
-        data, listener, context = entry.value, self._listener, self._context
-        if data is not None and listener is not None and not (self._send_old or self.keeps_headers):
-            content, (timestamp,) = data[8:], _unpack_time(data)  # the common case, inlined for speed
-            self._engine.put(key, start, data)
-            if self._log is not None:
-                self._log(key + _START_AND_NUMBER.pack(start, 0), content, timestamp, NO_HEADERS)
-            source, context.source = context.source, entry.source
-            try:
-                new = new_tuple(ValueAndTimestamp, (self.value_serde.deserialize(content), timestamp, NO_HEADERS))
-                listener(self._windowed(key, start), new, None, entry.timestamp, entry.headers)
-            finally:
-                context.source = source
-            return
-        if self._listener is None:
-            self._write(key, start, entry.value, entry.timestamp)
-            return
-        old = self._engine.get(key, start) if entry.value is None or self._send_old else None
-        if entry.value is None and old is None:
-            return
-        self._write(key, start, entry.value, entry.timestamp)
-        self._forward(
-            self._windowed(key, start), self._decode(entry.value), self._decode(old) if self._send_old else None, entry
-        )
-
-    def _decode(self, data: bytes | None) -> ValueAndTimestamp[V] | None:
-        return None if data is None else decode_timestamped(self.value_serde, data, self.keeps_headers)
+    def _flush_entries(self, cache_keys: list[tuple[bytes, int]], entries: list[Entry]) -> Changes | None:
+        stored = [entry[0] for entry in entries]
+        if not self._forwards:
+            for (key, start), entry in zip(cache_keys, entries, strict=True):
+                self._write(key, start, entry[0], entry[1])
+            return None
+        get, put, send_old, olds = self._engine.get, self._engine.put, self._send_old, []
+        for (key, start), data in zip(cache_keys, stored, strict=True):
+            olds.append(old := get(key, start) if send_old or data is None else None)
+            if data is not None or old is not None:
+                put(key, start, data)
+        if not all(stored):
+            cache_keys, entries, _, olds = without_absent_deletes(cache_keys, entries, stored, olds)
+        keys, starts = [each[0] for each in cache_keys], [each[1] for each in cache_keys]
+        last_start = MAX_TIME - (size := self.size_ms)
+        ends = [start + size if start < last_start else MAX_TIME for start in starts]
+        changes, kept = timestamped_changes(self, keys, (starts, ends), entries, olds if send_old else None)
+        if self._log is not None:
+            pack = _START_AND_NUMBER.pack
+            self._log.extend(
+                [key + pack(start, 0) for key, start in cache_keys], changes.values, changes.timestamps, kept
+            )
+        return changes
 
 
 class SessionStore(_Windows[K, V]):
@@ -374,8 +342,8 @@ class SessionStore(_Windows[K, V]):
     def fetch_session(self, key: K, start: int, end: int) -> V | None:
         """Return the value of the session with exactly these bounds, or `None` if there is none."""
         data = self.key_serde.serialize(key)
-        if self._cache is not None and (entry := self._cache.get((data, (end, start)))) is not None:
-            return self._decode(entry.value)
+        if self._cache is not None and (entry := self._cache.get((data, end, start))) is not None:
+            return self._decode(entry[0])
         return self._decode(self._engine.get(data, start, end))
 
     def find_sessions(self, key: K, earliest_end: int, latest_start: int) -> Iterator[tuple[Windowed[K], V]]:
@@ -389,24 +357,26 @@ class SessionStore(_Windows[K, V]):
         Yields:
             `(windowed key, value)` pairs.
         """
-        for start, end, value in self.find_serialized(self.key_serde.serialize(key), earliest_end, latest_start):
+        for end, start, value in self.find_serialized(self.key_serde.serialize(key), earliest_end, latest_start):
             yield Windowed(key, Window(start, end)), self.value_serde.deserialize(value)
 
     def find_serialized(self, key: bytes, earliest_end: int, latest_start: int) -> list[tuple[int, int, bytes]]:
-        """Like `find_sessions`, with bytes, as `(start, end, value)`. For internal use."""
+        """Like `find_sessions`, with bytes, as `(end, start, value)`. For internal use."""
         stored = self._engine.find(key, earliest_end, latest_start)
-        if self._cache is None or (windows := self._cached.get(key)) is None:
-            return list(stored)
-        entries = self._cache.entries
-        found = []
-        for start, end, value in stored:
-            if (key, (end, start)) not in entries:
-                found.append((start, end, value))
-        has_stored = bool(found)
-        for window in windows[bisect_left(windows, (earliest_end, -1)) :]:
-            if window[1] <= latest_start and (cached := entries[key, window].value) is not None:
-                found.append((window[1], window[0], cached))
-        return sorted(found, key=_by_end) if has_stored else found
+        if (cache := self._cache) is None or not (cached := cache.windows_of(key)):
+            return stored
+        entries, found = cache.entries, []
+        for row in stored:
+            if (key, row[0], row[1]) not in entries:
+                found.append(row)  # before Python 3.12, a comprehension costs a function call
+        for cache_key in reversed(cached):
+            _, end, start = cache_key
+            if end < earliest_end:
+                break
+            if start <= latest_start and (value := entries[cache_key][0]) is not None:
+                found.append((end, start, value))
+        found.sort()
+        return found
 
     def put_serialized(
         self, key: bytes, start: int, end: int, value: bytes | None, timestamp: int, headers: Headers
@@ -415,10 +385,12 @@ class SessionStore(_Windows[K, V]):
         if (cache := self._cache) is None:
             self._write(key, start, end, value, timestamp)
             return
-        cache_key = (key, window := (end, start))
-        if cache_key not in cache.entries:
-            insort(self._cached.setdefault(key, []), window)
-        cache.put(cache_key, len(key) + self._window_bytes, value, timestamp, headers, self._context.source)
+        cache_key = (key, end, start)
+        is_buffered = value is None and not cache.keeps_clean and cache_key in cache.entries
+        if is_buffered and self._forwards and self._engine.get(key, start, end) is None:
+            cache.remove(cache_key)  # the session never left the cache, so the flush would skip its delete
+        else:
+            cache.put(cache_key, len(key) + self._window_bytes, value, timestamp, headers, self._context.source)
 
     def fetch(self, key: K) -> Iterator[tuple[Windowed[K], V]]:
         """Iterate over all sessions of a key as `(windowed key, value)` pairs, ordered by end."""
@@ -437,9 +409,9 @@ class SessionStore(_Windows[K, V]):
         found: Iterable[tuple[bytes, int, int, bytes | None]] = self._engine.find_ended(first, last)
         if self._cache is not None and self._cache.entries:
             merged = {(end, start, key): value for key, start, end, value in found}
-            for (key, (end, start)), entry in self._cache.entries.items():
+            for (key, end, start), entry in self._cache.entries.items():
                 if first <= end <= last:
-                    merged[end, start, key] = entry.value
+                    merged[end, start, key] = entry[0]
             found = [(key, start, end, value) for (end, start, key), value in sorted(merged.items())]
         for key, start, end, value in found:
             if value is not None:
@@ -448,24 +420,33 @@ class SessionStore(_Windows[K, V]):
     def _write(self, key: bytes, start: int, end: int, value: bytes | None, timestamp: int) -> None:
         self._engine.put(key, start, end, value)
         if self._log is not None:
-            self._log(key + _END_AND_START.pack(end, start), value, timestamp, NO_HEADERS)
+            self._log.append(key + _END_AND_START.pack(end, start), value, timestamp, NO_HEADERS)
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
         """Apply a changelog record. The task calls this before it processes records."""
         end, start = _END_AND_START.unpack(key[-16:])
         self._engine.put(key[:-16], start, end, value)
 
-    def _flush_entry(self, cache_key: tuple[bytes, tuple[int, int]], entry: Entry) -> None:
-        key, (end, start) = cache_key
-        if self._listener is None:
-            self._write(key, start, end, entry.value, entry.timestamp)
-            return
-        old = self._engine.get(key, start, end) if entry.value is None or self._send_old else None
-        if entry.value is None and old is None:
-            return
-        self._write(key, start, end, entry.value, entry.timestamp)
-        windowed = new_tuple(Windowed, (self.key_serde.deserialize(key), new_tuple(Window, (start, end))))
-        self._forward(windowed, self._decode(entry.value), self._decode(old) if self._send_old else None, entry)
+    def _flush_entries(self, cache_keys: list[tuple[bytes, int, int]], entries: list[Entry]) -> Changes | None:
+        if not self._forwards:
+            for (key, end, start), entry in zip(cache_keys, entries, strict=True):
+                self._write(key, start, end, entry[0], entry[1])
+            return None
+        get, put, send_old, olds = self._engine.get, self._engine.put, self._send_old, []
+        values = [entry[0] for entry in entries]
+        for (key, end, start), value in zip(cache_keys, values, strict=True):
+            olds.append(old := get(key, start, end) if send_old or value is None else None)
+            if value is not None or old is not None:
+                put(key, start, end, value)
+        cache_keys, entries, values, olds = without_absent_deletes(cache_keys, entries, values, olds)
+        if self._log is not None:
+            pack = _END_AND_START.pack
+            logged = [key + pack(end, start) for key, end, start in cache_keys]
+            self._log.extend(logged, values, [entry[1] for entry in entries], [NO_HEADERS] * len(entries))
+        keys, headers, sources = [each[0] for each in cache_keys], [e[2] for e in entries], [e[3] for e in entries]
+        starts, ends = [each[2] for each in cache_keys], [each[1] for each in cache_keys]
+        serdes, old_values = (self.key_serde, self.value_serde), olds if send_old else None
+        return Changes(*serdes, keys, (starts, ends), values, old_values, ends, headers, sources)
 
     def _decode(self, data: bytes | None) -> V | None:
         return None if data is None else self.value_serde.deserialize(data)
