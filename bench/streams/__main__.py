@@ -1,7 +1,8 @@
 """Run the same loads in Ottla Streams, Kafka Streams, Quix Streams and Faust, on one Ottla broker.
 
 The applications alternate. In each round one of them is paused, its input is written, and it resumes. The round ends
-when it has committed all input and written all results. The first rounds are warm-up. Figures are medians.
+when it has committed all input and written all results. It is then paused again, so that work that it has
+deferred counts towards its next round. The first rounds are warm-up. Figures are medians.
 
 `--against eos` adds Ottla with exactly-once processing, and `--baseline` another copy of the `ottla` package.
 """
@@ -38,7 +39,6 @@ PYTHON_LOADS, PYTHON_GOAL = ("stateless", "count", "join"), 3.0
 """Ottla's records per second, relative to Quix Streams and Faust."""
 SMALLER = {"ottla": 1, "kafka": 1, "eos": 1, "baseline": 1, "quix": 10, "faust": 100}
 """The slower libraries get fewer records, so that all rounds take seconds."""
-WARM_UPS = {"ottla": 1, "kafka": 3, "eos": 1, "baseline": 1, "quix": 1, "faust": 1}
 OTHERS = ["kafka", "eos", "quix", "faust"]
 ROUND_SECONDS_MAX = 180
 
@@ -104,6 +104,7 @@ class Application:
         self.process.send_signal(signal.SIGCONT)
         has_cache = self.load == "count" and self.library not in ("quix", "faust")
         self.wait("in", 0 if has_cache or self.events else self.written)
+        self.process.send_signal(signal.SIGSTOP)
         return (sum(self.process.cpu_times()[:2]) - cpu_s) / records, (time.monotonic() - began_s) / records
 
     def check(self) -> None:
@@ -180,6 +181,7 @@ def main() -> None:
     parser.add_argument("--records", type=int, default=1_000_000, help="in one round")
     parser.add_argument("--keys", type=int, default=10_000, help="of the text loads")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--warm-ups", type=int, default=3, help="rounds before those that count")
     parser.add_argument("--jars", type=Path, default=Path(".tools/java/lib"), help="Kafka's: make compat-tools")
     parser.add_argument("--environment", type=Path, default=Path(".tools/streams"), help="for Quix Streams and Faust")
     options = parser.parse_args()
@@ -201,8 +203,8 @@ def main() -> None:
                         Application(library, load, how[library], servers, admin, directory, options.keys)
                     )
                     stack.callback(applications[-1].end)
-                    for _ in range(WARM_UPS[library]):
-                        applications[-1].round(options.records if library == "kafka" else 0)
+                    for _ in range(options.warm_ups):  # the same for all, so that their stores have the same size
+                        applications[-1].round(options.records)
                 for each in applications * options.rounds:
                     each.rounds.append(each.round(options.records))
                 for each in applications:

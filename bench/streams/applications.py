@@ -51,7 +51,7 @@ def run_ottla(load: str, servers: str, name: str, directory: str, guarantee: str
         "bootstrap.servers": servers,
         "state.dir": directory,
         "commit.interval.ms": 1000,
-        "session.timeout.ms": 45_000,
+        "session.timeout.ms": 300_000,  # it is paused while the others run
         "default.value.serde": serdes.JSON if is_json else serdes.STRING,
         "processing.guarantee": guarantee,
     }

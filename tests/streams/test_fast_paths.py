@@ -31,6 +31,9 @@ VALUES = [
     [2**64, -(2**63) - 1, 19_933_688_932_870_350_000, 3 * 2**64 + 5],
     [float("nan"), float("inf"), 1e16, 1e-5, -0.0, 0.1 + 0.2],
     {1: "a", None: "b", 2.5: "c", False: ("é", "\x1f\u2028\N{GRINNING FACE}")},
+    {"é\n": "".join(map(chr, range(200))) + "\u2028\N{GRINNING FACE}", "b": -(10**30), "c": None, "d": False},
+    *({"a": x} for x in (float("nan"), -float("inf"), 1e16, 1e16 - 2, 1e-4, 0.99e-4, -0.0, 5.0, 0.1 + 0.2, (1e22,))),
+    {True: 1},
 ]
 
 
@@ -49,7 +52,7 @@ def test_json_accepts_and_rejects_what_the_json_module_does() -> None:
             serdes.JSON.deserialize(data)
     for value in (b"", {1}, datetime.date.min):
         with pytest.raises(TypeError):
-            serdes.JSON.serialize([value])
+            serdes.JSON.serialize({"a": value})
     circular: list[Any] = []
     circular.append(circular)
     for value in (circular, float("nan")):
@@ -96,14 +99,14 @@ def test_two_inputs_are_merged_in_the_order_of_single_records(seed: int) -> None
 
 
 @pytest.mark.parametrize("memory_bytes", [0, 20_000, 1 << 24])
-@pytest.mark.parametrize("kind", ["windows", "duplicates", "sessions", "key_values"])
+@pytest.mark.parametrize("kind", ["windows", "aligned", "duplicates", "sessions", "key_values", "versions"])
 def test_a_disk_store_equals_a_memory_store_across_evictions_and_restarts(
     tmp_path: Path, kind: str, memory_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def create(engines: Any) -> Any:
-        if kind in ("windows", "duplicates"):
-            return engines.windows("s", 3_000, duplicates=kind == "duplicates")
-        return engines.sessions("s", 3_000) if kind == "sessions" else engines.key_values("s")
+        if kind in ("windows", "aligned", "duplicates"):
+            return engines.windows("s", 3_000, duplicates=kind == "duplicates", aligned=kind == "aligned")
+        return engines.key_values("s") if kind == "key_values" else getattr(engines, kind)("s", 3_000)
 
     def reopen() -> TaskDatabase:
         database = TaskDatabase(tmp_path)
@@ -121,11 +124,18 @@ def test_a_disk_store_equals_a_memory_store_across_evictions_and_restarts(
         if kind == "key_values":
             writes = [("put", key, value), ("put_all", {key: value, b"%d" % step: value})]
             reads = [("get", key), ("range", key, key + b"5")]
+            if step % 7 == 0:
+                disk.prefetch([None, key, *(b"%d" % n for n in range(max(0, step - 150), step + 5))])
+            reads[0] = ("get", chance.choice([key, b"%d" % max(0, step - chance.randrange(150))]))
+            writes.append(("put", b"%d" % step, bytes(3_000)))
+        elif kind == "versions":
+            writes = [("put", key, value, max(0, start))]
+            reads = [("get", key), ("get_as_of", key, time), chance.choice([("history", key), ("latest",)])]
         elif kind == "sessions":
             writes = [("put", key, max(0, start), time, value)]
             reads = [("get", key, start, time), ("find", key, time, last), ("find_ended", start, time)]
         else:
-            writes = [("put", key, time, value)]
+            writes = [("put", key, time, value), ("put_all", [key, b"9"], [time, max(0, start)], [value, b"x"])]
             reads = [("get", key, time), ("fetch", key, time, last), ("fetch_all", start, time)]
         for name, *arguments in (chance.choice(reads[: 3 if step % 9 == 0 else 2]), chance.choice(writes)):
             found, wanted = (getattr(engine, name)(*arguments) for engine in (disk, memory))

@@ -6,17 +6,22 @@ import os
 import re
 import signal
 import subprocess
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
+import ottla
+from ottla._auth.acl import Acl, Operation, PatternType, Permission, ResourceType
 from ottla.cli import streams_supervisor
 from ottla.cli.streams import app
 from ottla.cli.streams_supervisor import instance_settings
 from ottla.client.sync import Admin
+from ottla.streams import Streams, StreamsError
 from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
-from tests.streams.lab import TIMEOUT_S, Lab
+from tests.streams.lab import TIMEOUT_S, Lab, word_count
 
 APP = """
 from ottla.streams import StreamsBuilder, serdes
@@ -64,3 +69,69 @@ def test_repeated_failures_and_invalid_settings_end_the_command(lab: Lab, monkey
     monkeypatch.setattr(streams_supervisor, "RESTART_DELAY_S", 0)
     result = CliRunner().invoke(app, command)
     assert (result.exit_code, "failed 3 times in a row" in result.output) == (1, True)
+
+
+@pytest.fixture(scope="module")
+def secured_servers() -> Iterator[str]:
+    authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+    with ottla.embedded(
+        settings={"authorizer.class.name": authorizer, "allow.everyone.if.no.acl.found": "true"}
+    ) as broker:
+        yield broker.bootstrap_servers
+
+
+def deny(lab: Lab, resource: ResourceType, prefix: str, *operations: Operation) -> None:
+    rules = [(Operation.ALL, Permission.ALLOW), *((operation, Permission.DENY) for operation in operations)]
+    with Admin(lab.servers) as admin:
+        admin.access.create_acls(
+            [Acl(resource, prefix, "User:*", *rule, pattern=PatternType.PREFIXED) for rule in rules]
+        )
+
+
+@pytest.mark.parametrize(
+    ("resource", "suffix", "operation", "guarantee", "message"),
+    [
+        ("TOPIC", "-lines", "READ", "at_least_once", "{}-lines.* needs Read on that topic"),
+        ("TOPIC", "-out", "WRITE", "at_least_once", "{}-out.* needs Write on that topic"),
+        ("TOPIC", "-out", "WRITE", "exactly_once_v2", "{}-out.* needs Write on that topic"),
+        ("GROUP", "", "READ", "at_least_once", "needs Read on group {}"),
+        ("TRANSACTIONAL_ID", "", "WRITE", "exactly_once_v2", "needs Write on the transactional ids {}-"),
+    ],
+)
+def test_a_missing_acl_is_named(
+    secured_servers: str, tmp_path: Path, resource: str, suffix: str, operation: str, guarantee: str, message: str
+) -> None:
+    lab = Lab(secured_servers, tmp_path)
+    lines, out = lab.topic("lines"), lab.topic("out")
+    lab.write(lines, "a b")
+    deny(lab, ResourceType[resource], lab.name + suffix, Operation[operation])
+    config = lab.config(processing_guarantee=guarantee, commit_interval_ms=100)
+    with (
+        pytest.raises(StreamsError, match=message.format(lab.name)),
+        Streams(word_count(lines, out), config) as streams,
+    ):
+        streams.wait("ERROR", timeout_s=TIMEOUT_S)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["acl", "input", "function"])
+def test_only_an_error_in_user_code_has_a_traceback(
+    secured_servers: str, tmp_path: Path, fault: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    lab = Lab(secured_servers, tmp_path)
+    keys = lab.topic("keys")
+    lab.write(keys, ("k", "not JSON" if fault == "input" else "1"))
+    source = tmp_path / f"{lab.name}.py"
+    source.write_text(
+        APP.split("topology.stream", maxsplit=1)[0] + f"topology.stream({keys!r}).foreach(lambda key, _: int(key))"
+    )
+    if fault == "acl":
+        deny(lab, ResourceType.GROUP, lab.name, Operation.READ)
+    else:
+        monkeypatch.setattr(streams_supervisor, "FAILURES_MAX", 1)
+    command = ["run", f"{source}:topology", "--processes", "1", "-b", lab.servers, "--state-dir", str(tmp_path)]
+    result = CliRunner().invoke(app, command)
+    printed = capfd.readouterr().err
+    reason = {"acl": "needs Read on group", "input": "cannot read the record", "function": "failed for the record"}
+    assert (result.exit_code, "restarting" in result.output) == (1, False)
+    assert (printed.count(reason[fault]), printed.count("Traceback")) == (1, fault == "function"), printed

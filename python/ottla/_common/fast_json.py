@@ -23,19 +23,31 @@ def loads(data: bytes) -> Any:
 def encoder(*, allow_nan: bool) -> Callable[[Any], bytes]:
     """Create a function that writes compact UTF-8 JSON.
 
-    It does not use msgspec, which writes NaN as null, formats floats differently, and accepts types that would not
-    survive a round trip. It reuses the C encoder that `JSONEncoder.encode` creates for every call.
+    msgspec writes NaN as null, formats exponents differently, and accepts types that would not survive a round trip. It
+    therefore gets only flat dictionaries that have been checked for those. The rest goes to one instance of the C
+    encoder that `JSONEncoder.encode` creates for every call.
     """
     general = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=allow_nan)
     module: Any = json.encoder
     chunks = module.c_make_encoder(
         None, general.default, module.encode_basestring, None, ":", ",", False, False, allow_nan
     )
-    join = "".join
+    join, encode = "".join, msgspec.json.Encoder().encode
 
     def dumps(value: Any) -> bytes:
-        if type(value) is int:
-            return b"%d" % value
+        if (kind := type(value)) is int:
+            return encode(value)
+        if kind is dict:
+            for name, field in value.items():
+                kind = type(field)
+                if type(name) is not str or not (
+                    kind is str
+                    or kind is int
+                    or (1e-4 <= abs(field) < 1e16 or not field if kind is float else kind is bool or field is None)
+                ):
+                    break
+            else:
+                return encode(value)
         try:
             return join(chunks(value, 0)).encode()
         except RecursionError:

@@ -96,7 +96,10 @@ def run_application(
 
     place = source.rpartition(":")[0] or source
     settings = {"application.id": Path(place).stem if place.endswith(".py") else place}
-    settings |= {} if config is None else parse_properties(decode_properties(config.read_bytes()))
+    try:
+        settings |= {} if config is None else parse_properties(decode_properties(config.read_bytes()))
+    except ValueError as error:
+        raise typer.BadParameter(f"{config}: {error}") from error
     settings |= key_values(overrides or [])
     settings |= {key: str(to) for key, to in (("application.id", application_id), ("state.dir", state_dir)) if to}
     settings, topology = with_servers(settings, bootstrap_server), load(source)

@@ -10,15 +10,21 @@ import json
 import logging
 import os
 import signal
+import sqlite3
 import subprocess
 import sys
+import sysconfig
 import threading
 import time
+import traceback
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
-from ottla.streams import Streams, Topology
+from ottla._common.extras import MissingExtra
+from ottla.errors import AuthenticationError, AuthorizationError, KafkaError
+from ottla.streams import Streams, StreamsError, Topology, TopologyError
 
 FAILURES_MAX: Final = 3
 """After this many consecutive failures of one instance, all instances are stopped."""
@@ -27,6 +33,10 @@ HEALTHY_S: Final = 60.0
 RESTART_DELAY_S: Final = 1.0
 STOP_TIMEOUT_S: Final = 75.0
 """Longer than the time that an instance gives its threads."""
+PERMANENT_STATUS: Final = 78
+"""The exit status of an instance whose error a restart would repeat (`EX_CONFIG`)."""
+_PERMANENT: Final = (AuthenticationError, AuthorizationError, TopologyError, MissingExtra)
+_EXPECTED: Final = (StreamsError, KafkaError, OSError, ValueError, sqlite3.Error, MissingExtra)
 _CHECK_S: Final = 0.1
 _COMMAND: Final = (
     sys.executable,
@@ -97,13 +107,15 @@ class Supervisor:
         self._signals += 1
 
     def _check(self, instance: _Instance) -> bool:
-        """Restart an instance that has ended. Returns False if it has failed too often."""
+        """Restart an instance that has ended. Returns False if it has failed too often, or permanently."""
         now_s = time.monotonic()
         if instance.restart_s is not None:
             if now_s >= instance.restart_s:
                 instance.start()
         elif (status := instance.process.poll()) is not None:
             instance.stop()
+            if status == PERMANENT_STATUS:
+                return False
             instance.failures = 1 if now_s - instance.started_s > HEALTHY_S else instance.failures + 1
             if instance.failures >= FAILURES_MAX:
                 _report(f"instance {instance.number} failed {FAILURES_MAX} times in a row: stopping the application")
@@ -121,7 +133,7 @@ class Supervisor:
             time.sleep(_CHECK_S)
         for instance in instances:
             instance.process.kill()
-            if status := instance.process.wait():
+            if (status := instance.process.wait()) not in (0, PERMANENT_STATUS):
                 _report(f"instance {instance.number} did not stop cleanly (status {status})")
         return not any(instance.process.returncode for instance in instances)
 
@@ -131,6 +143,7 @@ def run_instance(load: Callable[[str], Topology]) -> None:
     source, settings, number = json.loads(sys.stdin.buffer.readline())
     topology = load(source)
     logging.basicConfig(format=f"instance {number}: %(levelname)s %(message)s")
+    logging.getLogger("ottla.streams").addFilter(lambda record: not hasattr(record, "stops_instance"))  # reported below
     has_started = threading.Event()
 
     def on_state(new: str, old: str) -> None:
@@ -147,4 +160,29 @@ def run_instance(load: Callable[[str], Topology]) -> None:
     # status.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     threading.Thread(target=stop_at_end_of_input, daemon=True).start()
-    Streams(topology, settings, state_listener=on_state).run()
+    try:
+        Streams(topology, settings, state_listener=on_state).run()
+    except _EXPECTED as error:
+        causes = _causes(error)
+        root = causes[-1]
+        if not isinstance(root, KafkaError) and (not isinstance(root, _EXPECTED) or _passed_user_code(root)):
+            traceback.print_exception(root)
+        _report(f"instance {number}: {error}")
+        sys.exit(PERMANENT_STATUS if any(isinstance(each, _PERMANENT) for each in causes) else 1)
+
+
+def _causes(error: BaseException) -> list[BaseException]:
+    """The error and its causes, down to the first one that a client raised."""
+    return [error] if error.__cause__ is None or isinstance(error, KafkaError) else [error, *_causes(error.__cause__)]
+
+
+def _passed_user_code(error: BaseException) -> bool:
+    """Whether the traceback has a frame outside Ottla and the standard library, which makes it worth showing."""
+    package, library = Path(__file__).parents[1], sysconfig.get_path("stdlib")
+    files = [Path(frame.f_code.co_filename) for frame, _ in traceback.walk_tb(error.__traceback__)]
+    return not all(
+        file.is_relative_to(package)
+        or file.name.startswith("<frozen")
+        or (file.is_relative_to(library) and "site-packages" not in file.parts)
+        for file in files
+    )

@@ -241,6 +241,7 @@ def _store_builder(plan: Plan, windows: AnyWindows | None, store: Store, on_clos
             _size(windows),
             options.key_serde,
             options.value_serde,
+            aligned=not is_sliding,
             by_time=on_close,
             headers=None,
             # Windows that are emitted on close gain nothing from a cache. Kafka still caches them, except for sliding

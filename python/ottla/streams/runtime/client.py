@@ -33,6 +33,7 @@ from ottla.client.lowlevel import Tasks, now_ms
 from ottla.errors import ErrorCode, KafkaError
 from ottla.streams.records import SourceRecord
 from ottla.streams.runtime.bridge import Bridge
+from ottla.streams.runtime.denials import naming_acls
 from ottla.streams.runtime.offset_metadata import changelog_marker
 from ottla.streams.runtime.settings import RuntimeSettings
 
@@ -327,15 +328,18 @@ class ThreadClient:
 
     async def find_topic(self, topic: str) -> int:
         """The partition count of a topic, which is auto-created if the broker allows it. Raises KafkaError."""
-        await self.network.refresh_until_known([topic], auto_create=True, timeout_ms=self._settings.request_timeout_ms)
-        if not (count := self.network.view.partition_count(topic)):
-            raise self.network.view.error_of(topic)
+        with naming_acls(self._settings.application_id, "Write"):
+            timeout_ms = self._settings.request_timeout_ms
+            await self.network.refresh_until_known([topic], auto_create=True, timeout_ms=timeout_ms)
+            if not (count := self.network.view.partition_count(topic)):
+                raise self.network.view.error_of(topic)
         return count
 
     async def create_topic(self, topic: NewTopic) -> None:
         """Create a topic, unless another instance already has. Raises KafkaError."""
         try:
-            await self.topics.create([topic])
+            with naming_acls(self._settings.application_id, "Create"):
+                await self.topics.create([topic])
         except KafkaError as error:
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise

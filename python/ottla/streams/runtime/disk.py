@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from ottla.streams.errors import StorageError, TaskCorruptedError
-from ottla.streams.runtime.disk_windows import DiskSessions, DiskWindows
+from ottla.streams.runtime.disk_windows import AlignedWindows, DiskSessions, DuplicateWindows, TimedTable, WindowsByKey
 from ottla.streams.stores.engine import LATEST
 
 FILE_NAME: Final = "state.db"
@@ -69,8 +69,8 @@ class TaskDatabase:
         connection.execute("CREATE TABLE IF NOT EXISTS changelogs (topic TEXT PRIMARY KEY, position INTEGER)")
         connection.execute("CREATE TABLE IF NOT EXISTS clocks (store TEXT PRIMARY KEY, latest INTEGER)")
         connection.execute("CREATE TABLE IF NOT EXISTS facts (name TEXT PRIMARY KEY, value)")
-        self._timed: dict[str, DiskWindows | DiskSessions | DiskVersions] = {}
-        self._buffered: list[DiskKeyValues | DiskWindows | DiskSessions | DiskVersions] = []
+        self._timed: dict[str, TimedTable | DiskVersions] = {}
+        self._buffered: list[DiskKeyValues | TimedTable | DiskVersions] = []
         self.stores: set[str] = set()
         """The names of the stores in this file."""
         self._row_bytes = self.free_bytes = 0
@@ -139,7 +139,7 @@ class TaskDatabase:
         Key-value rows go first, because a missing window costs more to read.
         """
         for engine in self._buffered:
-            engine.flush() if isinstance(engine, DiskWindows | DiskSessions) else engine.evict()
+            engine.flush() if isinstance(engine, TimedTable) else engine.evict()
         while (kept := sum(engine.size_bytes for engine in self._buffered)) > self._row_bytes * 2 // 3:
             max(self._buffered, key=lambda engine: engine.size_bytes).evict()
         self.free_bytes = self._row_bytes - kept
@@ -170,7 +170,7 @@ class TaskDatabase:
         execute("INSERT OR REPLACE INTO changelogs VALUES (?, ?)", positions.items(), many=True)
         for name, engine in self._timed.items():
             execute("INSERT OR REPLACE INTO clocks VALUES (?, ?)", (name, engine.clock))
-            if isinstance(engine, DiskWindows):
+            if isinstance(engine, DuplicateWindows):
                 execute("INSERT OR REPLACE INTO clocks VALUES (?, ?)", (f"{name} number", engine.number))
         execute("COMMIT")
         execute("BEGIN")
@@ -206,18 +206,25 @@ class TaskDatabase:
         return engine
 
     def windows(
-        self, name: str, retention_ms: int, *, duplicates: bool = False, counts_deletes: bool = True
-    ) -> DiskWindows:
+        self,
+        name: str,
+        retention_ms: int,
+        *,
+        duplicates: bool = False,
+        counts_deletes: bool = True,
+        size_ms: int = 0,
+        aligned: bool = False,
+    ) -> AlignedWindows | DuplicateWindows | WindowsByKey:
         self.stores.add(name)
-        engine = DiskWindows(
-            self,
-            _table(name),
-            retention_ms,
-            clock=self._clock(name),
-            duplicates=duplicates,
-            counts_deletes=counts_deletes,
-        )
-        engine.number = max(self._clock(f"{name} number"), _FIRST_NUMBER)
+        engine: AlignedWindows | DuplicateWindows | WindowsByKey
+        table, clock = _table(name), self._clock(name)
+        if duplicates:
+            engine = DuplicateWindows(
+                self, table, retention_ms, clock=clock, size_ms=size_ms, counts_deletes=counts_deletes
+            )
+            engine.number = max(self._clock(f"{name} number"), _FIRST_NUMBER)
+        else:
+            engine = (AlignedWindows if aligned else WindowsByKey)(self, table, retention_ms, clock=clock)
         self._timed[name] = engine
         self._buffered.append(engine)
         return engine

@@ -1,14 +1,15 @@
 """On-disk window and session stores, which keep their recent rows in memory.
 
 Tables are ordered by time, so a commit appends a sorted batch, and expiry deletes a prefix. All rows from a certain
-time on are also in memory, by key. Only reads of older rows reach SQLite.
+time on are also in memory: by key, or in segments of time that are dropped whole. Only reads of older rows reach
+SQLite.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice, repeat
 from operator import itemgetter
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -21,6 +22,9 @@ _SCANS_MAX: Final = 2.0
 _SCAN_MIN: Final = 1 / 256
 _SAMPLE: Final = 17
 """An eviction estimates the median time from one row in this many."""
+_SEGMENT_MS_MIN: Final = 1_000
+_WINDOW_COLUMNS: Final = ("start", "key", "number")
+_NO_SEGMENT: Final[dict[bytes, Any]] = {}
 _NOTHING: Final[Iterator[Any]] = iter(())
 _first: Final = itemgetter(0)
 _value: Final = itemgetter(2)
@@ -38,10 +42,12 @@ class Database(Protocol):
 
     def insert(self, table: str, width: int, values: list[Any], blobs: tuple[int, ...]) -> None: ...
 
+    def reserve(self, size_bytes: int) -> None: ...
+
     def evict_rows(self) -> None: ...
 
 
-class RecentRows:
+class TimedTable:
     """Rows that expire `retention_ms` before the highest time seen. `columns` is the primary key, time first."""
 
     __slots__ = (
@@ -55,7 +61,6 @@ class RecentRows:
         "_expired",
         "_recent_from",
         "_retention_ms",
-        "_rows",
         "_scans",
         "_table",
         "_trim_at_bytes",
@@ -70,14 +75,14 @@ class RecentRows:
         self.clock = self._delete_at = self._written_until = clock
         self._expired = clock - retention_ms
         """Rows at or before this time have expired."""
-        self._rows: dict[bytes, list[_Row]] = {}
-        """For each key, its sorted rows from `_recent_from` on."""
         self._dirty: dict[tuple[Any, Any, Any], bytes | None] = {}
         """The pending writes, by primary key."""
         self._appended: list[Any] = []
-        """The columns of pending rows that are never updated, one row after the other. They arrive almost sorted."""
+        """The columns of further pending rows, one row after the other. They are almost sorted."""
         self._dirty_from, self._scans = _MAX, 0.0
-        self._recent_from, self.size_bytes, self._trim_at_bytes = -_MAX, 0, _TRIM_BYTES_MIN
+        self._recent_from = -_MAX
+        """All rows from this time on are in memory."""
+        self.size_bytes = self._trim_at_bytes = 0
         typed = ", ".join(f"{name} {'BLOB' if name == 'key' else 'INTEGER'}" for name in columns)
         primary = ", ".join(columns)
         self._execute(
@@ -97,10 +102,15 @@ class RecentRows:
                 self._recent_from = row_time + 1
                 break
         query = f"SELECT key, {time}, {second}, value FROM {self._table} WHERE {time} >= ? ORDER BY 2, 3"
-        for key, *row in self._execute(query, (max(self._recent_from, self._expired + 1),)):
-            self._rows.setdefault(key, []).append(tuple(row))
-            self.size_bytes += _ROW_BYTES + len(key) + len(row[2])
+        for key, row_time, row_second, value in self._execute(query, (max(self._recent_from, self._expired + 1),)):
+            self._keep(key, row_time, row_second, value)
+            self.size_bytes += _ROW_BYTES + len(key) + len(value)
         self._database.free_bytes -= self.size_bytes
+
+    def _advance(self, time: int) -> None:
+        self.clock, self._expired = time, time - self._retention_ms
+        if time >= self._delete_at:
+            self._delete_expired()
 
     def _delete_expired(self) -> None:
         """Reads filter out expired rows, so they can be deleted in batches."""
@@ -111,6 +121,73 @@ class RecentRows:
             appended = self._appended
             del appended[: next((at for at in range(0, len(appended), 4) if appended[at] > expired), len(appended))]
             self._trim(expired + 1)
+
+    def flush(self) -> None:
+        """Write the pending rows in the order of the table."""
+        if self._dirty or self._appended:
+            values, deleted, expired = self._appended, [], self._expired
+            for primary, value in sorted(self._dirty.items(), key=_first):
+                if primary[0] <= expired:
+                    continue
+                if value is None:
+                    deleted.append(primary)
+                else:
+                    values += primary
+                    values.append(value)
+            table = f"{self._table} ({', '.join(self._columns)}, value)"
+            self._database.insert(table, 4, values, (self._columns.index("key"), 3))
+            where = " AND ".join(f"{name} = ?" for name in self._columns)
+            self._execute(f"DELETE FROM {self._table} WHERE {where}", deleted, many=True)
+            self._dirty, self._appended, self._dirty_from, self._written_until = {}, [], _MAX, self.clock
+
+    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> None:
+        """Add a row that `_load` has read to memory. They arrive in order."""
+        raise NotImplementedError
+
+    def _trim(self, first: int) -> None:
+        """Drop the rows before this time from memory."""
+        raise NotImplementedError
+
+    def evict(self) -> None:
+        """Write the pending rows, and drop some old ones from memory."""
+        raise NotImplementedError
+
+    def _read_by_key(self, query: str, values: tuple[Any, ...], first: int, last: int) -> Any:
+        """Run a query for one key's rows in a time range. Writing an index costs more than scanning now and then."""
+        if self._scans < _SCANS_MAX:
+            self._scans += max(_SCAN_MIN, (min(last, self.clock) - first) / max(self._retention_ms, 1))
+            if self._scans >= _SCANS_MAX:
+                index = f'{self._table[:-1]} by key"'
+                self._execute(f"CREATE INDEX IF NOT EXISTS {index} ON {self._table} (key, {self._columns[0]})")
+        return self._read(query, values, last)
+
+    def _read(self, query: str, values: tuple[Any, ...], last: int) -> Any:
+        """Run a query for rows up to the time `last`."""
+        if self._dirty_from <= last:
+            self.flush()
+        return self._execute(query, values)
+
+    def _get_old(self, primary: tuple[Any, Any, Any]) -> bytes | None:
+        """Read a row before `_recent_from`."""
+        if primary in self._dirty:
+            return self._dirty[primary]
+        where = " AND ".join(f"{name} = ?" for name in self._columns)
+        found = self._execute(f"SELECT value FROM {self._table} WHERE {where}", primary, one=True)
+        return None if found is None else found[0]
+
+
+class RecentRows(TimedTable):
+    """Keeps the recent rows by key, for windows that may start at any time."""
+
+    __slots__ = ("_rows",)
+
+    def __init__(self, database: Database, table: str, retention_ms: int, clock: int, columns: tuple[str, ...]) -> None:
+        self._rows: dict[bytes, list[_Row]] = {}
+        """For each key, its sorted rows."""
+        super().__init__(database, table, retention_ms, clock, columns)
+
+    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> None:
+        self._rows.setdefault(key, []).append((time, second, value))
 
     def _set(self, key: bytes, time: int, second: int, value: bytes | None) -> None:
         """Update a row in memory. The caller has added its pending write."""
@@ -142,24 +219,6 @@ class RecentRows:
         elif value is None and len(self._dirty) * _ROW_BYTES > 2 * self.size_bytes + _TRIM_BYTES_MIN:
             self.flush()  # the memory budget does not count pending deletes, so limit them here
 
-    def flush(self) -> None:
-        """Write the pending rows in the order of the table."""
-        if self._dirty or self._appended:
-            values, deleted, expired = self._appended, [], self._expired
-            for primary, value in sorted(self._dirty.items(), key=_first):
-                if primary[0] <= expired:
-                    continue
-                if value is None:
-                    deleted.append(primary)
-                else:
-                    values += primary
-                    values.append(value)
-            table = f"{self._table} ({', '.join(self._columns)}, value)"
-            self._database.insert(table, 4, values, (self._columns.index("key"), 3))
-            where = " AND ".join(f"{name} = ?" for name in self._columns)
-            self._execute(f"DELETE FROM {self._table} WHERE {where}", deleted, many=True)
-            self._dirty, self._appended, self._dirty_from, self._written_until = {}, [], _MAX, self.clock
-
     def evict(self) -> None:
         """Write the pending rows, and drop about the older half from memory."""
         self.flush()
@@ -167,7 +226,6 @@ class RecentRows:
             self._trim(max(times[len(times) // 2], self._expired) + 1)
 
     def _trim(self, first: int) -> None:
-        """Drop the rows before this time from memory."""
         bound = (first,)
         self._rows = {key: rows[bisect_left(rows, bound) :] for key, rows in self._rows.items() if rows[-1][0] >= first}
         size = sum([(_ROW_BYTES + len(key)) * len(rows) for key, rows in self._rows.items()])
@@ -175,21 +233,6 @@ class RecentRows:
         self._database.free_bytes += self.size_bytes - size
         self._recent_from, self.size_bytes = max(first, self._recent_from), size
         self._trim_at_bytes = max(2 * size, _TRIM_BYTES_MIN)
-
-    def _read_by_key(self, query: str, values: tuple[Any, ...], first: int, last: int) -> Any:
-        """Run a query for one key's rows in a time range. Writing an index costs more than scanning now and then."""
-        if self._scans < _SCANS_MAX:
-            self._scans += max(_SCAN_MIN, (min(last, self.clock) - first) / max(self._retention_ms, 1))
-            if self._scans >= _SCANS_MAX:
-                index = f'{self._table[:-1]} by key"'
-                self._execute(f"CREATE INDEX IF NOT EXISTS {index} ON {self._table} (key, {self._columns[0]})")
-        return self._read(query, values, last)
-
-    def _read(self, query: str, values: tuple[Any, ...], last: int) -> Any:
-        """Run a query for rows up to the time `last`."""
-        if self._dirty_from <= last:
-            self.flush()
-        return self._execute(query, values)
 
     def _get(self, key: bytes, time: int, second: int, primary: tuple[Any, Any, Any]) -> bytes | None:
         if time <= self._expired:
@@ -200,63 +243,231 @@ class RecentRows:
             if row[0] > time or row[1] > second:
                 row = rows[bisect_left(rows, (time, second))]
             return row[2] if row[0] == time and row[1] == second else None
-        if primary in self._dirty:
-            return self._dirty[primary]
-        where = " AND ".join(f"{name} = ?" for name in self._columns)
-        found = self._execute(f"SELECT value FROM {self._table} WHERE {where}", primary, one=True)
-        return None if found is None else found[0]
+        return self._get_old(primary)
 
 
-class DiskWindows(RecentRows):
-    """The on-disk equivalent of `MemoryWindows`. `number` is the sequence number of the latest duplicate."""
+class DiskWindows(TimedTable):
+    """The on-disk equivalent of `MemoryWindows`. Its subclasses share one table format."""
 
-    __slots__ = ("_counts_deletes", "_duplicates", "number")
-
-    def __init__(
-        self, database: Database, table: str, retention_ms: int, *, clock: int, duplicates: bool, counts_deletes: bool
-    ) -> None:
-        super().__init__(database, table, retention_ms, clock, ("start", "key", "number"))
-        self._duplicates, self._counts_deletes = duplicates, counts_deletes
-        self.number = 0
+    __slots__ = ()
 
     def put(self, key: bytes, start: int, value: bytes | None) -> None:
-        if value is None and self._duplicates and not self._counts_deletes:
-            return
+        raise NotImplementedError
+
+    def put_all(self, keys: list[bytes], starts: list[int], values: list[bytes | None]) -> None:
+        for row in zip(keys, starts, values, strict=True):
+            self.put(*row)
+
+    def fetch_all(self, first: int, last: int) -> Iterator[tuple[int, bytes, bytes]]:
+        query = f"SELECT start, key, value FROM {self._table} WHERE start BETWEEN ? AND ? ORDER BY start, key, number"
+        return iter(self._read(query, (max(first, self._expired + 1), min(last, _MAX)), last))
+
+    def _fetch_old(self, key: bytes, first: int, last: int) -> Any:
+        query = f"SELECT start, value FROM {self._table} WHERE key = ? AND start BETWEEN ? AND ? ORDER BY start, number"
+        return self._read_by_key(query, (key, first, min(last, _MAX)), first, min(last, _MAX))
+
+
+class WindowsByKey(RecentRows, DiskWindows):
+    """For sliding windows, and for the window stores of processors."""
+
+    __slots__ = ()
+
+    def __init__(self, database: Database, table: str, retention_ms: int, *, clock: int) -> None:
+        super().__init__(database, table, retention_ms, clock, _WINDOW_COLUMNS)
+
+    def put(self, key: bytes, start: int, value: bytes | None) -> None:
         if start > self.clock:
-            self.clock, self._expired = start, start - self._retention_ms
-            if start >= self._delete_at:
-                self._delete_expired()
-        if start <= self._expired:
-            return
-        if not self._duplicates:
+            self._advance(start)
+        if start > self._expired:
             self._dirty[start, key, 0] = value
             self._set(key, start, 0, value)
-        elif value is not None:
-            self.number = number = self.number + 1
-            self._appended += (start, key, number, value)
-            self._set(key, start, number, value)
 
     def get(self, key: bytes, start: int) -> bytes | None:
-        if self._duplicates:
-            return next((value for _, value in self.fetch(key, start, start)), None)
         return self._get(key, start, 0, (start, key, 0))
 
     def fetch(self, key: bytes, first: int, last: int, *, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
         if first <= self._expired:
             first = self._expired + 1
         if first < self._recent_from:
-            query = f"SELECT start, value FROM {self._table} WHERE key = ? AND start BETWEEN ? AND ?"
-            last = min(last, _MAX)
-            found = self._read_by_key(query + " ORDER BY start, number", (key, first, last), first, last)
+            found = self._fetch_old(key, first, last)
         elif (rows := self._rows.get(key)) is None or rows[-1][0] < first:
             return _NOTHING
         else:
             found = [(row[0], row[2]) for row in rows[bisect_left(rows, (first,)) : bisect_left(rows, (last + 1,))]]
         return reversed(found) if reverse else iter(found)
 
-    def fetch_all(self, first: int, last: int) -> Iterator[tuple[int, bytes, bytes]]:
-        query = f"SELECT start, key, value FROM {self._table} WHERE start BETWEEN ? AND ? ORDER BY start, key, number"
-        return iter(self._read(query, (max(first, self._expired + 1), min(last, _MAX)), last))
+
+class _Segments(DiskWindows):
+    """Keeps the recent rows in a dictionary for each `segment_ms` of time."""
+
+    __slots__ = ("_segment_ms", "_segments")
+
+    def __init__(self, database: Database, table: str, retention_ms: int, *, clock: int, segment_ms: int) -> None:
+        self._segment_ms = segment_ms
+        self._segments: dict[int, dict[bytes, Any]] = {}
+        """By the first time that they cover."""
+        super().__init__(database, table, retention_ms, clock, _WINDOW_COLUMNS)
+
+    def _size(self, segment: dict[bytes, Any]) -> int:
+        raise NotImplementedError
+
+    def evict(self) -> None:
+        self.flush()
+        if firsts := sorted(self._segments):
+            self._trim(firsts[len(firsts) // 3] + self._segment_ms)
+
+    def _trim(self, first: int) -> None:
+        for time in [time for time in self._segments if time + self._segment_ms <= first]:
+            size = self._size(self._segments.pop(time))
+            self.size_bytes -= size
+            self._database.free_bytes += size
+        self._recent_from = max(first, self._recent_from)
+
+
+class AlignedWindows(_Segments):
+    """For tumbling and hopping windows, which all keys share. Each is a segment of values; None marks a delete."""
+
+    __slots__ = ("_changed",)
+
+    def __init__(self, database: Database, table: str, retention_ms: int, *, clock: int) -> None:
+        self._changed: dict[int, set[bytes]] = {}
+        """The keys with pending writes in each segment."""
+        super().__init__(database, table, retention_ms, clock=clock, segment_ms=1)
+
+    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> None:
+        self._segments.setdefault(time, {})[key] = value
+
+    def _size(self, segment: dict[bytes, Any]) -> int:
+        return len(segment) * _ROW_BYTES + sum(map(len, segment)) + sum(map(len, filter(None, segment.values())))
+
+    def _trim(self, first: int) -> None:
+        self._changed = {start: keys for start, keys in self._changed.items() if start >= first}
+        super()._trim(first)
+
+    def put(self, key: bytes, start: int, value: bytes | None) -> None:
+        if (window := self._for_writing(start)) is not None:
+            grown = -len(window[key] or b"") if key in window else _ROW_BYTES + len(key)
+            window[key] = value
+            self._changed[start].add(key)
+            self._grow(grown + len(value or b""))
+        elif start > self._expired:
+            self._dirty[start, key, 0] = value
+            self._database.reserve(_ROW_BYTES + len(key) + len(value or b""))
+
+    def put_all(self, keys: list[bytes], starts: list[int], values: list[bytes | None]) -> None:
+        if len(set(starts)) != 1 or (window := self._for_writing(starts[0])) is None:
+            super().put_all(keys, starts, values)
+            return
+        added = list(filterfalse(window.__contains__, keys))
+        grown = len(added) * _ROW_BYTES + sum(map(len, added)) - sum(map(len, filter(None, map(window.get, keys))))
+        window.update(zip(keys, values, strict=True))
+        self._changed[starts[0]].update(keys)
+        self._grow(grown + sum(map(len, filter(None, values))))
+
+    def _for_writing(self, start: int) -> dict[bytes, bytes | None] | None:
+        """Prepare a write. Returns the window's segment, or None if it has expired or is not in memory."""
+        if start > self.clock:
+            self._advance(start)
+        if start <= self._expired:
+            return None
+        if start < self._dirty_from:  # noqa: PLR1730  # calling min() is several times slower
+            self._dirty_from = start
+        if start < self._recent_from:
+            return None
+        if start not in self._changed:
+            self._changed[start] = set()
+            self._segments.setdefault(start, {})
+        return self._segments[start]
+
+    def _grow(self, size_bytes: int) -> None:
+        self.size_bytes += size_bytes
+        self._database.reserve(size_bytes)
+
+    def flush(self) -> None:
+        for start, changed in sorted(self._changed.items()):
+            if start > self._expired:
+                values = list(map(self._segments[start].__getitem__, keys := sorted(changed)))
+                if all(values):
+                    self._appended += chain.from_iterable(zip(repeat(start), keys, repeat(0), values))
+                else:
+                    self._dirty.update(zip(zip(repeat(start), keys, repeat(0)), values, strict=True))
+        self._changed = {}
+        super().flush()
+
+    def get(self, key: bytes, start: int) -> bytes | None:
+        if start <= self._expired:
+            return None
+        if (window := self._segments.get(start)) is not None:
+            return window.get(key)
+        return None if start >= self._recent_from else self._get_old((start, key, 0))
+
+    def fetch(self, key: bytes, first: int, last: int, *, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
+        if (first := max(first, self._expired + 1)) < self._recent_from:
+            found = self._fetch_old(key, first, last)
+        else:
+            windows = [(start, window.get(key)) for start, window in self._segments.items() if first <= start <= last]
+            found = sorted(row for row in windows if row[1] is not None)
+        return reversed(found) if reverse else iter(found)
+
+
+class DuplicateWindows(_Segments):
+    """For joins. A segment has each key's sorted (time, value) pairs. `number` is that of the latest duplicate."""
+
+    __slots__ = ("_counts_deletes", "number")
+
+    def __init__(
+        self, database: Database, table: str, retention_ms: int, *, clock: int, size_ms: int, counts_deletes: bool
+    ) -> None:
+        super().__init__(database, table, retention_ms, clock=clock, segment_ms=max(size_ms // 2, _SEGMENT_MS_MIN))
+        self._counts_deletes, self.number = counts_deletes, 0
+
+    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> None:
+        self._segments.setdefault(time - time % self._segment_ms, {}).setdefault(key, []).append((time, value))
+
+    def _size(self, segment: dict[bytes, Any]) -> int:
+        values = map(itemgetter(1), chain.from_iterable(segment.values()))
+        return sum([(_ROW_BYTES + len(key)) * len(rows) for key, rows in segment.items()]) + sum(map(len, values))
+
+    def put(self, key: bytes, start: int, value: bytes | None) -> None:
+        if start > self.clock and (value is not None or self._counts_deletes):
+            self.clock, self._expired = start, start - self._retention_ms  # `_advance`, inlined for speed
+            if start >= self._delete_at:
+                self._delete_expired()
+        if value is None or start <= self._expired:
+            return
+        self.number = number = self.number + 1
+        self._appended += (start, key, number, value)
+        if start < self._dirty_from:  # noqa: PLR1730  # calling min() is several times slower
+            self._dirty_from = start
+        size, database = _ROW_BYTES + len(key) + len(value), self._database
+        if start >= self._recent_from:
+            if (segment := self._segments.get(first := start - start % self._segment_ms)) is None:
+                segment = self._segments[first] = {}
+            if key in segment:
+                insort(segment[key], (start, value), key=_first)
+            else:
+                segment[key] = [(start, value)]
+            self.size_bytes += size
+        database.free_bytes -= size
+        if database.free_bytes < 0:
+            database.evict_rows()
+
+    def get(self, key: bytes, start: int) -> bytes | None:
+        return next((value for _, value in self.fetch(key, start, start)), None)
+
+    def fetch(self, key: bytes, first: int, last: int, *, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
+        if first <= self._expired:
+            first = self._expired + 1
+        if first < self._recent_from:
+            found = self._fetch_old(key, first, last)
+        else:
+            found, segments, step = [], self._segments, self._segment_ms
+            low, high = first - first % step, last if last < self.clock else self.clock
+            for time in range(low, high + 1, step) if high - low < 8 * step else sorted(segments):
+                if key in (segment := segments.get(time, _NO_SEGMENT)):
+                    rows = segment[key]
+                    found += rows[bisect_left(rows, first, key=_first) : bisect_right(rows, last, key=_first)]
+        return reversed(found) if reverse else iter(found)
 
 
 class DiskSessions(RecentRows):
@@ -269,9 +480,7 @@ class DiskSessions(RecentRows):
 
     def put(self, key: bytes, start: int, end: int, value: bytes | None) -> None:
         if end > self.clock:
-            self.clock, self._expired = end, end - self._retention_ms
-            if end >= self._delete_at:
-                self._delete_expired()
+            self._advance(end)
         elif end <= self._expired:
             return
         if value is None and end > self._written_until:  # the table cannot have this row

@@ -13,6 +13,7 @@ from ottla.streams.core.task import Task
 from ottla.streams.errors import StreamsError
 from ottla.streams.runtime.bridge import Bridge
 from ottla.streams.runtime.client import ThreadClient
+from ottla.streams.runtime.denials import naming_acls
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.stream_task import wall_ms
 from ottla.streams.stores.memory import MemoryEngines, MemoryKeyValues
@@ -75,7 +76,7 @@ class GlobalThread:
     def _main(self) -> None:
         bridge = Bridge()
         try:
-            with bridge.enter(self._client):
+            with naming_acls(self._environment.settings.application_id, "Read"), bridge.enter(self._client):
                 ends: dict[TopicPartition, int] | None = None
                 while not self._is_stopping:
                     try:
@@ -98,7 +99,10 @@ class GlobalThread:
         topics = self._environment.topology.global_topics
         for topic in topics:
             if topic not in counts:
-                raise StreamsError(f"the global store {topics[topic]} reads topic {topic}, which does not exist")
+                raise StreamsError(
+                    f"the global store {topics[topic]} reads topic {topic}, which does not exist, or the principal "
+                    "lacks Read on it"
+                )
         partitions = [TopicPartition(topic, partition) for topic in topics for partition in range(counts[topic])]
         bounds = call(self._client.bounds, partitions)
         call(self._client.assign, {partition: found.first for partition, found in bounds.items()}, {})

@@ -77,7 +77,8 @@ def plan_layout(topology: Topology, config: StreamsConfig, counts: Mapping[str, 
         if isinstance(spec, SourceSpec):
             for topic in spec.topics:
                 if topic not in known and topic not in topology.repartition_topics():
-                    raise StreamsError(f"{spec.name} reads topic {topic}, which does not exist", node=spec.name)
+                    text = f"{spec.name} reads topic {topic}, which does not exist, or the principal lacks Read on it"
+                    raise StreamsError(text, node=spec.name)
     groups = {number: names for number, names in enumerate(topology.subtopologies()) if not topology.is_global(names)}
 
     def topics_of(names: Collection[str]) -> list[str]:

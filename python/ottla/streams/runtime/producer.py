@@ -12,6 +12,7 @@ from ottla.errors import KafkaError
 from ottla.streams.core.collector import OutputRow
 from ottla.streams.runtime.bridge import Bridge
 from ottla.streams.runtime.client import ThreadClient
+from ottla.streams.runtime.denials import naming_acls
 from ottla.streams.runtime.settings import RuntimeSettings
 
 
@@ -53,7 +54,8 @@ class StreamsProducer:
 
     def send(self, rows: list[OutputRow]) -> Deliveries:
         self._begin()
-        return block(self._producer.send_many(rows))  # encodes the batches here, not on the client thread
+        with naming_acls(self._settings.application_id, "Write"):
+            return block(self._producer.send_many(rows))  # encodes the batches here, not on the client thread
 
     def commit(
         self,
@@ -61,13 +63,14 @@ class StreamsProducer:
         offsets: Mapping[TopicPartition, OffsetAndMetadata],
         identity: tuple[int, str, str | None],
     ) -> None:
-        if self._settings.exactly_once:
-            self._begin()
-            self._bridge.call(self._producer.commit_transaction, self._settings.application_id, offsets, identity)
-            self._in_transaction = False
-        else:
+        with naming_acls(application_id := self._settings.application_id, "Write"):
+            if self._settings.exactly_once:
+                self._begin()
+                self._bridge.call(self._producer.commit_transaction, application_id, offsets, identity)
+                self._in_transaction = False
+                return
             self._bridge.call(self._producer.flush)
-            self._bridge.call(client.commit, offsets, identity)
+        self._bridge.call(client.commit, offsets, identity)
 
     def abort(self) -> None:
         """Abort the transaction, if there is one. Never raises KafkaError."""

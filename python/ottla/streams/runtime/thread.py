@@ -26,6 +26,7 @@ from ottla.streams.queries import Query, Row
 from ottla.streams.runtime.assignment import MemberState, Share
 from ottla.streams.runtime.bridge import Bridge, Interrupted
 from ottla.streams.runtime.client import ThreadClient
+from ottla.streams.runtime.denials import naming_acls
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.group import ClassicGroup, Group
 from ottla.streams.runtime.layout import TaskId
@@ -202,7 +203,7 @@ class StreamThread:
                 finally:
                     self._leave()
         except BaseException as error:
-            logger.error("%s failed: %s", self.name, error)
+            logger.error("%s failed: %s", self.name, error, extra={"stops_instance": True})
             self.state = "failed"
             if not self._is_reported:
                 self._on_error(self, error)
@@ -220,15 +221,16 @@ class StreamThread:
         if not self._environment.has_global_stores.wait(BACKOFF_S):
             return
         try:
-            if (
-                self._inputs is None
-                or self._inputs != self._environment.layout.inputs
-                or self._group.must_join
-                or not self._has_tasks
-            ):
-                self._rebalance()
-            else:
-                self._work()
+            with naming_acls(self._settings.application_id, "Read"):
+                if (
+                    self._inputs is None
+                    or self._inputs != self._environment.layout.inputs
+                    or self._group.must_join
+                    or not self._has_tasks
+                ):
+                    self._rebalance()
+                else:
+                    self._work()
         except KafkaError as error:
             if not error.retriable and error.code not in _RECOVERABLE:
                 raise StreamsError(f"a broker rejected a request of {self.name}: {error}") from error

@@ -283,6 +283,7 @@ def window_store(
     value_serde: Serde[Any] | None = None,
     *,
     duplicates: bool = False,
+    aligned: bool = False,
     by_time: bool = False,
     headers: bool | None = False,
     caching: bool = False,
@@ -300,6 +301,8 @@ def window_store(
         duplicates: Keep every value of a key and window, as joins need, instead of only the last. This disables
             caching. Unless `kafka_exact` is set, it adds 1 ms of retention, because joins read to the very end of their
             windows.
+        aligned: All keys have the same window starts, as in tumbling and hopping windows. This makes access to single
+            windows faster, and `fetch` slower.
         by_time: For windows that are emitted on close. Adds 1 ms of retention on disk, as in Kafka.
         headers: Store the headers of each value too. `None` follows `dsl.store.format`.
         caching: Buffer writes in the record cache until the next commit.
@@ -324,6 +327,8 @@ def window_store(
                 retention_ms + longer_ms,
                 duplicates=duplicates,
                 counts_deletes=setup.config.in_memory or not duplicates,
+                size_ms=size_ms,
+                aligned=aligned,
             ),
             setup.key_serde(key_serde),
             setup.value_serde(value_serde),

@@ -38,6 +38,9 @@ class WindowEngine(Protocol):
     def put(self, key: bytes, start: int, value: bytes | None) -> None:
         """A value of None deletes the window. An engine that keeps duplicates appends the value."""
 
+    def put_all(self, keys: list[bytes], starts: list[int], values: list[bytes | None]) -> None:
+        """Like `put` for each row of these columns. No window of a key occurs twice."""
+
     def fetch(self, key: bytes, first: int, last: int, *, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
         """(start, value) for one key's windows that start from `first` to `last` inclusive, by start."""
 
@@ -84,8 +87,16 @@ class Engines(Protocol):
     def key_values(self, name: str) -> KeyValueEngine: ...
 
     def windows(
-        self, name: str, retention_ms: int, *, duplicates: bool = False, counts_deletes: bool = True
-    ) -> WindowEngine: ...
+        self,
+        name: str,
+        retention_ms: int,
+        *,
+        duplicates: bool = False,
+        counts_deletes: bool = True,
+        size_ms: int = 0,
+        aligned: bool = False,
+    ) -> WindowEngine:
+        """`size_ms` and `aligned` (all keys have the same window starts) are hints for the layout in memory."""
 
     def sessions(
         self, name: str, retention_ms: int, *, ended_by_key: bool = False, segment_ms: int = 0

@@ -102,6 +102,10 @@ class MemoryWindows:
         else:
             windows[key][0] = value
 
+    def put_all(self, keys: list[bytes], starts: list[int], values: list[bytes | None]) -> None:
+        for row in zip(keys, starts, values, strict=True):
+            self.put(*row)
+
     def get(self, key: bytes, start: int) -> bytes | None:
         windows = self._by_start.get(start)
         values = windows and windows.get(key)
@@ -301,7 +305,14 @@ class MemoryEngines:
         return MemoryKeyValues()
 
     def windows(
-        self, name: str, retention_ms: int, *, duplicates: bool = False, counts_deletes: bool = True
+        self,
+        name: str,
+        retention_ms: int,
+        *,
+        duplicates: bool = False,
+        counts_deletes: bool = True,
+        size_ms: int = 0,
+        aligned: bool = False,
     ) -> MemoryWindows:
         return MemoryWindows(retention_ms, duplicates=duplicates, counts_deletes=counts_deletes)
 

@@ -282,14 +282,16 @@ class WindowStore(_Windows[K, V]):
             for (key, start), entry in zip(cache_keys, entries, strict=True):
                 self._write(key, start, entry[0], entry[1])
             return None
-        get, put, send_old, olds = self._engine.get, self._engine.put, self._send_old, []
-        for (key, start), data in zip(cache_keys, stored, strict=True):
-            olds.append(old := get(key, start) if send_old or data is None else None)
-            if data is not None or old is not None:
-                put(key, start, data)
-        if not all(stored):
+        send_old, olds = self._send_old, list[bytes | None]()
+        if one_by_one := send_old or not all(stored):  # a write may expire the next row
+            for (key, start), data in zip(cache_keys, stored, strict=True):
+                olds.append(old := self._engine.get(key, start) if send_old or data is None else None)
+                if data is not None or old is not None:
+                    self._engine.put(key, start, data)
             cache_keys, entries, _, olds = without_absent_deletes(cache_keys, entries, stored, olds)
         keys, starts = [each[0] for each in cache_keys], [each[1] for each in cache_keys]
+        if not one_by_one:
+            self._engine.put_all(keys, starts, stored)
         last_start = MAX_TIME - (size := self.size_ms)
         ends = [start + size if start < last_start else MAX_TIME for start in starts]
         changes, kept = timestamped_changes(self, keys, (starts, ends), entries, olds if send_old else None)
