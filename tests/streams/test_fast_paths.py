@@ -14,15 +14,19 @@ from ottla.client import ProducerRecord, serializers
 from ottla.streams import (
     JoinWindows,
     Materialized,
+    SessionWindows,
     StreamJoined,
     StreamsBuilder,
     StreamsConfig,
+    StreamsError,
+    TimeWindows,
     TopologyTestDriver,
     serdes,
 )
 from ottla.streams.core.task import Task
 from ottla.streams.records import InputRecord
 from ottla.streams.runtime.disk import TaskDatabase
+from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.stores.memory import MemoryEngines
 
 VALUES = [
@@ -96,6 +100,84 @@ def test_two_inputs_are_merged_in_the_order_of_single_records(seed: int) -> None
         return [*seen, task.times()]
 
     assert order(True) == order(False)
+
+
+def load(kind: str) -> StreamsBuilder:
+    builder = StreamsBuilder()
+    stream: Any = (
+        builder.stream("a").filter_not(lambda _, n: n == 3).filter(lambda _, n: n != 4).map_values(lambda n: n)
+    )
+    grouped = stream.group_by_key()
+
+    def add(key: str, number: Any, total: Any) -> Any:
+        return None if number == 5 else (total or 0) + (number or 0)
+
+    if kind == "join":
+        stream = builder.stream("b").outer_join(builder.stream("c"), lambda *pair: pair, JoinWindows(20, grace_ms=30))
+    elif kind == "count":
+        stream = grouped.count().to_stream()
+    elif kind == "sum":
+        stream = grouped.aggregate(int, add).filter(lambda _, total: total % 3).to_stream()
+    elif kind == "sessions":
+        sessions = grouped.windowed_by(SessionWindows(inactivity_gap_ms=12, grace_ms=5))
+        stream = sessions.aggregate(int, add, lambda _, one, two: one + two).to_stream()
+    elif kind != "stateless":
+        windows = TimeWindows(size_ms=50, advance_ms=25 if kind == "hopping" else None, grace_ms=10)
+        stream = grouped.windowed_by(windows).aggregate(int, add).to_stream()
+    stream.to("out", value_serde=serdes.JSON)
+    return builder
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("kind", ["stateless", "count", "sum", "tumbling", "hopping", "sessions", "join"])
+def test_runs_and_flushed_columns_have_the_results_of_single_records_in_kafkas_cache(
+    kind: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def results(is_fast: bool) -> Any:
+        chance, budget, database = random.Random(seed), CacheBudget(1 << 20), TaskDatabase(tmp_path / str(is_fast))
+        budget.keeps_clean, engines = not is_fast, database if is_fast else None
+        config = StreamsConfig.parse({"deserialization.exception.handler": "log-and-continue"})
+        topology = load(kind).build()
+        task = Task(topology, config, now_ms=0, budget=budget, engines=engines, partition_count=lambda _: 3)
+        for first in range(0, 1_500, 100):
+            for topic in "bc" if kind == "join" else "a":
+                records = []
+                for n in range(first, first + 100):
+                    key = chance.choice([None, *[b"%d" % k for k in range(6)] * 4])
+                    value = chance.choice(
+                        [None, b"{", b"NaN" if kind == "join" else b"null", *[b"%d" % k for k in range(40)]]
+                    )
+                    time = max(0, n - chance.choice([0] * 12 + [1, 4, 15, 70])) // 2 * 2
+                    records.append(InputRecord(n, time, key, value, (("h", b"1"),) * (chance.random() < 0.05)))
+                task.inputs.add_records(topic, records)
+            while task.is_processable():
+                task.process_many(37) if is_fast else task.process()
+            task.commit()
+        database.close()
+        rows = sorted(task.collector.rows, key=lambda row: row[0])
+        return rows, task.times(), task.context.stream_time, task.context.dropped, task.record_counts()
+
+    monkeypatch.setattr("ottla.streams.stores.cache._STEP_ENTRIES", 5)
+    fast = results(True)
+    monkeypatch.setattr("ottla.streams.core.sink._LOSSLESS", ())
+    assert fast == results(False)
+    assert len(fast[0]) > 80
+
+
+@pytest.mark.parametrize("node", ["filter", "mapper", "sum"])
+def test_an_error_in_a_run_names_its_node_and_record(node: str) -> None:
+    def check(name: str, number: int) -> int:
+        assert (name, number) != (node, 7)
+        return number
+
+    builder = StreamsBuilder()
+    stream = builder.stream("a").filter(lambda _, n: check("filter", n) > 0, name="filter")
+    grouped = stream.map_values(lambda n: check("mapper", n), name="mapper").group_by_key()
+    grouped.aggregate(int, lambda _, n, total: total + check("sum", n), name="sum")
+    task = Task(builder.build(), StreamsConfig(), now_ms=0)
+    task.inputs.add_records("a", [InputRecord(n, n, b"k", b"%d" % n) for n in range(10)])
+    with pytest.raises(StreamsError, match=f"^{node} failed for the record at a-0 offset 7"):
+        task.process_many(10)
 
 
 @pytest.mark.parametrize("memory_bytes", [0, 20_000, 1 << 24])

@@ -8,6 +8,7 @@ import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from typer.testing import CliRunner
@@ -80,12 +81,16 @@ def secured_servers() -> Iterator[str]:
         yield broker.bootstrap_servers
 
 
-def deny(lab: Lab, resource: ResourceType, prefix: str, *operations: Operation) -> None:
-    rules = [(Operation.ALL, Permission.ALLOW), *((operation, Permission.DENY) for operation in operations)]
+def deny(lab: Lab, resource: ResourceType, prefix: str, operation: Operation) -> None:
+    rules = [(Operation.ALL, Permission.ALLOW), (operation, Permission.DENY)]
+    where: dict[str, Any] = {
+        "resource": resource,
+        "name": prefix,
+        "pattern": PatternType.PREFIXED,
+        "principal": "User:*",
+    }
     with Admin(lab.servers) as admin:
-        admin.access.create_acls(
-            [Acl(resource, prefix, "User:*", *rule, pattern=PatternType.PREFIXED) for rule in rules]
-        )
+        admin.access.create_acls([Acl(**where, operation=what, permission=verdict) for what, verdict in rules])
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,11 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from ottla._common import fast_json
 from ottla.streams.config import StreamsConfig
+from ottla.streams.core.context import TaskContext
 from ottla.streams.core.heap import Heap
 from ottla.streams.errors import StreamsError
 from ottla.streams.node_specs import SourceSpec
-from ottla.streams.operators.node import Columns, Node, convert_all
+from ottla.streams.operators.node import Columns, Node, Run, convert_all
 from ottla.streams.records import NO_TIMESTAMP, InputRecord, Record, SourceRecord
 
 QUEUE_BYTES_MAX = 8 << 20
@@ -68,7 +69,7 @@ class RecordQueue:
         self._key = (spec.key_serde or config.default_key_serde).deserialize
         self._value = (spec.value_serde or config.default_value_serde).deserialize
         self._quick_value = fast_json.strict_loads if self._value is fast_json.loads else self._value
-        """If this fails, `_read_head` tries `_value`."""
+        """If this fails, `read_head` tries `_value`."""
         self._extractor = spec.timestamp_extractor or config.default_timestamp_extractor
         self._on_error = on_error
         self._raw: deque[SourceRecord] = deque()
@@ -103,7 +104,7 @@ class RecordQueue:
         self._size = (self._size * len(self) + new_bytes) / max(len(self) + len(records), 1)
         self.added += len(records)
         self._raw.extend(records)
-        self._read_head()
+        self.read_head()
 
     def take(self) -> Queued:
         head = self._head
@@ -111,7 +112,7 @@ class RecordQueue:
         self._head = None
         self.time = max(self.time, head[2])
         if self._raw:
-            self._read_head()
+            self.read_head()
         return head
 
     def take_run(self, limit: int, before: int, deadline: Deadline) -> Iterator[Queued]:
@@ -141,13 +142,72 @@ class RecordQueue:
                     source,
                 )
             except Exception:
-                raw.appendleft(source)  # put the record back: `_read_head` reports its error
+                raw.appendleft(source)  # put the record back: `read_head` reports its error
                 break
             if timestamp > time:  # noqa: PLR1730  # calling max() is several times slower
                 time = timestamp
             yield head
         self.time = time
-        self._read_head()
+        self.read_head()
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the next record is a real one, and timestamps need no function. `run` and `run_with` require this."""
+        return self._extractor is None and self.head_timestamp() >= 0
+
+    def run(self, context: TaskContext, limit: int, deadline: Deadline) -> Run:
+        """Like `take_run`, for `Node.process_run`. It sets only the context's source. Call `read_head` afterwards."""
+        raw, read_key, read_value, (clock, until) = self._raw, self._key, self._quick_value, deadline
+        assert self._head is not None
+        (key, value, timestamp, source), self._head = self._head, None
+        time, context.source = max(self.time, timestamp), source
+        yield key, value, timestamp, source.headers
+        for _ in range(min(limit - 1, len(raw))):
+            source = raw.popleft()
+            key, value, timestamp = source.key, source.value, source.timestamp
+            try:
+                if timestamp < 0 or clock() > until:
+                    raw.appendleft(source)
+                    break
+                key, value = key if key is None else read_key(key), value if value is None else read_value(value)
+            except Exception:
+                raw.appendleft(source)
+                break
+            if timestamp > time:  # noqa: PLR1730  # calling max() is several times slower
+                time = timestamp
+            context.source = source
+            yield key, value, timestamp, source.headers
+        self.time = time
+
+    def run_with(
+        self, other: RecordQueue, context: TaskContext, limit: int, deadline: Deadline, order: list[RecordQueue]
+    ) -> None:
+        """Like `take_alternating`, but forwards the records as `run` does. Then call `read_head` of `order[0]`."""
+        (clock, until), queue, waiting = deadline, self, other._head
+        assert self._head is not None
+        assert waiting is not None
+        (key, value, timestamp, source), self._head = self._head, None
+        for left in range(limit - 1, -1, -1):
+            if timestamp > queue.time:  # noqa: PLR1730  # calling max() is several times slower
+                queue.time = timestamp
+            context.source, forward, raw = source, queue.node.forward, queue._raw
+            forward(key, value, timestamp, source.headers)
+            if not (left and raw) or (timestamp := (source := raw[0]).timestamp) < 0 or clock() > until:
+                break
+            try:
+                key = None if source.key is None else queue._key(source.key)
+                value = None if source.value is None else queue._quick_value(source.value)
+            except Exception:
+                break
+            raw.popleft()
+            if timestamp >= waiting[2]:
+                queue, other, waiting, (key, value, timestamp, source) = (
+                    other,
+                    queue,
+                    (key, value, timestamp, source),
+                    waiting,
+                )
+        queue._head, other._head, order[0], order[1] = None, waiting, queue, other
 
     def take_alternating(
         self, other: RecordQueue, limit: int, deadline: Deadline, order: list[RecordQueue]
@@ -164,20 +224,7 @@ class RecordQueue:
                 queue.time = head[2]
             queue._head = None
             yield head
-            if (raw := queue._raw) and queue._extractor is None and (source := raw[0]).timestamp >= 0:
-                try:  # the common case of `_read_head`, inlined for speed
-                    key, value = source.key, source.value
-                    key = key if key is None else queue._key(key)
-                    queue._head = (
-                        key,
-                        value if value is None else queue._quick_value(value),
-                        source.timestamp,
-                        raw.popleft(),
-                    )
-                except Exception:
-                    queue._read_head()
-            else:
-                queue._read_head()
+            queue.read_head()
             limit -= 1
             if (head := queue._head) is None or not limit or clock() > until:
                 return
@@ -197,10 +244,11 @@ class RecordQueue:
         for _ in range(len(sources) - 1):
             self._raw.popleft()
         self._head, self.time = None, max(self.time, *timestamps)
-        self._read_head()
+        self.read_head()
         return Columns(keys, values, timestamps, [source.headers for source in sources], sources)
 
-    def _read_head(self) -> None:
+    def read_head(self) -> None:
+        """Deserialize the next record, unless that has been done. Raises StreamsError."""
         skipped: SourceRecord | None = None
         while self._head is None and self._raw:
             raw = source = self._raw.popleft()

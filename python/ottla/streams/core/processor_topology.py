@@ -18,7 +18,7 @@ from ottla.streams.operators.foreign_key import SubscriptionSend
 from ottla.streams.operators.node import Node, PassThrough, Process
 from ottla.streams.operators.sessions import SessionAggregate
 from ottla.streams.operators.stateless import Branch
-from ottla.streams.operators.stream_join import JoinWindow
+from ottla.streams.operators.stream_join import JoinWindow, StreamJoin
 from ottla.streams.operators.windowed import SlidingAggregate, WindowAggregate
 from ottla.streams.processor import WrappedNode
 from ottla.streams.records import Headers
@@ -26,7 +26,7 @@ from ottla.streams.topology import Topology
 
 _FORWARD_SAME_RECORD: Final = (PassThrough, Branch, JoinWindow)
 """In Kafka these nodes forward the record object that they receive. All others create a new one."""
-_IGNORE_SOURCES: Final = (
+_IGNORE_CONTEXT: Final = (
     PassThrough,
     StreamAggregate,
     StreamReduce,
@@ -34,8 +34,10 @@ _IGNORE_SOURCES: Final = (
     WindowAggregate,
     SlidingAggregate,
     SessionAggregate,
+    JoinWindow,
+    StreamJoin,
 )
-"""These nodes and the stateless ones never read `TaskContext.source`."""
+"""These nodes and the stateless ones need only their arguments, and the `source` of a record that was just read."""
 
 
 def build_nodes(topology: Topology, names: Collection[str], context: TaskContext) -> dict[str, Node]:
@@ -68,8 +70,8 @@ def build_nodes(topology: Topology, names: Collection[str], context: TaskContext
     return nodes
 
 
-def reads_sources(topology: Topology, nodes: Iterable[Node], config: StreamsConfig) -> bool:
-    """Whether a handler, a function or a store may ask which input record caused the current one."""
+def reads_context(topology: Topology, nodes: Iterable[Node], config: StreamsConfig) -> bool:
+    """Whether a handler, a function or a store may read the stream time or the current record from the context."""
     has_handler = config.processing_handler is not log_and_fail or config.production_handler is not log_and_fail
     if config.kafka_exact or config.dead_letter_topic is not None or config.processor_wrapper or has_handler:
         return True
@@ -77,7 +79,7 @@ def reads_sources(topology: Topology, nodes: Iterable[Node], config: StreamsConf
         if isinstance(spec := topology.nodes[node.name], SinkSpec):
             if callable(spec.topic):
                 return True
-        elif not isinstance(node, _IGNORE_SOURCES) and type(node).__module__ != stateless.__name__:
+        elif not isinstance(node, _IGNORE_CONTEXT) and type(node).__module__ != stateless.__name__:
             return True
     return False
 

@@ -17,7 +17,7 @@ from ottla.streams.core.context import TaskContext
 from ottla.streams.core.error_handling import handle_error
 from ottla.streams.errors import StreamsError
 from ottla.streams.node_specs import SinkSpec, WindowedPartitioner
-from ottla.streams.operators.node import Columns, Node, convert_all
+from ottla.streams.operators.node import Columns, Node, Run, convert_all
 from ottla.streams.records import Headers, RecordMetadata
 from ottla.streams.stores.changes import Changes
 
@@ -67,6 +67,22 @@ class SinkNode(Node):
             collector.rows.append((topic, partition, key_data, value_data, timestamp, headers))
         if self.context.config.kafka_exact:
             self.context.source.key = self.context.source.value = None
+
+    def process_run(self, records: Run) -> None:
+        write_key, write_value, topic = self._serialize_key, self._serialize_value, self._topic
+        append, size_max, is_plain = self._collector.rows.append, self._collector.record_bytes_max, self._is_plain
+        for key, value, timestamp, headers in records:
+            if is_plain and value is not None and not headers:
+                try:
+                    key_data, value_data = None if key is None else write_key(key), write_value(value)
+                    is_valid = len(key_data or b"") + len(value_data) <= size_max
+                except Exception:
+                    is_valid = False  # `process` reports the error
+                if is_valid:
+                    append((topic, None, key_data, value_data, timestamp, headers))
+                    self.count += 1
+                    continue
+            self.process(key, value, timestamp, headers)
 
     def _route(self, key: Any, value: Any) -> tuple[str, Iterable[int | None]]:
         spec, context, topic = self._spec, self.context, self._topic

@@ -6,7 +6,8 @@ records accumulate in `collector`. A task performs no I/O and reads no clock.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
@@ -22,7 +23,7 @@ from ottla.streams.core.error_handling import (
     should_fail,
 )
 from ottla.streams.core.partition_group import NO_DEADLINE, Deadline, PartitionGroup, Queued, RecordQueue
-from ottla.streams.core.processor_topology import build_nodes, reads_sources
+from ottla.streams.core.processor_topology import build_nodes, reads_context
 from ottla.streams.core.punctuation import Punctuator, punctuate
 from ottla.streams.core.sink import SinkNode
 from ottla.streams.core.state_manager import StateManager
@@ -98,8 +99,9 @@ class Task:
                 for topic in spec.topics or (matched_topics or {}).get(pattern, (pattern,)):
                     full = topology.full_topic_name(topic, config.application_id)
                     self.inputs.queues[full] = RecordQueue(full, node, spec, config, on_error)
+        self._reads_context = reads_context(topology, self._nodes.values(), config)
         for cache in self.state.caches:
-            cache.keeps_sources = cache.keeps_clean or reads_sources(topology, self._nodes.values(), config)
+            cache.keeps_sources = cache.keeps_clean or self._reads_context
         self._read_by_key = {
             name: self._stores_read_by_key(node, spec)
             for name, node in self._nodes.items()
@@ -107,6 +109,7 @@ class Task:
         }
         self._buffering = [node for node in self._nodes.values() if isinstance(node, BufferingNode)]
         self._expiring = [store for store in self.state.stores.values() if getattr(store, "expiry", None) is not None]
+        self._reads_context |= bool(self._expiring)
         if opened:
             self.open()
 
@@ -165,7 +168,11 @@ class Task:
             if other is not None or not self._forward_columns(queue, left):
                 before = MAX_TIME if other is None else other.head_timestamp()
                 run = left if other is not None else self._prefetch(queue, left)
-                self._forward(queue.node, queue.take_run(run, before, deadline))
+                if other is None and queue.is_plain and not self._reads_context:
+                    with self._running([queue]):
+                        queue.node.forward_run(queue.run(context, run, deadline))
+                else:
+                    self._forward(queue.node, queue.take_run(run, before, deadline))
             left -= max(1, buffered - len(queue))
             if queue:
                 ready.push(queue)
@@ -183,12 +190,27 @@ class Task:
     def _forward_alternating(self, queue: RecordQueue, other: RecordQueue, limit: int, deadline: Deadline) -> int:
         """Process the two inputs of a join without a heap operation for each record. `queue` was just popped."""
         ready, order, buffered = self.inputs.ready, [queue, other], len(queue) + len(other)
-        self._forward(None, queue.take_alternating(other, limit, deadline, order), order)
+        if queue.is_plain and other.is_plain and not self._reads_context:
+            with self._running(order):
+                queue.run_with(other, self.context, limit, deadline, order)
+        else:
+            self._forward(None, queue.take_alternating(other, limit, deadline, order), order)
         ready.pop()
         for each in reversed(order):
             if each:
                 ready.push(each)
         return max(1, buffered - len(queue) - len(other))
+
+    @contextmanager
+    def _running(self, queues: list[RecordQueue]) -> Iterator[None]:
+        """Do once for a run of records what `_forward` does for each, if no node can tell the difference."""
+        self.needs_commit, context = True, self.context
+        try:
+            yield
+        except Exception as error:
+            raise attribute_error(error, f" for the record at {location(context.source)}") from cause(error)
+        context.stream_time = max(context.stream_time, *(queue.time for queue in queues))
+        queues[0].read_head()
 
     def _forward(self, node: Node | None, records: Iterable[Queued], order: Sequence[RecordQueue] = ()) -> None:
         """Forward records from a source node. Without one, `order[0]` is the queue of the current record."""

@@ -7,7 +7,7 @@ from typing import Any
 
 from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import StreamsError
-from ottla.streams.operators.node import StoredTable
+from ottla.streams.operators.node import Run, StoredTable
 from ottla.streams.records import Change, Headers
 
 
@@ -25,14 +25,21 @@ class StreamAggregate(StoredTable):
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
-        self._in_cache = self.store.cached_aggregator(self._initializer, self._aggregator) if self._cached else None
+        functions = self._initializer, self._aggregator, self._drop
+        self._in_cache = self.store.cached_aggregator(*functions) if self._cached else None
+
+    def _drop(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
+        self.context.drop(self.name, "null key or value")
+
+    def process_run(self, records: Run) -> None:
+        (self._in_cache or super().process_run)(records)
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        if key is None or value is None:
-            self.context.drop(self.name, "null key or value")
-            return
         if (in_cache := self._in_cache) is not None:
-            in_cache(key, value, timestamp, headers)
+            in_cache(((key, value, timestamp, headers),))
+            return
+        if key is None or value is None:
+            self._drop(key, value, timestamp, headers)
             return
         found = self.store.get(key)
         if found is None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import repeat
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
@@ -14,6 +14,8 @@ from ottla.streams.stores.changes import Changes
 from ottla.streams.windows import Windowed
 
 Process: TypeAlias = Callable[[Any, Any, int, Headers], None]
+Run: TypeAlias = Iterable[tuple[Any, Any, int, Headers]]
+"""Consecutive records, as the arguments of `process`. Each is read only after the one before it has been processed."""
 
 
 class Columns(NamedTuple):
@@ -89,6 +91,20 @@ class Node:
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         raise NotImplementedError
+
+    def process_run(self, records: Run) -> None:
+        """Like `process` for each record. A node that overrides this saves the calls, and looks up its state once."""
+        process = self.process
+        for key, value, timestamp, headers in records:
+            process(key, value, timestamp, headers)
+
+    def forward_run(self, records: Run) -> None:
+        """Like `forward` for each record."""
+        if len(self.children) == 1:
+            self.children[0].process_run(records)
+        else:
+            for record in records:
+                self.forward(*record)
 
     def process_columns(self, columns: Columns) -> bool:
         """Process a whole batch. Returns False, having processed nothing, if the node needs single records."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ottla.streams.core.context import TaskContext
-from ottla.streams.operators.node import SessionView, TableNode, View
+from ottla.streams.operators.node import Run, SessionView, TableNode, View
 from ottla.streams.operators.windowed import EmitClock
 from ottla.streams.records import NO_TIMESTAMP, Change, Headers
 from ottla.streams.stores.changes import Changes
@@ -30,6 +30,7 @@ class SessionAggregate(TableNode):
         "_loses_headers",
         "_merger",
         "_on_close",
+        "_open",
         "store",
         "stream_time",
     )
@@ -65,6 +66,8 @@ class SessionAggregate(TableNode):
         self._exact = context.config.kafka_exact
         self._loses_headers = self._exact and context.config.keeps_headers
         self._clock = EmitClock(context)
+        self._open: dict[bytes, tuple[bytes, int, int]] = {}
+        """The cache keys of sessions that are the last of their keys, and have not left the cache yet."""
         self.store = context.store(self.store_name, self.name)
         self._cached = not self._on_close and self.store.on_flush(self._flushed, send_old=self.sends_old)
 
@@ -76,26 +79,61 @@ class SessionAggregate(TableNode):
         self._clock.closed_until = max(self._clock.closed_until, times.get("closed", NO_TIMESTAMP))
 
     def _flushed(self, changes: Changes) -> None:
+        self._open.clear()
         super()._flushed(changes._replace(headers=[()] * len(changes.keys)) if self._loses_headers else changes)
+
+    def process_run(self, records: Run) -> None:
+        """A record that follows an open session extends it, without a search for other sessions or a delete."""
+        if not self._cached or (cache := self.store.light_cache()) is None:
+            super().process_run(records)
+            return
+        store, sessions, entries, gap = self.store, self._open, cache.entries, self._gap
+        write_key, read, write = store.key_serde.serialize, store.value_serde.deserialize, store.value_serde.serialize
+        initializer, aggregator, merger = self._initializer, self._aggregator, self._merger
+        for key, value, timestamp, headers in records:
+            if key is None or headers or timestamp < self.stream_time - gap:
+                self.process(key, value, timestamp, headers)
+                continue
+            if (old_key := sessions.get(data := write_key(key))) is None or not 0 <= timestamp - old_key[1] <= gap:
+                if (start := self._merge(key, data, value, timestamp, headers)) is not None and store.is_last(
+                    data, start, timestamp
+                ):
+                    sessions[data] = (data, timestamp, start)
+                continue
+            if timestamp > self.stream_time:  # noqa: PLR1730  # calling max() is several times slower
+                self.stream_time = timestamp
+            old = entries[old_key][0]
+            new = aggregator(key, value, merger(key, initializer(), read(old)))
+            if new is not None and len(content := write(new)) == len(old):
+                sessions[data] = new_key = (data, timestamp, old_key[2])
+                cache.extend_last_window(old_key, new_key, content, timestamp)
+            else:
+                del sessions[data]
+                store.put_serialized(data, old_key[2], old_key[1], None, timestamp, headers)
+                store.put_serialized(data, old_key[2], timestamp, None if new is None else content, timestamp, headers)
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None:
             self.context.drop(self.name, "null key")
-            return
+        else:
+            self._merge(key, self.store.key_serde.serialize(key), value, timestamp, headers)
+
+    def _merge(self, key: Any, data: bytes, value: Any, timestamp: int, headers: Headers) -> int | None:
+        """Process a record with the serialized key `data`. Returns its session's start, if the record is its last."""
+        self._open.pop(data, None)
         if timestamp > self.stream_time:  # noqa: PLR1730  # calling max() is several times slower
             self.stream_time = timestamp
         store, close_time = self.store, self.stream_time - self._close_ms
         if self._on_close and not self._exact:
             self._emit_closed(close_time, headers)
-        merged = []
+        merged, content = [], None
         start = end = timestamp
         aggregate = self._initializer()
         earliest_end = timestamp - self._gap
         if not self._exact and earliest_end <= (expired := self.stream_time - store.retention_ms):
             earliest_end = expired + 1  # the cache may still hold an expired session
-        data = store.key_serde.serialize(key)
-        for last, first, content in store.find_serialized(data, earliest_end, timestamp + self._gap):
-            merged.append((first, last, found := store.value_serde.deserialize(content)))
+        for last, first, stored in store.find_serialized(data, earliest_end, timestamp + self._gap):
+            merged.append((first, last, found := store.value_serde.deserialize(stored)))
             aggregate = self._merger(key, aggregate, found)
             start, end = first if first < start else start, last if last > end else end
         if end < close_time:
@@ -114,6 +152,7 @@ class SessionAggregate(TableNode):
                 self._forward(key, Window(start, end), new, None)
         if self._on_close and self._exact:
             self._emit_closed(close_time, headers)
+        return start if content is not None and end == timestamp else None
 
     def _forward(self, key: Any, window: Window, new: Any, old: Any) -> None:
         # Kafka creates a new record here, without the input's headers.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from ottla.streams.operators.node import Node, Process
+from ottla.streams.operators.node import Node, Process, Run
 from ottla.streams.records import Headers
 from ottla.streams.stores.changes import Changes
 
@@ -20,6 +20,9 @@ class Filter(Node):
         if self._predicate(key, value):
             self.forward(key, value, timestamp, headers)
 
+    def process_run(self, records: Run) -> None:
+        self.forward_run(record for record in records if self._predicate(record[0], record[1]))
+
 
 class FilterNot(Filter):
     __slots__ = ()
@@ -27,6 +30,9 @@ class FilterNot(Filter):
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if not self._predicate(key, value):
             self.forward(key, value, timestamp, headers)
+
+    def process_run(self, records: Run) -> None:
+        self.forward_run(record for record in records if not self._predicate(record[0], record[1]))
 
 
 class SkipNullKeys(Node):
@@ -66,6 +72,9 @@ class MapValues(_Mapping):
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         self.forward(key, self._mapper(value), timestamp, headers)
+
+    def process_run(self, records: Run) -> None:
+        self.forward_run((key, self._mapper(value), timestamp, headers) for key, value, timestamp, headers in records)
 
 
 class MapValuesWithKey(_Mapping):

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ottla.streams.core.context import TaskContext
-from ottla.streams.operators.node import TableNode, View, WindowView
+from ottla.streams.operators.node import Run, TableNode, View, WindowView
 from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp
 from ottla.streams.windows import SlidingWindows, TimeWindows, UnlimitedWindows, Window, Windowed
 
@@ -105,31 +105,35 @@ class _WindowAggregate(TableNode):
 class WindowAggregate(_WindowAggregate):
     """Hopping, tumbling and unlimited windows."""
 
-    __slots__ = ("_grace_ms", "_in_cache", "_size_ms", "_windows")
+    __slots__ = ("_in_cache", "_windows", "grace_ms", "size_ms")
 
     def __init__(self, windows: TimeWindows | UnlimitedWindows, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self._windows, self._size_ms, self._grace_ms = windows, windows.size_ms, windows.grace_ms
+        self._windows, self.size_ms, self.grace_ms = windows, windows.size_ms, windows.grace_ms
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
         windows = self._windows
         is_tumbling = isinstance(windows, TimeWindows) and windows.advance_ms == windows.size_ms
-        has_fast_path = is_tumbling and self._cached
-        self._in_cache = self.store.cached_aggregator(self._initializer, self._aggregator) if has_fast_path else None
+        functions = self._initializer, self._aggregator, self._process
+        self._in_cache = self.store.cached_aggregator(*functions, self) if is_tumbling and self._cached else None
+
+    def process_run(self, records: Run) -> None:
+        (self._in_cache or super().process_run)(records)
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
+        if (in_cache := self._in_cache) is None:
+            self._process(key, value, timestamp, headers)
+        else:
+            in_cache(((key, value, timestamp, headers),))
+
+    def _process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None:
             self.context.drop(self.name, "null key")
             return
         if timestamp > self.stream_time:  # noqa: PLR1730  # calling max() is several times slower
             self.stream_time = timestamp
-        close_time = self.stream_time - self._grace_ms
-        if (in_cache := self._in_cache) is not None:
-            size = self._size_ms
-            if (start := timestamp - timestamp % size) + size > close_time:
-                in_cache(key, start, value, timestamp, headers)
-                return
+        close_time = self.stream_time - self.grace_ms
         if self._on_close and not self._exact:
             self._emit_closed(close_time, headers)
         for window in self._windows.windows_for(timestamp):

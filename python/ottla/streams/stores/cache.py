@@ -110,6 +110,12 @@ class Cache:
         if budget.used_bytes > budget.max_bytes or budget.entries > budget.max_entries:
             self._evict()
 
+    def extend_last_window(self, old_key: CacheKey, new_key: CacheKey, value: bytes, timestamp: int) -> None:
+        """Give a key's last window a later end, and a value of the same size. The entry has no headers or source."""
+        assert self._by_key is not None
+        self.entries[new_key] = (value, timestamp, NO_HEADERS, NO_SOURCE, self.entries.pop(old_key)[4])
+        self._by_key[new_key[0]][-1] = new_key
+
     def put_clean(self, cache_key: CacheKey, key_bytes: int, value: bytes) -> None:
         """Offer a value that was read from the store."""
 

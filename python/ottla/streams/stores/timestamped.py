@@ -18,7 +18,7 @@ _SIZE: Final = Struct(">i")
 pack_time, unpack_time = _TIME.pack, _TIME.unpack_from
 
 
-class _Store(Protocol):
+class TimestampedStore(Protocol):
     key_serde: Serde[Any]
     value_serde: Serde[Any]
     keeps_headers: bool
@@ -71,7 +71,7 @@ def decode_timestamped(serde: Serde[V], data: bytes, keeps_headers: bool) -> Val
 
 
 def timestamped_changes(
-    store: _Store,
+    store: TimestampedStore,
     keys: list[bytes],
     windows: tuple[list[int], list[int]] | None,
     entries: list[Entry],

@@ -7,6 +7,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from ottla.streams.records import NO_HEADERS, Headers, SourceRecord, ValueAndTimestamp, VersionedRecord, new_tuple
 from ottla.streams.serdes import Serde
+from ottla.streams.stores.aggregating import Aggregate, Reject, cached_aggregator
 from ottla.streams.stores.cache import CacheBudget, Entry, without_absent_deletes
 from ottla.streams.stores.changes import ChangeLog, Changes, FlushListener
 from ottla.streams.stores.engine import LATEST, KeyValueEngine, VersionedEngine
@@ -342,32 +343,12 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         return self.value_serde.deserialize(data[8:])
 
     def cached_aggregator(
-        self, initializer: Callable[[], V], aggregator: Callable[[K, Any, V], V]
-    ) -> Callable[[K, Any, int, Headers], None] | None:
-        """Create a fast path that combines `get`, `aggregator` and `update` for one record. For internal use.
-
-        Returns:
-            A function of key, value, timestamp and headers, or `None` if this store has no fast path.
-        """
+        self, initializer: Callable[[], V], aggregator: Callable[[K, Any, V], V], reject: Reject
+    ) -> Aggregate | None:
+        """Create a fast path for `get`, `aggregator` and `update`, if this store has one. For internal use."""
         if self._cache is None or self.keeps_headers or self.expiry is not None:
             return None
-        entries, put, put_clean, context = self._cache.entries, self._cache.put, self._cache.put_clean, self._context
-        write_key, read, write = self.key_serde.serialize, self.value_serde.deserialize, self.value_serde.serialize
-        get, keeps_clean = self._engine.get, self._cache.keeps_clean
-
-        def aggregate(key: K, value: Any, timestamp: int, headers: Headers) -> None:
-            if (entry := entries.get(data := write_key(key))) is not None:
-                old = entry[0]
-            elif (old := get(data)) is not None and keeps_clean:
-                put_clean(data, len(data), old)
-            time = pack_time(timestamp)  # big-endian bytes sort like the numbers
-            if old is None:
-                new = aggregator(key, value, initializer())
-            else:
-                new, time = aggregator(key, value, read(old[8:])), time if time > old else old[:8]
-            put(data, len(data), None if new is None else time + write(new), timestamp, headers, context.source)
-
-        return aggregate
+        return cached_aggregator(self, self._cache, self._engine.get, self._context, initializer, aggregator, reject)
 
     def _flush_entries(self, keys: list[bytes], entries: list[Entry]) -> Changes | None:
         if not self._forwards:

@@ -9,7 +9,8 @@ from typing import Any, Final, Generic, TypeVar
 
 from ottla.streams.records import NO_HEADERS, Headers, ValueAndTimestamp, new_tuple
 from ottla.streams.serdes import Serde
-from ottla.streams.stores.cache import CacheBudget, Entry, without_absent_deletes
+from ottla.streams.stores.aggregating import Aggregate, Reject, Tumbling, cached_aggregator
+from ottla.streams.stores.cache import Cache, CacheBudget, Entry, without_absent_deletes
 from ottla.streams.stores.changes import ChangeLog, Changes, FlushListener
 from ottla.streams.stores.engine import SessionEngine, WindowEngine
 from ottla.streams.stores.timestamped import (
@@ -155,38 +156,22 @@ class WindowStore(_Windows[K, V]):
 
     def append(self, key: K, timestamp: int, content: bytes) -> None:
         """Add a serialized record to a join's store, which keeps duplicates and no headers. For internal use."""
-        data = self.key_serde.serialize(key)
-        self._engine.put(data, timestamp, pack_time(timestamp) + content)
+        write_key = self.key_serde.serialize
+        self._engine.put(data := write_key(key), timestamp, pack_time(timestamp) + content)
         if self._log is not None:
             self._number = number = ((self._number or 0) + 1) & 0x7FFFFFFF
             self._log.append(data + _START_AND_NUMBER.pack(timestamp, number), content, timestamp, NO_HEADERS)
 
     def cached_aggregator(
-        self, initializer: Callable[[], V], aggregator: Callable[[K, Any, V], V]
-    ) -> Callable[[K, int, Any, int, Headers], None] | None:
-        """Create a fast path that combines `fetch_one`, `aggregator` and `update`. For internal use.
-
-        Returns:
-            A function of key, window start, value, timestamp and headers, or `None` if this store has no fast path.
-        """
+        self, initializer: Callable[[], V], aggregator: Callable[[K, Any, V], V], reject: Reject, windows: Tumbling
+    ) -> Aggregate | None:
+        """Create a fast path for `fetch_one`, `aggregator` and `update`, if this store has one. For internal use."""
         if self._cache is None or self.keeps_headers:
             return None
-        entries, put, get, context = self._cache.entries, self._cache.put, self._engine.get, self._context
-        write_key, read, write = self.key_serde.serialize, self.value_serde.deserialize, self.value_serde.serialize
-        window_bytes = self._window_bytes
-
-        def aggregate(key: K, start: int, value: Any, timestamp: int, headers: Headers) -> None:
-            cache_key = (data := write_key(key), start)
-            old = get(data, start) if (entry := entries.get(cache_key)) is None else entry[0]
-            time = pack_time(timestamp)  # big-endian bytes sort like the numbers
-            if old is None:
-                new = aggregator(key, value, initializer())
-            else:
-                new, time = aggregator(key, value, read(old[8:])), time if time > old else old[:8]
-            stored = None if new is None else time + write(new)
-            put(cache_key, len(data) + window_bytes, stored, timestamp, headers, context.source)
-
-        return aggregate
+        functions = initializer, aggregator, reject
+        return cached_aggregator(
+            self, self._cache, self._engine.get, self._context, *functions, windows, self._window_bytes
+        )
 
     def fetch_values(self, key: K, first: int, last: int) -> list[tuple[int, V]]:
         """Like `fetch`, without timestamps and headers. For internal use."""
@@ -393,6 +378,15 @@ class SessionStore(_Windows[K, V]):
             cache.remove(cache_key)  # the session never left the cache, so the flush would skip its delete
         else:
             cache.put(cache_key, len(key) + self._window_bytes, value, timestamp, headers, self._context.source)
+
+    def light_cache(self) -> Cache | None:
+        """Return the cache, if it holds only pending updates and not their sources. For internal use."""
+        return None if self._cache is None or self._cache.keeps_sources else self._cache
+
+    def is_last(self, key: bytes, start: int, end: int) -> bool:
+        """Whether only the cache has this session, and the key has no later one. For internal use."""
+        cached = () if self._cache is None else self._cache.windows_of(key)
+        return bool(cached) and cached[-1] == (key, end, start) and not self._engine.find(key, end, MAX_TIME)
 
     def fetch(self, key: K) -> Iterator[tuple[Windowed[K], V]]:
         """Iterate over all sessions of a key as `(windowed key, value)` pairs, ordered by end."""
