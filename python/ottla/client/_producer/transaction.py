@@ -48,6 +48,7 @@ ADD_PARTITIONS_VERSION_MAX: Final = 3
 EXPLICIT_VERSION_MAX: Final = 4
 """For EndTxn and TxnOffsetCommit. From version 5, brokers add partitions implicitly."""
 
+_DENIED: Final = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 _MOVED = frozenset({ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE})
 _FENCED = frozenset({ErrorCode.PRODUCER_FENCED, ErrorCode.INVALID_PRODUCER_EPOCH})
 
@@ -140,6 +141,9 @@ class ProducerTransactions:
             def first_error(response: AddPartitionsToTxnResponse) -> ErrorCode:
                 results = [r for t in response.results_by_topic_v3_and_below for r in t.results_by_partition]
                 codes = [r.partition_error_code for r in results if r.partition_error_code is not ErrorCode.NONE]
+                for topic in response.results_by_topic_v3_and_below:
+                    if any(r.partition_error_code is _DENIED for r in topic.results_by_partition):
+                        raise KafkaError(_DENIED, f"topic {topic.name!r}: {_DENIED.name}")
                 # If one partition is rejected, the others are "not attempted".
                 return min(codes, key=lambda code: code is ErrorCode.OPERATION_NOT_ATTEMPTED, default=ErrorCode.NONE)
 

@@ -8,8 +8,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
 from contextlib import AsyncExitStack, suppress
+from itertools import groupby
+from operator import attrgetter
 from types import TracebackType
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
@@ -22,6 +24,7 @@ from ottla.client import (
     LATEST,
     ConfigsClient,
     Consumer,
+    ConsumerRecord,
     NewTopic,
     OffsetAndMetadata,
     OffsetsClient,
@@ -45,6 +48,7 @@ RECORDS_MAX: Final = 100_000
 A poll should drain everything that was fetched. The next fetch then covers all partitions, instead of waiting at the
 broker for only the idle ones.
 """
+_STEP_RECORDS: Final = 512
 BEST_EFFORT_TIMEOUT_S: Final = 2.0
 DELETE_RETENTION_MS: Final = 24 * 60 * 60 * 1000
 """Kafka's default, for an application that may not read a topic's configuration."""
@@ -54,8 +58,8 @@ logger = logging.getLogger("ottla.streams")
 
 class Polled(NamedTuple):
     inputs: dict[TopicPartition, list[SourceRecord]]
-    changes: dict[TopicPartition, list[SourceRecord]]
-    """Changelog records."""
+    changes: dict[TopicPartition, list[ConsumerRecord]]
+    """Changelog records, for `in_steps`."""
     lagging: set[TopicPartition]
     """Input partitions with records that have not been read yet."""
     restored: dict[TopicPartition, int]
@@ -180,7 +184,7 @@ class ThreadClient:
         inputs: list[RecordSlice] = []
         changes: list[RecordSlice] = []
         progress = bridge.call(self._poll, inputs, changes, timeout_ms, full)
-        return Polled(_by_partition(inputs), _by_partition(changes), *progress)
+        return Polled(_by_partition(inputs), _unconverted(changes), *progress)
 
     async def _poll(
         self, records: list[RecordSlice], changelog: list[RecordSlice], timeout_ms: int, full: set[TopicPartition]
@@ -362,3 +366,17 @@ def _by_partition(slices: list[RecordSlice]) -> dict[TopicPartition, list[Source
         for run in source_records(each.records()):
             found.setdefault(TopicPartition(run[0].topic, run[0].partition), []).extend(cast("list[SourceRecord]", run))
     return found
+
+
+def _unconverted(slices: list[RecordSlice]) -> dict[TopicPartition, list[ConsumerRecord]]:
+    found: dict[TopicPartition, list[ConsumerRecord]] = {}
+    for each in slices:
+        for partition, run in groupby(each.records(), attrgetter("partition")):
+            found.setdefault(TopicPartition(each.topic, partition), []).extend(run)
+    return found
+
+
+def in_steps(records: list[ConsumerRecord]) -> Iterator[list[SourceRecord]]:
+    """Convert the records of one partition, so few at a time that they stay in the CPU's cache."""
+    for first in range(0, len(records), _STEP_RECORDS):
+        yield from cast("list[list[SourceRecord]]", source_records(records[first : first + _STEP_RECORDS]))

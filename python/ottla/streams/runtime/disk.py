@@ -252,7 +252,7 @@ def _table(name: str) -> str:
 class DiskKeyValues:
     """Buffers rows in a dictionary and writes them in bulk, because SQLite calls dominate the cost per record."""
 
-    __slots__ = ("_database", "_dirty", "_execute", "_get", "_is_complete", "_rows", "_table")
+    __slots__ = ("_database", "_dirty", "_execute", "_get", "_is_complete", "_is_new", "_rows", "_table")
 
     size_bytes: Final = 0
     """The memory that an eviction keeps."""
@@ -267,6 +267,8 @@ class DiskKeyValues:
         self._execute(f"CREATE TABLE IF NOT EXISTS {table} (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID")
         self._is_complete = not self._execute(f"SELECT 1 FROM {table} LIMIT 1")
         """Whether all rows are in memory."""
+        self._is_new = self._is_complete
+        """Whether the table is still empty, so that all rows in memory are dirty."""
 
     def get(self, key: bytes) -> bytes | None:
         if self._is_complete:
@@ -309,14 +311,15 @@ class DiskKeyValues:
         """Like `put` for each row."""
         count, old_bytes = len(self._rows), sum(map(len, filter(None, map(self._rows.get, rows))))
         self._rows.update(rows)
-        self._dirty.update(rows)
+        if not self._is_new:
+            self._dirty.update(rows)
         overhead = _BUFFERED_BYTES + sum(map(len, rows)) // max(1, len(rows))
         grown = sum(map(len, filter(None, rows.values()))) - old_bytes
         self._database.reserve((len(self._rows) - count) * overhead + grown)
 
     def flush(self) -> None:
-        if self._dirty:
-            keys = sorted(self._dirty)
+        if keys := sorted(self._rows if self._is_new else self._dirty):
+            self._is_new = False
             values = list(map(self._rows.__getitem__, keys))
             if not all(values):
                 deleted = [(key,) for key, value in zip(keys, values, strict=True) if value is None]

@@ -464,9 +464,14 @@ class DuplicateWindows(_Segments):
             found, segments, step = [], self._segments, self._segment_ms
             low, high = first - first % step, last if last < self.clock else self.clock
             for time in range(low, high + 1, step) if high - low < 8 * step else sorted(segments):
-                if key in (segment := segments.get(time, _NO_SEGMENT)):
-                    rows = segment[key]
+                if (rows := segments.get(time, _NO_SEGMENT).get(key)) is None:
+                    continue
+                if len(rows) > 1:
                     found += rows[bisect_left(rows, first, key=_first) : bisect_right(rows, last, key=_first)]
+                elif first <= rows[0][0] <= last:
+                    found += rows
+            if not found:
+                return _NOTHING
         return reversed(found) if reverse else iter(found)
 
 

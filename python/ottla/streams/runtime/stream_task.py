@@ -17,7 +17,7 @@ from ottla.streams.core.task import Task
 from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
 from ottla.streams.queries import Query, Row, execute_query
 from ottla.streams.runtime.bridge import EventLoop
-from ottla.streams.runtime.client import Changelog, Polled
+from ottla.streams.runtime.client import Changelog, Polled, in_steps
 from ottla.streams.runtime.disk import TaskDatabase
 from ottla.streams.runtime.environment import Environment, Restoration
 from ottla.streams.runtime.layout import TaskId
@@ -188,7 +188,8 @@ class StreamTask:
                 records = [record for record in records if record.offset < position]
             elif self.is_standby and partition in polled.missing:
                 self.ends[partition] = position + polled.missing[partition]
-            self.task.state.restore(partition.topic, records)
+            for step in in_steps(records):
+                self.task.state.restore(partition.topic, step)
             self._restored_records += len(records)
             self.positions[partition] = position
         self._is_unsaved = was_unsaved
@@ -208,8 +209,7 @@ class StreamTask:
     def run(self) -> None:
         """Initialize the processors and start processing. Raises StreamsError."""
         self.checkpoint()
-        self.save()
-        self._save_at_ms = 0
+        self._save_at_ms = 0  # the first commit saves what was restored
         self.task.context.set_wall_clock(wall_ms())
         self.task.open()
         self.task.restore_times(self._times)
