@@ -1,8 +1,8 @@
 """Run the same loads in Ottla Streams, Kafka Streams, Quix Streams and Faust, on one Ottla broker.
 
 The applications alternate. In each round one of them is paused, its input is written, and it resumes. The round ends
-when it has committed all input and written all results. It is then paused again, so that work that it has
-deferred counts towards its next round. The first rounds are warm-up. Figures are medians.
+when it has committed all input and written all results. It is then paused again, so that deferred work counts
+towards its next round. The first rounds are warm-up. Figures are medians.
 
 `--against eos` adds Ottla with exactly-once processing, and `--baseline` another copy of the `ottla` package.
 """
@@ -47,12 +47,20 @@ class Application:
     """One load in one library, with dedicated topics."""
 
     def __init__(
-        self, library: str, load: str, command: list[str], servers: str, admin: Admin, directory: Path, keys: int
+        self,
+        library: str,
+        load: str,
+        command: list[str],
+        servers: str,
+        admin: Admin,
+        directory: Path,
+        keys: int,
+        events: Events | None,
     ) -> None:
         self.keys = [b"customer-%05d" % number for number in range(keys)]
         self.library, self.load, self.name = library, load, f"{library}-{load}"
         self.servers, self.admin, self.written = servers, admin, 0
-        self.events = Events(load) if load in KEYS else None
+        self.events = events
         self.rounds: list[tuple[float, float]] = []
         """CPU seconds and wall-clock seconds per record."""
         admin.topics.create([NewTopic(name=f"{self.name}-{topic}", partitions=2) for topic in ("in", "table", "out")])
@@ -98,7 +106,7 @@ class Application:
             self.write("in", VALUE, records)
         else:
             with Producer(self.servers) as producer:
-                producer.send_many(self.events.take(records, f"{self.name}-in", f"{self.name}-table"))
+                producer.send_many(self.events.take(self.written, records, f"{self.name}-in", f"{self.name}-table"))
         self.written += records
         cpu_s, began_s = sum(self.process.cpu_times()[:2]), time.monotonic()
         self.process.send_signal(signal.SIGCONT)
@@ -194,13 +202,14 @@ def main() -> None:
                 directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
                 servers = stack.enter_context(Ottla(directory / "broker")).bootstrap
                 admin, applications = stack.enter_context(Admin(servers)), []
+                events = Events(load) if load in KEYS else None
                 for library in [
                     "ottla",
                     *(each for each in options.against if each in ("kafka", "eos") or load in PYTHON_LOADS),
                     *(["baseline"] if options.baseline else []),
                 ]:
                     applications.append(
-                        Application(library, load, how[library], servers, admin, directory, options.keys)
+                        Application(library, load, how[library], servers, admin, directory, options.keys, events)
                     )
                     stack.callback(applications[-1].end)
                     for _ in range(options.warm_ups):  # the same for all, so that their stores have the same size

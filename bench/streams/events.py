@@ -12,7 +12,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from ottla.client import ConsumerRecord, ProducerRecord
+from ottla.client import ConsumerRecord
+from ottla.streams.core.collector import OutputRow
 
 KEYS: Final = {"json": 20_000, "tumbling": 20_000, "sessions": 20_000, "stream-join": 20_000, "many-keys": 5_000_000}
 """The number of keys of each load."""
@@ -26,16 +27,21 @@ class Events:
     """The same sequence of records for every library."""
 
     def __init__(self, load: str) -> None:
-        self._load, self._chance, self._number = load, random.Random(0), 0
+        self._load, self._chance = load, random.Random(0)
         self._first_ms = (int(time.time()) // 3_600 - 24) * 3_600_000
         self._times: dict[tuple[bytes, bool], list[int]] = defaultdict(list)
+        self._records: list[tuple[bool, bytes, bytes, int]] = []
         self.total = 0
         """What `total_of` must return for the results of all records so far."""
 
-    def take(self, count: int, topic: str, other_topic: str) -> Iterator[ProducerRecord[bytes, bytes]]:
-        """Yield the next records. In a join, every second one is for `other_topic`."""
-        first, self._number = self._number, self._number + count
-        for number in range(first, self._number):
+    def take(self, first: int, count: int, topic: str, other_topic: str) -> Iterator[OutputRow]:
+        """Yield the records from number `first` on. In a join, every second one is for `other_topic`."""
+        self._create(first + count)
+        for is_other, key, value, time_ms in self._records[first : first + count]:
+            yield other_topic if is_other else topic, None, key, value, time_ms, ()
+
+    def _create(self, count: int) -> None:
+        for number in range(len(self._records), count):
             key, amount = b"user-%d" % self._chance.randrange(KEYS[self._load]), self._chance.randrange(1_000)
             time_ms, is_other = self._first_ms + number // RECORDS_PER_MS, False
             if self._load == "stream-join":
@@ -45,7 +51,7 @@ class Events:
             else:
                 self.total += {"json": amount >= 500, "tumbling": amount}.get(self._load, 1)
             value = _VALUE % (number, number % 9_973, amount, number % 97, _COUNTRIES[number % 4])
-            yield ProducerRecord(value, key=key, topic=other_topic if is_other else topic, timestamp_ms=time_ms)
+            self._records.append((is_other, key, value, time_ms))
 
     def total_of(self, results: Iterable[ConsumerRecord]) -> int:
         """The number of results, or for an aggregation the sum of each key's last value."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, suppress
 from itertools import groupby
 from operator import attrgetter
@@ -371,7 +371,11 @@ def _by_partition(slices: list[RecordSlice]) -> dict[TopicPartition, list[Source
 def _unconverted(slices: list[RecordSlice]) -> dict[TopicPartition, list[ConsumerRecord]]:
     found: dict[TopicPartition, list[ConsumerRecord]] = {}
     for each in slices:
-        for partition, run in groupby(each.records(), attrgetter("partition")):
+        records = each.records()  # those of a partition are consecutive
+        has_one = records[0].partition == records[-1].partition
+        runs: Iterable[tuple[int, Iterable[ConsumerRecord]]]
+        runs = [(records[0].partition, records)] if has_one else groupby(records, attrgetter("partition"))
+        for partition, run in runs:
             found.setdefault(TopicPartition(each.topic, partition), []).extend(run)
     return found
 

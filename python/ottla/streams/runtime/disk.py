@@ -223,8 +223,10 @@ class TaskDatabase:
                 self, table, retention_ms, clock=clock, size_ms=size_ms, counts_deletes=counts_deletes
             )
             engine.number = max(self._clock(f"{name} number"), _FIRST_NUMBER)
+        elif aligned:
+            engine = AlignedWindows(self, table, retention_ms, clock=clock)
         else:
-            engine = (AlignedWindows if aligned else WindowsByKey)(self, table, retention_ms, clock=clock)
+            engine = WindowsByKey(self, table, retention_ms, clock=clock)
         self._timed[name] = engine
         self._buffered.append(engine)
         return engine
@@ -318,7 +320,7 @@ class DiskKeyValues:
         self._database.reserve((len(self._rows) - count) * overhead + grown)
 
     def flush(self) -> None:
-        if keys := sorted(self._rows if self._is_new else self._dirty):
+        if keys := (sorted(self._rows) if self._is_new else sorted(self._dirty)):
             self._is_new = False
             values = list(map(self._rows.__getitem__, keys))
             if not all(values):

@@ -354,7 +354,8 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         if not self._forwards:
             return super()._flush_entries(keys, entries)
         get, send_old = self._engine.get, self._send_old
-        stored, olds = [entry[0] for entry in entries], None
+        stored = [entry[0] for entry in entries]
+        olds: list[bytes | None] | None = None
         if send_old or not all(stored):
             olds = [get(key) if send_old or data is None else None for key, data in zip(keys, stored, strict=True)]
             keys, entries, stored, olds = without_absent_deletes(keys, entries, stored, olds)

@@ -428,7 +428,7 @@ class SessionStore(_Windows[K, V]):
             for (key, end, start), entry in zip(cache_keys, entries, strict=True):
                 self._write(key, start, end, entry[0], entry[1])
             return None
-        get, put, send_old, olds = self._engine.get, self._engine.put, self._send_old, []
+        get, put, send_old, olds = self._engine.get, self._engine.put, self._send_old, list[bytes | None]()
         values = [entry[0] for entry in entries]
         for (key, end, start), value in zip(cache_keys, values, strict=True):
             olds.append(old := get(key, start, end) if send_old or value is None else None)
