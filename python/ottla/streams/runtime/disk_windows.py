@@ -24,7 +24,6 @@ _SAMPLE: Final = 17
 """An eviction estimates the median time from one row in this many."""
 _SEGMENT_MS_MIN: Final = 1_000
 _WINDOW_COLUMNS: Final = ("start", "key", "number")
-_NO_SEGMENT: Final[dict[bytes, Any]] = {}
 _NOTHING: Final[Iterator[Any]] = iter(())
 _first: Final = itemgetter(0)
 _value: Final = itemgetter(2)
@@ -462,9 +461,15 @@ class DuplicateWindows(_Segments):
             found = self._fetch_old(key, first, last)
         else:
             found, segments, step = [], self._segments, self._segment_ms
-            low, high = first - first % step, last if last < self.clock else self.clock
-            for time in range(low, high + 1, step) if high - low < 8 * step else sorted(segments):
-                if (rows := segments.get(time, _NO_SEGMENT).get(key)) is None:
+            time, end = first - first % step, last if last < self.clock else self.clock
+            while time <= end:
+                segment = segments.get(time)
+                time += step
+                if segment is None:
+                    if end - time > 8 * step:  # skip a long gap
+                        time = min(filter(time.__le__, segments), default=end + 1)
+                    continue
+                if (rows := segment.get(key)) is None:
                     continue
                 if len(rows) > 1:
                     found += rows[bisect_left(rows, first, key=_first) : bisect_right(rows, last, key=_first)]
