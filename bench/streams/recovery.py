@@ -1,6 +1,6 @@
-"""Recovery times: standby takeover after a clean shutdown and after `kill -9`, and restore from a snapshot.
+"""Recovery times: standby takeover after a clean shutdown and after `kill -9`, and restores of a store.
 
-`python -m bench.streams.recovery [takeover] [restore]` prints medians of three runs.
+`python -m bench.streams.recovery [takeover] [changelog] [restore]` prints medians of three runs.
 """
 
 from __future__ import annotations
@@ -26,6 +26,30 @@ def takeover(directory: Path) -> None:
     for end, goal in (("terminate", "2 s"), ("kill", "6 s of session + 2 s")):
         times = [takeover_s(directory / f"{end}-{run}", end) for run in range(RUNS)]
         print(f"{end}: results again after {median(times):.2f} s (worst {max(times):.2f} s), goal {goal}", flush=True)
+
+
+def changelog(directory: Path) -> None:
+    builder = StreamsBuilder()
+    builder.table("in", Materialized(name="rows"), value_serde=serdes.STRING)
+    topology, runs = builder.build(), []
+    with Ottla(directory / "broker") as broker:
+        with Admin(broker.bootstrap) as admin, Producer(broker.bootstrap) as producer:
+            admin.topics.create([NewTopic(name=name, partitions=1) for name in ("in", "app-rows-changelog")])
+            records = ((b"%d" % (n * 7919 % KEYS), b"%050d" % n) for n in range(KEYS * UPDATES))
+            producer.send_many(records, topic="app-rows-changelog")
+        for run in range(RUNS):
+            config = {"application.id": "app", "bootstrap.servers": broker.bootstrap, "state.dir": directory / str(run)}
+            began_s, cpu_s = time.monotonic(), time.process_time()
+            with Streams(topology, config) as streams:
+                streams.wait()
+                wall_s, running_s = time.monotonic() - began_s, time.process_time() - cpu_s
+                assert streams.query("rows", KeyQuery(key="0"))[0][1].value == f"{KEYS * (UPDATES - 1):050}"
+            runs.append((wall_s, running_s, time.process_time() - cpu_s))
+    wall_s, running_s, saved_s = (median(column) for column in zip(*runs, strict=True))
+    print(f"{KEYS * UPDATES} changelog records with {KEYS} keys: RUNNING after {wall_s:.2f} s, goal 2 s")
+    print(
+        f"  {running_s:.2f} s of CPU until then, and {saved_s:.2f} s until the file is written and closed", flush=True
+    )
 
 
 def restore(directory: Path) -> None:
@@ -66,6 +90,6 @@ def restore(directory: Path) -> None:
 
 
 if __name__ == "__main__":
-    for name in sys.argv[1:] or ("takeover", "restore"):
+    for name in sys.argv[1:] or ("takeover", "changelog", "restore"):
         with tempfile.TemporaryDirectory() as folder:
-            {"takeover": takeover, "restore": restore}[name](Path(folder))
+            {"takeover": takeover, "changelog": changelog, "restore": restore}[name](Path(folder))
