@@ -5,16 +5,20 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
+from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from ottla._common import fast_json
 from ottla.streams.config import StreamsConfig
+from ottla.streams.core.context import TaskContext
 from ottla.streams.core.heap import Heap
 from ottla.streams.errors import StreamsError
 from ottla.streams.node_specs import SourceSpec
-from ottla.streams.operators.node import Columns, Node, convert_all
+from ottla.streams.operators.node import Columns, Node, Run, convert_all
 from ottla.streams.records import NO_TIMESTAMP, InputRecord, Record, SourceRecord
 
 QUEUE_BYTES_MAX = 8 << 20
+_key_of: Final = attrgetter("key")
 
 Queued: TypeAlias = tuple[Any, Any, int, SourceRecord]
 """Key, value, timestamp and source of a deserialized record. Timestamp -1 marks a placeholder for skipped records."""
@@ -38,6 +42,7 @@ class RecordQueue:
         "_head",
         "_key",
         "_on_error",
+        "_quick_value",
         "_raw",
         "_size",
         "_topic",
@@ -63,6 +68,8 @@ class RecordQueue:
         self._topic = topic
         self._key = (spec.key_serde or config.default_key_serde).deserialize
         self._value = (spec.value_serde or config.default_value_serde).deserialize
+        self._quick_value = fast_json.strict_loads if self._value is fast_json.loads else self._value
+        """If this fails, `read_head` tries `_value`."""
         self._extractor = spec.timestamp_extractor or config.default_timestamp_extractor
         self._on_error = on_error
         self._raw: deque[SourceRecord] = deque()
@@ -84,6 +91,10 @@ class RecordQueue:
         assert self._head is not None
         return self._head[3].offset
 
+    def next_keys(self, count: int) -> Iterator[bytes | None]:
+        """The serialized keys of up to `count` records after the first one."""
+        return map(_key_of, islice(self._raw, count))
+
     def is_full(self, records_max: int) -> bool:
         """Whether it holds `records_max` records, or about `QUEUE_BYTES_MAX` of keys and values."""
         return len(self) >= records_max or len(self) * self._size >= QUEUE_BYTES_MAX
@@ -93,7 +104,7 @@ class RecordQueue:
         self._size = (self._size * len(self) + new_bytes) / max(len(self) + len(records), 1)
         self.added += len(records)
         self._raw.extend(records)
-        self._read_head()
+        self.read_head()
 
     def take(self) -> Queued:
         head = self._head
@@ -101,12 +112,12 @@ class RecordQueue:
         self._head = None
         self.time = max(self.time, head[2])
         if self._raw:
-            self._read_head()
+            self.read_head()
         return head
 
     def take_run(self, limit: int, before: int, deadline: Deadline) -> Iterator[Queued]:
         """Take up to `limit` records: the first one, and the next ones while their timestamps are below `before`."""
-        raw, read_key, read_value = self._raw, self._key, self._value
+        raw, read_key, read_value = self._raw, self._key, self._quick_value
         clock, until = deadline
         if self._extractor is not None:
             yield self.take()
@@ -131,13 +142,72 @@ class RecordQueue:
                     source,
                 )
             except Exception:
-                raw.appendleft(source)  # put the record back: `_read_head` reports its error
+                raw.appendleft(source)  # put the record back: `read_head` reports its error
                 break
             if timestamp > time:  # noqa: PLR1730  # calling max() is several times slower
                 time = timestamp
             yield head
         self.time = time
-        self._read_head()
+        self.read_head()
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the next record is a real one, and timestamps need no function. `run` and `run_with` require this."""
+        return self._extractor is None and self.head_timestamp() >= 0
+
+    def run(self, context: TaskContext, limit: int, deadline: Deadline) -> Run:
+        """Like `take_run`, for `Node.process_run`. It sets only the context's source. Call `read_head` afterwards."""
+        raw, read_key, read_value, (clock, until) = self._raw, self._key, self._quick_value, deadline
+        assert self._head is not None
+        (key, value, timestamp, source), self._head = self._head, None
+        time, context.source = max(self.time, timestamp), source
+        yield key, value, timestamp, source.headers
+        for _ in range(min(limit - 1, len(raw))):
+            source = raw.popleft()
+            key, value, timestamp = source.key, source.value, source.timestamp
+            try:
+                if timestamp < 0 or clock() > until:
+                    raw.appendleft(source)
+                    break
+                key, value = key if key is None else read_key(key), value if value is None else read_value(value)
+            except Exception:
+                raw.appendleft(source)
+                break
+            if timestamp > time:  # noqa: PLR1730  # calling max() is several times slower
+                time = timestamp
+            context.source = source
+            yield key, value, timestamp, source.headers
+        self.time = time
+
+    def run_with(
+        self, other: RecordQueue, context: TaskContext, limit: int, deadline: Deadline, order: list[RecordQueue]
+    ) -> None:
+        """Like `take_alternating`, but forwards the records as `run` does. Then call `read_head` of `order[0]`."""
+        (clock, until), queue, waiting = deadline, self, other._head
+        assert self._head is not None
+        assert waiting is not None
+        (key, value, timestamp, source), self._head = self._head, None
+        for left in range(limit - 1, -1, -1):
+            if timestamp > queue.time:  # noqa: PLR1730  # calling max() is several times slower
+                queue.time = timestamp
+            context.source, forward, raw = source, queue.node.forward, queue._raw
+            forward(key, value, timestamp, source.headers)
+            if not (left and raw) or (timestamp := (source := raw[0]).timestamp) < 0 or clock() > until:
+                break
+            try:
+                key = None if source.key is None else queue._key(source.key)
+                value = None if source.value is None else queue._quick_value(source.value)
+            except Exception:
+                break
+            raw.popleft()
+            if timestamp >= waiting[2]:
+                queue, other, waiting, (key, value, timestamp, source) = (
+                    other,
+                    queue,
+                    (key, value, timestamp, source),
+                    waiting,
+                )
+        queue._head, other._head, order[0], order[1] = None, waiting, queue, other
 
     def take_alternating(
         self, other: RecordQueue, limit: int, deadline: Deadline, order: list[RecordQueue]
@@ -154,7 +224,7 @@ class RecordQueue:
                 queue.time = head[2]
             queue._head = None
             yield head
-            queue._read_head()
+            queue.read_head()
             limit -= 1
             if (head := queue._head) is None or not limit or clock() > until:
                 return
@@ -174,10 +244,11 @@ class RecordQueue:
         for _ in range(len(sources) - 1):
             self._raw.popleft()
         self._head, self.time = None, max(self.time, *timestamps)
-        self._read_head()
+        self.read_head()
         return Columns(keys, values, timestamps, [source.headers for source in sources], sources)
 
-    def _read_head(self) -> None:
+    def read_head(self) -> None:
+        """Deserialize the next record, unless that has been done. Raises StreamsError."""
         skipped: SourceRecord | None = None
         while self._head is None and self._raw:
             raw = source = self._raw.popleft()

@@ -8,8 +8,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, suppress
+from itertools import groupby
+from operator import attrgetter
 from types import TracebackType
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
@@ -22,6 +24,7 @@ from ottla.client import (
     LATEST,
     ConfigsClient,
     Consumer,
+    ConsumerRecord,
     NewTopic,
     OffsetAndMetadata,
     OffsetsClient,
@@ -33,6 +36,7 @@ from ottla.client.lowlevel import Tasks, now_ms
 from ottla.errors import ErrorCode, KafkaError
 from ottla.streams.records import SourceRecord
 from ottla.streams.runtime.bridge import Bridge
+from ottla.streams.runtime.denials import naming_acls
 from ottla.streams.runtime.offset_metadata import changelog_marker
 from ottla.streams.runtime.settings import RuntimeSettings
 
@@ -44,6 +48,7 @@ RECORDS_MAX: Final = 100_000
 A poll should drain everything that was fetched. The next fetch then covers all partitions, instead of waiting at the
 broker for only the idle ones.
 """
+_STEP_RECORDS: Final = 512
 BEST_EFFORT_TIMEOUT_S: Final = 2.0
 DELETE_RETENTION_MS: Final = 24 * 60 * 60 * 1000
 """Kafka's default, for an application that may not read a topic's configuration."""
@@ -53,8 +58,8 @@ logger = logging.getLogger("ottla.streams")
 
 class Polled(NamedTuple):
     inputs: dict[TopicPartition, list[SourceRecord]]
-    changes: dict[TopicPartition, list[SourceRecord]]
-    """Changelog records."""
+    changes: dict[TopicPartition, list[ConsumerRecord]]
+    """Changelog records, for `in_steps`."""
     lagging: set[TopicPartition]
     """Input partitions with records that have not been read yet."""
     restored: dict[TopicPartition, int]
@@ -179,7 +184,7 @@ class ThreadClient:
         inputs: list[RecordSlice] = []
         changes: list[RecordSlice] = []
         progress = bridge.call(self._poll, inputs, changes, timeout_ms, full)
-        return Polled(_by_partition(inputs), _by_partition(changes), *progress)
+        return Polled(_by_partition(inputs), _unconverted(changes), *progress)
 
     async def _poll(
         self, records: list[RecordSlice], changelog: list[RecordSlice], timeout_ms: int, full: set[TopicPartition]
@@ -327,15 +332,18 @@ class ThreadClient:
 
     async def find_topic(self, topic: str) -> int:
         """The partition count of a topic, which is auto-created if the broker allows it. Raises KafkaError."""
-        await self.network.refresh_until_known([topic], auto_create=True, timeout_ms=self._settings.request_timeout_ms)
-        if not (count := self.network.view.partition_count(topic)):
-            raise self.network.view.error_of(topic)
+        with naming_acls(self._settings.application_id, "Write"):
+            timeout_ms = self._settings.request_timeout_ms
+            await self.network.refresh_until_known([topic], auto_create=True, timeout_ms=timeout_ms)
+            if not (count := self.network.view.partition_count(topic)):
+                raise self.network.view.error_of(topic)
         return count
 
     async def create_topic(self, topic: NewTopic) -> None:
         """Create a topic, unless another instance already has. Raises KafkaError."""
         try:
-            await self.topics.create([topic])
+            with naming_acls(self._settings.application_id, "Create"):
+                await self.topics.create([topic])
         except KafkaError as error:
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise
@@ -358,3 +366,21 @@ def _by_partition(slices: list[RecordSlice]) -> dict[TopicPartition, list[Source
         for run in source_records(each.records()):
             found.setdefault(TopicPartition(run[0].topic, run[0].partition), []).extend(cast("list[SourceRecord]", run))
     return found
+
+
+def _unconverted(slices: list[RecordSlice]) -> dict[TopicPartition, list[ConsumerRecord]]:
+    found: dict[TopicPartition, list[ConsumerRecord]] = {}
+    for each in slices:
+        records = each.records()  # those of a partition are consecutive
+        has_one = records[0].partition == records[-1].partition
+        runs: Iterable[tuple[int, Iterable[ConsumerRecord]]]
+        runs = [(records[0].partition, records)] if has_one else groupby(records, attrgetter("partition"))
+        for partition, run in runs:
+            found.setdefault(TopicPartition(each.topic, partition), []).extend(run)
+    return found
+
+
+def in_steps(records: list[ConsumerRecord]) -> Iterator[list[SourceRecord]]:
+    """Convert the records of one partition, so few at a time that they stay in the CPU's cache."""
+    for first in range(0, len(records), _STEP_RECORDS):
+        yield from cast("list[list[SourceRecord]]", source_records(records[first : first + _STEP_RECORDS]))

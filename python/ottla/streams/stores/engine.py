@@ -5,7 +5,7 @@ An engine serves one store of one task, from one thread. Iterators are snapshots
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Protocol
 
 
@@ -17,6 +17,9 @@ class KeyValueEngine(Protocol):
 
     def put_all(self, rows: dict[bytes, bytes | None]) -> None:
         """Like `put` for each row."""
+
+    def prefetch(self, keys: Iterable[bytes | None]) -> None:
+        """A hint that these keys will be read soon."""
 
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """The entries from `first` to `last` inclusive, in byte order."""
@@ -35,6 +38,9 @@ class WindowEngine(Protocol):
     def put(self, key: bytes, start: int, value: bytes | None) -> None:
         """A value of None deletes the window. An engine that keeps duplicates appends the value."""
 
+    def put_all(self, keys: list[bytes], starts: list[int], values: list[bytes | None]) -> None:
+        """Like `put` for each row of these columns. No window of a key occurs twice."""
+
     def fetch(self, key: bytes, first: int, last: int, *, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
         """(start, value) for one key's windows that start from `first` to `last` inclusive, by start."""
 
@@ -49,8 +55,8 @@ class SessionEngine(Protocol):
 
     def put(self, key: bytes, start: int, end: int, value: bytes | None) -> None: ...
 
-    def find(self, key: bytes, earliest_end: int, latest_start: int) -> Iterator[tuple[int, int, bytes]]:
-        """One key's sessions as (start, end, value), by end, then by start."""
+    def find(self, key: bytes, earliest_end: int, latest_start: int) -> list[tuple[int, int, bytes]]:
+        """One key's sessions as sorted (end, start, value)."""
 
     def find_ended(self, first: int, last: int) -> Iterator[tuple[bytes, int, int, bytes]]:
         """(key, start, end, value) for all sessions that end from `first` to `last` inclusive, by end."""
@@ -81,8 +87,16 @@ class Engines(Protocol):
     def key_values(self, name: str) -> KeyValueEngine: ...
 
     def windows(
-        self, name: str, retention_ms: int, *, duplicates: bool = False, counts_deletes: bool = True
-    ) -> WindowEngine: ...
+        self,
+        name: str,
+        retention_ms: int,
+        *,
+        duplicates: bool = False,
+        counts_deletes: bool = True,
+        size_ms: int = 0,
+        aligned: bool = False,
+    ) -> WindowEngine:
+        """`size_ms` and `aligned` (all keys have the same window starts) are hints for the layout in memory."""
 
     def sessions(
         self, name: str, retention_ms: int, *, ended_by_key: bool = False, segment_ms: int = 0
