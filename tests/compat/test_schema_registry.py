@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
@@ -20,6 +23,7 @@ from joserfc import jwt
 from joserfc.jwk import ECKey
 
 from ottla._config.properties import format_properties
+from ottla._schemas.protobuf import MessageReader
 from ottla.client import serializers
 from ottla.testing.broker import EmbeddedBroker
 from tests.kit.certificates import Authority
@@ -114,3 +118,59 @@ def test_protobuf_with_a_built_in_import(client: SchemaRegistryClient) -> None:
     offer = message_factory.GetMessageClass(described.message_types_by_name["Offer"])
     written = ProtobufSerializer(offer, client)(offer(price=money_pb2.Money(units=7)), context("offers"))
     assert ProtobufDeserializer(offer, None, client)(written, context("offers")).price.units == 7
+
+
+@dataclass
+class Payment:
+    payer: str
+    amount: Decimal
+    at: datetime
+    note: str | None = None
+
+
+PAYMENT = Payment("ann", Decimal("12.5"), datetime(2026, 1, 2, 3, 4, 5, 6, UTC))
+
+
+def test_avro_of_a_class_in_both_directions(client: SchemaRegistryClient, url: str) -> None:
+    ours, at = serializers.avro(url, Payment, subject="a-payments-value"), context("a-payments")
+    assert AvroDeserializer(client)(written := ours.serialize(PAYMENT), at) == vars(PAYMENT)
+    theirs = AvroSerializer(client, client.get_latest_version("a-payments-value").schema.schema_str)
+    assert theirs(vars(PAYMENT), at) == written
+    assert ours.deserialize(written) == PAYMENT
+
+
+def test_json_schema_of_a_class_in_both_directions(client: SchemaRegistryClient, url: str) -> None:
+    ours, at = serializers.json_schema(url, Payment, subject="j-payments-value"), context("j-payments")
+    value = JSONDeserializer(None, schema_registry_client=client)(ours.serialize(PAYMENT), at)
+    assert value == {"payer": "ann", "amount": "12.5", "at": "2026-01-02T03:04:05.000006Z", "note": None}
+    written = JSONSerializer(client.get_latest_version("j-payments-value").schema.schema_str, client)(value, at)
+    assert (ours.deserialize(written), serializers.registered(url).deserialize(written)) == (PAYMENT, value)
+
+
+def test_protobuf_of_a_class_in_both_directions(client: SchemaRegistryClient, url: str) -> None:
+    ours, at = serializers.protobuf(url, Payment, subject="p-payments-value"), context("p-payments")
+    data = ours.serialize(PAYMENT)
+    text = client.get_latest_version("p-payments-value", fmt="serialized").schema.schema_str
+    generated = message_factory.GetMessageClass(MessageReader({"": text}).message_type([0]))
+    message = ProtobufDeserializer(generated, None, client)(data, at)
+    assert (message.payer, message.at.ToDatetime(UTC), message.HasField("note")) == ("ann", PAYMENT.at, False)
+    assert ours.deserialize(ProtobufSerializer(generated, client)(message, context("p-copies"))) == PAYMENT
+
+
+def test_generated_protobuf_classes_in_both_directions(client: SchemaRegistryClient, url: str) -> None:
+    pool = descriptor_pool.DescriptorPool()
+    base = descriptor_pb2.FileDescriptorProto(name="shop/base.proto", package="shop", syntax="proto3")
+    base.message_type.add(name="Item").field.add(name="name", number=1, type="TYPE_STRING")
+    file = descriptor_pb2.FileDescriptorProto(name="cart.proto", syntax="proto3", dependency=[base.name])
+    file.message_type.add(name="First")
+    file.message_type.add(name="Cart").nested_type.add(name="Line").field.add(
+        name="item", number=1, type="TYPE_MESSAGE", type_name=".shop.Item"
+    )
+    for one in (base, file):
+        pool.AddSerializedFile(one.SerializeToString())
+    line = message_factory.GetMessageClass(pool.FindMessageTypeByName("Cart.Line"))
+    ours, value = serializers.protobuf(url, line, subject="carts-value"), line(item={"name": "tea"})
+    data = ours.serialize(value)
+    assert ProtobufDeserializer(line, None, client)(data, context("carts")) == value
+    assert ProtobufSerializer(line, client)(value, context("carts")) == data
+    assert (ours.deserialize(data), serializers.registered(url).deserialize(data)) == (value, {"item": {"name": "tea"}})

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from ottla._config.providers import fill_in
+from ottla._schemas.types import DECIMAL_BYTES_MAX
 from ottla.connect.api import DataError
 from ottla.connect.connectors.changes.config import is_listed
 from ottla.connect.connectors.http_push import HELD_BYTES_MAX, HttpPushConfig, HttpPushTask, Rejected
@@ -19,7 +20,7 @@ from ottla.connect.connectors.log_files.formats import FORMATS, regex_format
 from ottla.connect.connectors.syslog.format import parse
 from ottla.connect.convert.avro import avro_reader
 from ottla.connect.convert.json import JsonConfig, JsonConverter
-from ottla.connect.convert.logical import DECIMAL_BYTES_MAX, decimal_of
+from ottla.connect.convert.logical import decimal_of
 from ottla.connect.convert.text import parse_header
 from ottla.connect.transform.java_dates import JavaDateFormat
 from ottla.connect.transform.regex import compile_regex

@@ -39,13 +39,13 @@ def connector(name: str, modules: str, settings: str = "") -> Extra:
 EXTRAS = {
     "arrow": Extra("client._consumer.arrow", python("import ottla; ottla.scan('t', servers='{servers}').to_arrow()")),
     "avro": Extra(
-        "client._avro _schemas.avro",
+        "_schemas.avro _schemas.avro_codec",
         python("from ottla.client import serializers; serializers.avro('http://r', '\"int\"')"),
     ),
     "cassandra": connector("CassandraSource", "cassandra"),
     "connect": Extra(
         "connect.runtime connect.convert connect.schema_converters connect.connectors.monitoring.otlp "
-        "_schemas.protobuf_imports _schemas.protobuf_types",
+        "_schemas.protobuf _schemas.protobuf_imports _schemas.protobuf_types",
         "ottla connect run lines.yaml --port 0 -b {servers}",
         "/connector-plugins",
     ),
@@ -71,10 +71,15 @@ EXTRAS = {
     "redis": connector("RedisStreamSourceConnector", "redis"),
     "registry": Extra("registry", "ottla registry --port 0 -b {servers}", "/subjects"),
     "s3": connector("S3Sink", "files.s3"),
+    "schemas": Extra(
+        "_schemas.json_codec _schemas.protobuf_codec",
+        python("from ottla.client import serializers; serializers.registered('http://r')"),
+    ),
     "snapshots": Extra(
         "streams.runtime.snapshots",
         python("from ottla.streams.runtime.snapshots import Snapshots; Snapshots('memory:///', 'a', interval_ms=1)"),
     ),
+    "sql": Extra("offline.sql offline.pushdown", "ottla sql 'select count(*) from t' -b {servers}"),
 }
 VALIDATED_WITHOUT_EXTRA = {"hdfs", "opensearch"}
 """These connectors import only base dependencies. Running them takes a worker, which needs `ottla[connect]`."""

@@ -49,6 +49,11 @@ def _check_cost(text: str, cost_ms_max: float, *, ignores_case: bool = False) ->
         raise InvalidExpression("the expression is too large: shorten it, or use fewer Unicode classes")
 
 
+def check_total_cost(expressions: Sequence[str]) -> None:
+    """Raise `InvalidExpression` if compiling all these expressions would take more than about two seconds."""
+    _check_cost("|".join(expressions), 8 * _COST_MS_MAX)
+
+
 def compiled(expressions: Sequence[str]) -> Expressions:
     """Compile expressions into a set that is matched in one pass, or raise `InvalidExpression`."""
     for text in expressions:

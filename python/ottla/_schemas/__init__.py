@@ -1,1 +1,1 @@
-"""The schema registry client and Confluent's wire format, shared by the client's serializers and Connect."""
+"""The schema registry client, Confluent's wire format, and the codecs for Avro, Protobuf and JSON Schema."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
 CONTENT_TYPE: Final = "application/vnd.schemaregistry.v1+json"
+REFERENCES_MAX: Final = 200
 
 
 class Request(NamedTuple):
@@ -54,12 +55,14 @@ class Registry:
 
     Args:
         urls: The registry's base URLs, tried in order. `user:password@` in a URL is sent as basic authentication.
+        context: The context in which ids are looked up, such as `:.eu:`.
 
     Raises:
         ValueError: A URL is malformed.
     """
 
-    def __init__(self, urls: Sequence[str]) -> None:
+    def __init__(self, urls: Sequence[str], context: str = "") -> None:
+        self._context = context
         self._headers_by_url: dict[str, dict[str, str]] = {}
         for url in urls:
             if problem := url_problem(url):
@@ -81,13 +84,25 @@ class Registry:
             self._ids[subject, schema] = int(found["id"])
         return self._ids[subject, schema]
 
+    def subject_version(
+        self, subject: str, schema: str, schema_type: str, references: Sequence[Mapping[str, Any]], *, register: bool
+    ) -> Operation[tuple[int, int | None]]:
+        """Like `schema_id` for a schema with references, uncached. Also return its version, if known."""
+        body = {"schema": schema, "schemaType": schema_type, "references": list(references)}
+        found = yield from self._call(_subject_path(subject) + ("/versions" if register else ""), body)
+        return int(found["id"]), found.get("version")
+
+    def schema_type(self, schema_id: int) -> Operation[str]:
+        """Return `AVRO`, `JSON` or `PROTOBUF`."""
+        return str((yield from self._get_cached(self._id_path(schema_id))).get("schemaType") or "AVRO")
+
     def latest_id(self, subject: str) -> Operation[int]:
         """Return the id of a subject's latest schema. The result is not cached."""
         return int((yield from self._call(f"{_subject_path(subject)}/versions/latest"))["id"])
 
     def schema(self, schema_id: int) -> Operation[str]:
         """Return the text of a schema."""
-        return str((yield from self._get_cached(f"/schemas/ids/{schema_id}"))["schema"])
+        return str((yield from self._get_cached(self._id_path(schema_id)))["schema"])
 
     def with_references(self, schema_id: int, *, serialized: bool = False) -> Operation[dict[str, str]]:
         """Return the texts of a schema and of all schemas that it references, by reference name.
@@ -97,23 +112,31 @@ class Registry:
         """
         texts: dict[str, str] = {}
         query = "?format=serialized" if serialized else ""
+        requested: set[str] = set()
 
         def add(name: str, found: dict[str, Any]) -> Operation[None]:
             for other in found.get("references") or ():
-                if other["name"] not in texts:
+                if other["name"] not in requested:
+                    requested.add(other["name"])
+                    if len(requested) > REFERENCES_MAX:
+                        raise ValueError(f"the schema with id {schema_id} has more than {REFERENCES_MAX} references")
                     path = f"{_subject_path(other['subject'])}/versions/{other['version']}{query}"
                     yield from add(other["name"], (yield from self._call(path)))
             texts[name] = found["schema"]
 
-        yield from add("", (yield from self._get_cached(f"/schemas/ids/{schema_id}{query}")))
+        yield from add("", (yield from self._get_cached(self._id_path(schema_id, query))))
         return texts
+
+    def _id_path(self, schema_id: int, query: str = "") -> str:
+        context = f"{'&' if query else '?'}subject={quote(self._context, safe='')}" if self._context else ""
+        return f"/schemas/ids/{schema_id}{query}{context}"
 
     def _get_cached(self, path: str) -> Operation[dict[str, Any]]:
         if path not in self._responses:
             self._responses[path] = yield from self._call(path)
         return self._responses[path]
 
-    def _call(self, path: str, body: dict[str, str] | None = None) -> Operation[dict[str, Any]]:
+    def _call(self, path: str, body: Mapping[str, Any] | None = None) -> Operation[dict[str, Any]]:
         method, data = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
         problem = "no URL is configured"
         for url, headers in self._headers_by_url.items():

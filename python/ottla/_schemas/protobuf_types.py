@@ -16,11 +16,12 @@ from ottla._schemas.protobuf_imports import META, built_in
 DECIMAL: Final = "confluent.type.Decimal"
 DATE: Final = "google.type.Date"
 TIME: Final = "google.type.TimeOfDay"
+TIMESTAMP: Final = "google.protobuf.Timestamp"
 _FIELD: Final = descriptor_pb2.FieldDescriptorProto
 
 
 def file_of(message: str) -> str:
-    """Return the name of the file that declares `DECIMAL`, `DATE`, `TIME` or `google.protobuf.Timestamp`."""
+    """Return the name of the file that declares `DECIMAL`, `DATE`, `TIME` or `TIMESTAMP`."""
     return message.lower().replace(".", "/") + ".proto"
 
 

@@ -7,18 +7,33 @@ import json
 import select
 import sys
 from collections.abc import Callable
-from typing import Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import anyio
 import typer
 
+from ottla._common.extras import MissingExtra
+from ottla._schemas.framing import is_framed
 from ottla.cli.clients import REACH_TIMEOUT_MS, explain_missing_topic, find_topic, reach
 from ottla.cli.completion import complete_groups, complete_topics
 from ottla.cli.interruption import Interruption
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import run
-from ottla.client import Consumer, ConsumerRecord, TopicPartition
+from ottla.cli.schema_options import (
+    DeadLetterTopic,
+    RegistryConfig,
+    RegistryUrl,
+    SkipInvalid,
+    decode_policy,
+    open_registry,
+    registry_url,
+    with_options_named,
+)
+from ottla.client import Consumer, ConsumerRecord, DecodeError, TopicPartition
 from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla._schemas.lookup import Schemas
 
 app = typer.Typer(add_completion=False)
 WAITING_NOTICE = "Waiting for new records; --from-beginning shows old ones, too. Ctrl-C ends."
@@ -56,9 +71,15 @@ def consume(
         bool, typer.Option("--read-committed", help="Leave out records of transactions that were not committed.")
     ] = False,
     keys: Annotated[bool, typer.Option("--keys", help="Print the key and a tab before the value.")] = False,
+    registry: RegistryUrl = None,
+    registry_config: RegistryConfig = None,
+    skip_invalid: SkipInvalid = False,
+    dead_letter_topic: DeadLetterTopic = None,
     as_json: AsJson = False,
 ) -> None:
     """Print records as they arrive, one per line, until interrupted.
+
+    With --registry, Avro, Protobuf and JSON Schema are decoded and printed as JSON.
 
     Example: ottla consume clicks --from-beginning -n 10 --json
     """
@@ -69,6 +90,10 @@ def consume(
     isolation: Literal["read_committed", "read_uncommitted"] = (
         "read_committed" if read_committed else "read_uncommitted"
     )
+    schemas = open_registry(registry_url(registry), registry_config)
+    if schemas is None and (skip_invalid or dead_letter_topic):
+        raise typer.BadParameter("--skip-invalid and --dead-letter-topic need --registry")
+    decoding: dict[str, Any] = {} if schemas is None else _deserializers(schemas, topic, keys=keys or as_json)
     interruption = Interruption()
 
     async def main() -> None:
@@ -78,11 +103,14 @@ def consume(
             auto_offset_reset="earliest" if from_beginning else "latest",
             isolation_level=isolation,
             allow_auto_create_topics=False,
+            on_decode_error=decode_policy(skip_invalid, dead_letter_topic),
+            dead_letter_topic=dead_letter_topic,
+            **decoding,
         ) as consumer:
             await reach(consumer.network, bootstrap_server, timeout_ms=REACH_TIMEOUT_MS)
             await find_topic(consumer.network, topic, auto_create=False)
             await _start(consumer, topic, group, partition, offset)
-            trouble: KafkaError | BrokenPipeError | None = None
+            trouble: Exception | None = None
             async with anyio.create_task_group() as tasks:
                 # Commit and leave the group even when interrupted, so that the partitions are reassigned at once.
                 reading = anyio.CancelScope()
@@ -92,11 +120,13 @@ def consume(
                 with reading:
                     try:
                         await _read(consumer, write, count_max=max_messages, idle_ms_max=timeout_ms)
-                    except (KafkaError, BrokenPipeError) as error:
+                    except (KafkaError, ConnectionError, MissingExtra) as error:
                         trouble = error
                 tasks.cancel_scope.cancel()
             if isinstance(trouble, KafkaError):
                 trouble = await explain_missing_topic(consumer.network, trouble, [topic])
+        if isinstance(trouble, DecodeError):
+            raise with_options_named(trouble)
         if trouble is not None:
             raise trouble
 
@@ -105,6 +135,29 @@ def consume(
 
     run(main)
     interruption.exit_if_any()
+
+
+class _Json(bytes):
+    """A decoded key or value, which `--json` embeds instead of quoting it."""
+
+
+def _deserializers(schemas: Schemas, topic: str, *, keys: bool) -> dict[str, Any]:
+    """Return the consumer's keywords. Plain values are printed as they are, unless the topic has a schema."""
+    from ottla._schemas.values import to_json
+
+    subject = f"{topic}-value"
+
+    def of_value(data: bytes) -> bytes:
+        if not is_framed(data) and not schemas.cached(subject, lambda: schemas.latest_id(subject) is not None):
+            return data
+        value = schemas.read(data)
+        return value.encode(errors="replace") if isinstance(value, str) else _Json(to_json(value))
+
+    def of_key(data: bytes) -> bytes:
+        text = schemas.key_text(data)
+        return data if text is data else text if isinstance(schemas.read(data), str) else _Json(text)
+
+    return {"value_deserializer": of_value, "key_deserializer": of_key if keys else None}
 
 
 async def _read(
@@ -189,7 +242,12 @@ def _line(record: ConsumerRecord, *, keys: bool, as_json: bool) -> bytes:
         **text_of("value", record.value),
         "headers": [{"name": name, **text_of("value", value)} for name, value in record.headers],
     }
-    return json.dumps(row).encode()
+    if not (isinstance(record.key, _Json) or isinstance(record.value, _Json)):
+        return json.dumps(row).encode()
+    import msgspec  # keeps all digits of a decimal
+
+    row |= {name: msgspec.Raw(data) for name in ("key", "value") if isinstance(data := getattr(record, name), _Json)}
+    return msgspec.json.encode(row)
 
 
 def text_of(name: str, data: bytes | None) -> dict[str, str | None]:

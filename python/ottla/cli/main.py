@@ -23,6 +23,7 @@ COMMANDS: Final = {
     "topics": "List, create, describe, grow and delete topics.",
     "produce": "Write records from standard input or a file.",
     "consume": "Read records, alone or as a member of a group.",
+    "sql": "Query topics with SQL, and print a table, JSON, CSV or Parquet.",
     "groups": "List and describe groups, reset and delete their offsets.",
     "transactions": "Show transactions, and find and abort hanging ones.",
     "configs": "Show and change configurations of topics, brokers and groups.",

@@ -23,7 +23,8 @@ from ottla.cli.completion import complete_topics
 from ottla.cli.interruption import Interruption
 from ottla.cli.lines import LineParser, LineSplitter, UnusableLine
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
-from ottla.cli.output import print_json, run
+from ottla.cli.output import print_json, print_notice, run
+from ottla.cli.schema_options import RegistryConfig, RegistryUrl, open_registry, registry_url
 from ottla.client import Compression, Delivery, Producer
 from ottla.client.lowlevel import Network
 from ottla.errors import ErrorCode, KafkaError
@@ -64,9 +65,25 @@ def produce(
     null_marker: Annotated[
         str | None, typer.Option("--null-marker", help="A value equal to this is written as null (a tombstone).")
     ] = None,
+    registry: RegistryUrl = None,
+    registry_config: RegistryConfig = None,
+    schema: Annotated[
+        Path | None,
+        typer.Option(
+            "--schema", exists=True, dir_okay=False, help="Register and use this .avsc, .proto or .json (JSON Schema)."
+        ),
+    ] = None,
+    subject: Annotated[
+        str | None, typer.Option("--subject", show_default="TOPIC-value", help="The subject of the values' schema.")
+    ] = None,
+    dead_letter_topic: Annotated[
+        str | None, typer.Option("--dead-letter-topic", help="Write lines that do not fit the schema here.")
+    ] = None,
     as_json: AsJson = False,
 ) -> None:
     """Write one record per input line. Ctrl-C stops after the lines already read are written.
+
+    With --registry, lines are JSON, and are encoded with the latest schemas of TOPIC-value and TOPIC-key.
 
     Example: echo "user-1:hello" | ottla produce clicks -K :
     """
@@ -83,6 +100,14 @@ def produce(
         key_is_optional=key_optional,
         null_marker=_typed(null_marker),
     )
+    encoder = None
+    if (schemas := open_registry(registry_url(registry), registry_config)) is not None:
+        from ottla.cli.encoding import LineEncoder
+
+        has_keys = key is not None or key_separator is not None
+        encoder = LineEncoder(schemas, topic, subject, schema, has_keys=has_keys, is_required=registry is not None)
+    elif schema or subject or dead_letter_topic:
+        raise typer.BadParameter("--schema, --subject and --dead-letter-topic need --registry")
     interruption = Interruption()
     copier = LineCopier()
 
@@ -101,6 +126,18 @@ def produce(
 
             async def send(line: bytes) -> Delivery:
                 own_key, value = parser.parse(line)
+                try:
+                    own_key, value = (own_key, value) if encoder is None else encoder.encode(own_key, value)
+                except ValueError as error:
+                    if dead_letter_topic is None:
+                        raise UnusableLine(f"is not written to {topic}: {error}") from None
+                    print_notice(f"line {copier.lines + 1} goes to {dead_letter_topic}: {error}")
+                    about = {"topic": topic, "exception.message": str(error)}
+                    added = [
+                        (f"__connect.errors.{name}", text.encode(errors="replace")) for name, text in about.items()
+                    ]
+                    copier.dead_letters += 1
+                    return await producer.send(dead_letter_topic, value, key=own_key, headers=[*headers, *added])
                 return await producer.send(topic, value, key=own_key, partition=partition, headers=headers)
 
             reading = anyio.CancelScope()
@@ -114,10 +151,12 @@ def produce(
     with ExitStack() as stack:
         source = stack.enter_context(file.open("rb")) if file else sys.stdin.buffer
         run(partial(main, source))
+    written = max(0, copier.written - copier.dead_letters)
     if as_json:
-        print_json({"topic": topic, "records": copier.written})
-    elif copier.written if copier.failure else sys.stderr.isatty():
-        print(f"Wrote {copier.written} record{'' if copier.written == 1 else 's'} to {topic}.", file=sys.stderr)
+        dead_letters = {"dead_letters": copier.dead_letters} if dead_letter_topic else {}
+        print_json({"topic": topic, "records": written, **dead_letters})
+    elif written if copier.failure else sys.stderr.isatty():
+        print(f"Wrote {written} record{'' if written == 1 else 's'} to {topic}.", file=sys.stderr)
     if copier.failure is not None:
         raise copier.failure
     interruption.exit_if_any()
@@ -133,8 +172,9 @@ class LineCopier:
 
     def __init__(self) -> None:
         self.written = 0
+        self.dead_letters = 0
         self.failure: KafkaError | None = None
-        self._lines = 0
+        self.lines = 0
         self._splitter = LineSplitter()
         self._pending: deque[Delivery] = deque()
         self._settling = anyio.Lock()
@@ -155,15 +195,15 @@ class LineCopier:
                 await self._send(self._splitter.feed(left), send)
             await self._send(self._splitter.finish(), send)
         except UnusableLine as error:
-            self._fail(KafkaError(ErrorCode.INVALID_RECORD, f"line {self._lines + 1} {error}"))
+            self._fail(KafkaError(ErrorCode.INVALID_RECORD, f"line {self.lines + 1} {error}"))
         except KafkaError as error:
             self._fail(error)
 
     async def _send(self, lines: list[bytes], send: Send) -> None:
         for line in lines:
             self._pending.append(await send(line))
-            self._lines += 1
-            if self._lines % LINES_PER_CHECKPOINT == 0:
+            self.lines += 1
+            if self.lines % LINES_PER_CHECKPOINT == 0:
                 await anyio.lowlevel.checkpoint()  # let full batches be sent
         await self._settle()
 

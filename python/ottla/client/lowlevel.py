@@ -8,7 +8,8 @@ Applications need only `ottla.client`. This module adds:
   the clock `now_ms`). `Assignor`, `Subscriptions`, `MemberSubscription`, `decode_subscription` and
   `MalformedSubscription` cover the embedded consumer protocol.
 - Records: `partition_for` is the default partitioner, and `known_timestamp` maps "no timestamp" to `None`.
-  `discard_cancelled_errors` clears the errors that a producer keeps after cancelled waits.
+  `discard_cancelled_errors` clears the errors that a producer keeps after cancelled waits. `wait_for_schema` waits for
+  a lookup in a schema registry.
 - Threads: `submit` starts work on the client thread, where `Tasks` owns background tasks. `block` runs a client's
   coroutine in a thread without an event loop. `Event` can be set from any thread.
 - Settings: `ADMIN`, `CONSUMER` and `PRODUCER` are the `Table`s of the Kafka properties that each client accepts.
@@ -25,7 +26,7 @@ __all__ = [
     "MemberState", "MemberSubscription", "Membership", "Network", "Outcome", "PRODUCER", "Subscriptions", "Table",
     "Tasks", "block", "discard_cancelled_errors", "decode_subscription", "fetch", "known_timestamp", "list_offsets",
     "now_ms", "partition_for", "records_of",
-    "submit",
+    "submit", "wait_for_schema",
 ]  # fmt: skip
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     )
     from ottla.client._consumer.core.membership import Membership, MemberState, Outcome
     from ottla.client._consumer.member import ClassicMember, now_ms
+    from ottla.client._deferred import wait_for_schema
     from ottla.client._network.network import Network
     from ottla.client._network.peek import FETCH_VERSION_MAX, fetch, list_offsets, records_of
     from ottla.client._network.signal import Event, block
@@ -56,6 +58,7 @@ else:
             ),
             "ottla.client._consumer.core.membership": "Membership MemberState Outcome",
             "ottla.client._consumer.member": "ClassicMember now_ms",
+            "ottla.client._deferred": "wait_for_schema",
             "ottla.client._network.network": "Network",
             "ottla.client._network.peek": "FETCH_VERSION_MAX fetch list_offsets records_of",
             "ottla.client._network.signal": "Event block",

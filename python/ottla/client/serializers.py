@@ -5,14 +5,17 @@ orders = serializers.pydantic(Order)
 Producer(servers, value_serializer=orders.serialize)
 Consumer(servers, value_deserializer=orders.deserialize)
 ```
+
+`avro`, `protobuf`, `json_schema` and `registered` keep their schemas in a registry; see docs/schemas.md.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
 from ottla._common import fast_json
 from ottla._common.extras import needs_extra
@@ -20,7 +23,7 @@ from ottla._common.extras import needs_extra
 if TYPE_CHECKING:
     import ssl
 
-__all__ = ["Serde", "avro", "json", "msgspec", "pydantic", "string"]
+__all__ = ["Serde", "avro", "json", "json_schema", "msgspec", "protobuf", "pydantic", "registered", "string"]
 
 T = TypeVar("T")
 
@@ -39,6 +42,23 @@ class Serde(Generic[T]):
 
     serialize: Callable[[T], bytes]
     deserialize: Callable[[bytes], T]
+
+    def serializer_for(self, topic: str | None, *, is_key: bool = False) -> Callable[[T], bytes]:
+        """Return `serialize` for a topic's values or keys. A registry serde derives its default subject from that."""
+        for_topic = getattr(self.serialize, "for_topic", None)
+        return partial(for_topic, f"{topic}-{'key' if is_key else 'value'}") if for_topic and topic else self.serialize
+
+    async def serialize_async(self, value: T) -> bytes:
+        """Like `serialize`, but wait for a schema registry without blocking the event loop, as the producer does."""
+        from ottla.client._deferred import call_with_schemas
+
+        return await call_with_schemas(self.serialize, value)
+
+    async def deserialize_async(self, data: bytes) -> T:
+        """Like `deserialize`, but wait for a schema registry without blocking the event loop, as the consumer does."""
+        from ottla.client._deferred import call_with_schemas
+
+        return await call_with_schemas(self.deserialize, data)
 
 
 def _library(name: str) -> Any:
@@ -75,6 +95,8 @@ def msgspec(kind: type[T], *, format: Literal["json", "msgpack"] = "json") -> Se
 def pydantic(kind: type[T]) -> Serde[T]:
     """Return a JSON serde for a model or any other type that pydantic validates. Fields use their aliases.
 
+    It writes plain JSON. `json_schema`, `avro` and `protobuf` also register the model's schema.
+
     Raises:
         ModuleNotFoundError: pydantic is not installed.
     """
@@ -82,6 +104,17 @@ def pydantic(kind: type[T]) -> Serde[T]:
     return Serde(lambda value: adapter.dump_json(value, by_alias=True, warnings="error"), adapter.validate_json)
 
 
+@overload
+def avro(
+    registry_url: str,
+    schema: type[T],
+    *,
+    subject: str | None = None,
+    auto_register: bool = True,
+    ssl_context: ssl.SSLContext | None = None,
+    registry_config: Mapping[str, object] | None = None,
+) -> Serde[T]: ...
+@overload
 def avro(
     registry_url: str,
     schema: str | Mapping[str, Any] | None = None,
@@ -90,24 +123,146 @@ def avro(
     auto_register: bool = True,
     ssl_context: ssl.SSLContext | None = None,
     registry_config: Mapping[str, object] | None = None,
+) -> Serde[Any]: ...
+def avro(
+    registry_url: str,
+    schema: type[Any] | str | Mapping[str, Any] | None = None,
+    *,
+    subject: str | None = None,
+    auto_register: bool = True,
+    ssl_context: ssl.SSLContext | None = None,
+    registry_config: Mapping[str, object] | None = None,
 ) -> Serde[Any]:
-    """Avro in Confluent's wire format, with a schema registry (`ottla registry`, or Confluent's). Extra `avro`.
+    """Return a serde for Avro in Confluent's wire format. Extra `avro`.
 
-    The first use of each schema blocks while it queries the registry. An unreachable registry raises
-    `ConnectionError`, and a rejected schema raises `ValueError`.
+    The first use of each schema queries the registry (`ottla registry`, or Confluent's). Producers and consumers wait
+    for that without blocking their event loop. The serde's functions raise `ConnectionError` if the registry is
+    unavailable, and `ValueError` for a rejected schema, an unknown id, or a value that does not fit.
 
     Args:
-        registry_url: `http://host:8081`; `user:password@` in it is sent as basic authentication.
-        schema: Values are written with it, and resolved to it when read. None: write with the subject's latest
-            schema, and read each value as it was written.
-        subject: Needed for writing; by convention "TOPIC-value" or "TOPIC-key".
+        registry_url: `http://host:8081`, or several URLs with commas between them. `user:password@` in a URL is sent
+            as basic authentication.
+        schema: A pydantic model, a dataclass or a `msgspec.Struct`: its schema is derived, and values are instances.
+            Or an Avro schema: values are dicts, and are resolved to it when read. None: write with the subject's
+            latest schema, and read each value as it was written.
+        subject: By default `TOPIC-value` or `TOPIC-key`. Without a topic, as in a state store, the name of the class.
         auto_register: False: the schema must be in the subject already.
         ssl_context: Custom TLS settings for an `https` registry.
         registry_config: The login and the key stores for the registry, by Confluent's names: `basic.auth.user.info`,
             `bearer.auth.*`, `ssl.ca.location` and so on. See docs/security.md.
+
+    Raises:
+        TypeError: The format cannot express a field of the class.
+        ValueError: The URL, the schema or a setting is invalid.
     """
     with needs_extra("avro", "this serializer"):
-        from ottla.client._avro import AvroCodec
+        from ottla._schemas.avro_codec import check_avro
+    from ottla._schemas.lookup import Schemas
+    from ottla.client._registry_serdes import functions, text_of
 
-    codec = AvroCodec(registry_url, schema, subject, auto_register, ssl_context, registry_config or {})
-    return Serde(codec.serialize, codec.deserialize)
+    if (text := text_of(schema)) is not None:
+        check_avro(text)
+    schemas = Schemas(registry_url, registry_config, ssl_context, subject=subject, only="AVRO", avro_reader=text)
+    return Serde(*functions(schemas, "AVRO", schema, subject, auto_register))
+
+
+@overload
+def protobuf(
+    registry_url: str,
+    schema: type[T],
+    *,
+    subject: str | None = None,
+    auto_register: bool = True,
+    ssl_context: ssl.SSLContext | None = None,
+    registry_config: Mapping[str, object] | None = None,
+) -> Serde[T]: ...
+@overload
+def protobuf(
+    registry_url: str,
+    schema: str | None = None,
+    *,
+    subject: str | None = None,
+    auto_register: bool = True,
+    ssl_context: ssl.SSLContext | None = None,
+    registry_config: Mapping[str, object] | None = None,
+) -> Serde[Any]: ...
+def protobuf(
+    registry_url: str,
+    schema: type[Any] | str | None = None,
+    *,
+    subject: str | None = None,
+    auto_register: bool = True,
+    ssl_context: ssl.SSLContext | None = None,
+    registry_config: Mapping[str, object] | None = None,
+) -> Serde[Any]:
+    """Like `avro`, for Protobuf. Extra `schemas`.
+
+    `schema` may also be a message class that `protoc` has generated, or the text of a `.proto` file, whose first
+    message is written from dicts. The fields of other classes are numbered in order, so add new fields at the end.
+    """
+    with needs_extra("schemas", "this serializer", "google.protobuf"):
+        from ottla._schemas.lookup import Schemas
+        from ottla.client._registry_serdes import functions
+
+    schemas = Schemas(registry_url, registry_config, ssl_context, subject=subject, only="PROTOBUF")
+    return Serde(*functions(schemas, "PROTOBUF", schema, subject, auto_register))
+
+
+@overload
+def json_schema(
+    registry_url: str,
+    schema: type[T],
+    *,
+    subject: str | None = None,
+    auto_register: bool = True,
+    ssl_context: ssl.SSLContext | None = None,
+    registry_config: Mapping[str, object] | None = None,
+) -> Serde[T]: ...
+@overload
+def json_schema(
+    registry_url: str,
+    schema: str | Mapping[str, Any] | None = None,
+    *,
+    subject: str | None = None,
+    auto_register: bool = True,
+    ssl_context: ssl.SSLContext | None = None,
+    registry_config: Mapping[str, object] | None = None,
+) -> Serde[Any]: ...
+def json_schema(
+    registry_url: str,
+    schema: type[Any] | str | Mapping[str, Any] | None = None,
+    *,
+    subject: str | None = None,
+    auto_register: bool = True,
+    ssl_context: ssl.SSLContext | None = None,
+    registry_config: Mapping[str, object] | None = None,
+) -> Serde[Any]:
+    """Like `avro`, for JSON with a JSON Schema. Extra `schemas`.
+
+    Values are validated against the writer's schema when they are written and when they are read.
+    """
+    with needs_extra("schemas", "this serializer", "jsonschema_rs", "referencing"):
+        from ottla._schemas.lookup import Schemas
+        from ottla.client._registry_serdes import functions
+
+    schemas = Schemas(registry_url, registry_config, ssl_context, subject=subject, only="JSON")
+    return Serde(*functions(schemas, "JSON", schema, subject, auto_register))
+
+
+def registered(
+    registry_url: str,
+    *,
+    subject: str | None = None,
+    ssl_context: ssl.SSLContext | None = None,
+    registry_config: Mapping[str, object] | None = None,
+) -> Serde[Any]:
+    """Return a serde that reads all three formats as dicts, and writes with the subject's latest schema.
+
+    It needs the extra `schemas`. The arguments and the errors are those of `avro`.
+    """
+    with needs_extra("schemas", "this serializer", "fastavro", "google.protobuf", "jsonschema_rs", "referencing"):
+        from ottla._schemas.lookup import Schemas
+        from ottla.client._registry_serdes import functions
+
+    schemas = Schemas(registry_url, registry_config, ssl_context, subject=subject)
+    return Serde(*functions(schemas, "", None, subject, auto_register=False))

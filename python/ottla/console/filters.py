@@ -11,6 +11,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from ottla._common.expressions import InvalidExpression, compiled
+from ottla._schemas.framing import is_framed
 from ottla.client import ConsumerRecord
 
 FILTER_LENGTH_MAX: Final = 1000
@@ -25,6 +26,10 @@ Filter = Callable[[ConsumerRecord], bool]
 
 class BadInput(ValueError):
     """Invalid user input. The message describes the accepted form."""
+
+
+class Undecodable(Exception):
+    """A condition needs a key or a value that it cannot read. The message says why."""
 
 
 def parse_time(text: str, now_ms: int) -> int:
@@ -44,7 +49,8 @@ def parse_filter(text: str) -> Filter:
     """Parse conditions joined by `and`, or raise `BadInput`.
 
     A condition is a substring of the key, the value or a header, or a comparison such as `total > 10`, `items[0].name =
-    "tea"`, `key ~ ^user-`, `header.source != web` or `value = null`.
+    "tea"`, `key ~ ^user-`, `header.source != web` or `value = null`. The filter raises `Undecodable` for a record
+    whose bytes it cannot judge.
     """
     if len(text) > FILTER_LENGTH_MAX:
         raise BadInput(f"A filter has at most {FILTER_LENGTH_MAX} characters.")
@@ -58,7 +64,15 @@ def _condition(text: str) -> Filter:
     found = _COMPARISON.fullmatch(text)
     if found is None:
         word = (quoted if isinstance(quoted := _json(text), str) else text).encode(errors="replace")
-        return lambda r: any(word in (data or b"") for data in (r.value, r.key, *(value for _, value in r.headers)))
+
+        def contains(r: ConsumerRecord) -> bool:
+            if any(word in (data or b"") for data in (r.value, r.key, *(value for _, value in r.headers))):
+                return True
+            if is_framed(r.value or b""):
+                raise Undecodable("its value is binary")
+            return False
+
+        return contains
     path, sign, literal = found.groups()
     wanted = _json(literal)
     if sign == "~":
@@ -91,8 +105,11 @@ def _json(text: str) -> Any:
 
 @lru_cache(2)
 def _document(data: bytes) -> Any:
-    """Parse a record's key or value once for all conditions."""
-    return _json(data.decode(errors="replace"))
+    """Parse a record's key or value once for all conditions, or raise `Undecodable`."""
+    try:
+        return json.loads(data.decode(errors="replace"))
+    except (ValueError, RecursionError):
+        raise Undecodable("it is not JSON") from None
 
 
 def _field(path: str, record: ConsumerRecord) -> Any:
@@ -105,6 +122,8 @@ def _field(path: str, record: ConsumerRecord) -> Any:
         data, rest = record.value, rest if first == "value" else path
     if data is None:
         return None
+    if first == "value" and is_framed(data):
+        raise Undecodable("its value is binary")
     at = _document(data) if rest else data.decode(errors="replace")
     for step in re.findall(r"[^.\[\]]+", rest):
         if isinstance(at, dict):

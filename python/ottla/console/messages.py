@@ -17,9 +17,11 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from ottla._common.topic_partition import TopicPartition
+from ottla._schemas.lookup import Schemas
 from ottla.client import ConsumerRecord
 from ottla.client.lowlevel import Network, fetch, records_of
-from ottla.console.filters import Filter
+from ottla.console.decoding import Decoder
+from ottla.console.filters import Filter, Undecodable
 
 SEARCH_S: Final = 3.0
 SLICE_S: Final = 0.01
@@ -37,6 +39,15 @@ class Found:
     fetched_bytes: int = 0
     left: dict[TopicPartition, range] = field(default_factory=dict)
     """The offsets that were not searched."""
+    undecodable: int = 0
+    """The records that the filter could not judge, or that are shown undecoded because of the registry."""
+    first_problem: str = ""
+
+    def count_undecodable(self, record: ConsumerRecord, reason: str) -> None:
+        self.undecodable += 1
+        self.first_problem = (
+            self.first_problem or f"{record.topic}-{record.partition} at offset {record.offset}: {reason}"
+        )
 
 
 def _size_bytes(record: ConsumerRecord) -> int:
@@ -104,11 +115,15 @@ async def search(
     matches: Filter,
     *,
     limit: int,
+    schemas: Schemas | None = None,
     backwards: bool = False,
     read_committed: bool = False,
 ) -> Found:
-    """Return up to `limit` matching records in the ranges, oldest or newest first. May raise `KafkaError`."""
-    found = Found(left=dict(ranges))
+    """Return up to `limit` matching records in the ranges, oldest or newest first. May raise `KafkaError`.
+
+    With `schemas`, the keys and values that the filter sees, and those of the result, are decoded to JSON.
+    """
+    found, decoder = Found(left=dict(ranges)), Decoder(schemas)
     heads: list[tuple[int, int, ConsumerRecord, _Reader]] = []
 
     async def advance(reader: _Reader) -> None:
@@ -120,15 +135,23 @@ async def search(
         if found.fetched_bytes < BYTES_MAX // 2:
             await advance(_Reader(network, partition, found, backwards=backwards, read_committed=read_committed))
     slice_ends_s = monotonic() + SLICE_S
-    with anyio.move_on_after(SEARCH_S):
+    with anyio.move_on_after(SEARCH_S) as scope:
         while heads and len(found.records) < limit and found.searched < RECORDS_MAX:
             if monotonic() > slice_ends_s:  # buffered records need no request, so nothing else would yield
                 await checkpoint()
                 slice_ends_s = monotonic() + SLICE_S
             _, _, record, reader = heapq.heappop(heads)
+            record = await decoder.decode(record, scope)
             found.searched += 1
-            if matches(record):
-                found.records.append(record)
+            try:
+                if matches(record):
+                    found.records.append(record)
+                    if record.value != record.raw_value or record.key != record.raw_key:
+                        found.fetched_bytes += _size_bytes(record)
+                    if schemas is not None and decoder.problem is not None:
+                        found.count_undecodable(record, decoder.problem)
+            except Undecodable as error:
+                found.count_undecodable(record, decoder.problem or str(error))
             await advance(reader)
             if found.fetched_bytes > BYTES_MAX:
                 break

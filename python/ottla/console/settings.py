@@ -9,13 +9,14 @@ from urllib.parse import urlsplit
 
 from msgspec import Struct
 
-from ottla._config.definition import LIST, PASSWORD, STRING, ConfigKey, InvalidConfig, by_name
+from ottla._config.definition import INT, LIST, LONG, PASSWORD, STRING, ConfigKey, InvalidConfig, at_least, by_name
 from ottla._config.providers import PROVIDERS
 from ottla._config.reader import did_you_mean, read
 from ottla._http import credentials, security
 from ottla._http.origin import is_loopback
 from ottla._http.tls import TLS_KEYS, Tls
 from ottla._schemas.core import url_problem
+from ottla._schemas.lookup import Schemas
 from ottla.client import Admin, SecuritySettings
 from ottla.console.login import LoginOptions
 from ottla.console.services import Services
@@ -29,6 +30,8 @@ KEYS: Final = by_name(
         ConfigKey(REGISTRY_URL, STRING),
         ConfigKey("streams.urls", LIST),
         ConfigKey("public.url", STRING),
+        ConfigKey("sql.timeout.ms", INT, valid=at_least(1)),
+        ConfigKey("sql.memory.bytes", LONG, valid=at_least(256 << 20)),
         ConfigKey("oidc.issuer", STRING),
         ConfigKey("oidc.client.id", STRING),
         ConfigKey("oidc.client.secret", PASSWORD),
@@ -102,6 +105,7 @@ def settings_of(
     # Any group member can advertise an arbitrary address, so send credentials only to the Streams instances that the
     # operator has listed.
     logins |= dict.fromkeys(instances, credentials.Credentials(_below(given, "streams.")))
+    registry_config = {name: text for name, text in _below(given, "schema.registry.").items() if name != "url"}
     options = Options(
         read_only=read_only,
         connect=values.get(CONNECT_URL),
@@ -110,6 +114,10 @@ def settings_of(
         public_origin=public_origin,
         streams={urlsplit(url).netloc: url for url in instances},
         services=Services(logins),
+        registry_config=registry_config,
+        schemas=Schemas(values[REGISTRY_URL], registry_config) if REGISTRY_URL in values else None,
+        sql_timeout_s=values.get("sql.timeout.ms", 30_000) / 1000,
+        sql_memory_bytes=values.get("sql.memory.bytes", 1 << 30),
     )
     return Settings(options=options, port=port, login=login)
 

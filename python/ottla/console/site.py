@@ -34,16 +34,28 @@ from ottla.errors import AuthorizationError, ErrorCode, KafkaError
 if TYPE_CHECKING:
     from jinja2.bccache import Bucket
 
+    from ottla._schemas.lookup import Schemas
+
 STATIC: Final = Path(__file__).with_name("static")
 CLIENT_ID: Final = "ottla-console"
 PAGE_TIMEOUT_S: Final = 10.0
 CHANGE_TIMEOUT_S: Final = 60.0
 REQUESTS_MAX: Final = 4
 """The maximum number of pages that query brokers concurrently. Others wait."""
+QUERIES_MAX: Final = 2
+"""The maximum number of concurrent SQL queries of all users."""
 ROWS_PER_PAGE: Final = 100
 _MISSING: Final = (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
 Handler = Callable[["Site", Request], Awaitable[Response]]
+
+_UNTIMED: Final[set[Handler]] = set()
+
+
+def with_own_timeout(handler: Handler) -> Handler:
+    """Exempt a handler from `PAGE_TIMEOUT_S`."""
+    _UNTIMED.add(handler)
+    return handler
 
 
 class PageError(Exception):
@@ -67,6 +79,12 @@ class Options:
     streams: Mapping[str, str] = field(default_factory=dict)
     """The URLs in `streams.urls`, by `application.server`. For a logged-in user, no other instance is queried."""
     services: Services = field(default_factory=Services)
+    registry_config: Mapping[str, str] = field(default_factory=dict, repr=False)
+    schemas: Schemas | None = None
+    """Decodes records with the schemas of `registry`."""
+    sql_timeout_s: float = 30.0
+    sql_memory_bytes: int = 1 << 30
+    query_slots: anyio.Semaphore = field(default_factory=lambda: anyio.Semaphore(QUERIES_MAX))
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +154,8 @@ class Site:
     options: Options
     user: User | None = None
     _request_slots: anyio.Semaphore = field(default_factory=lambda: anyio.Semaphore(REQUESTS_MAX))
+    query_slot: anyio.Semaphore = field(default_factory=lambda: anyio.Semaphore(1))
+    """One SQL query at a time, so that one session cannot take all `Options.query_slots`."""
 
     @property
     def snapshot(self) -> ClusterSnapshot:
@@ -193,7 +213,7 @@ class Site:
         try:
             if is_change and self.options.read_only:
                 raise PageError(403, "This console is read-only.")
-            with anyio.fail_after(limit_s):
+            with anyio.fail_after(None if handler in _UNTIMED else limit_s):
                 response = await handler(self, request)
         except TimeoutError:
             status, message = (

@@ -8,6 +8,7 @@ import struct
 import time
 from collections.abc import Collection, Iterator, Mapping
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,6 +17,7 @@ from ottla._native import FetchedRecords, RecordSlice
 from ottla.client import EARLIEST, LATEST
 from ottla.client._consumer.arrow import BATCH_RECORDS, load_pyarrow, record_batch
 from ottla.client._consumer.arrow_schema import arrow_schema
+from ottla.client._consumer.decoding import OnDecodeError
 from ottla.errors import ErrorCode, KafkaError
 from ottla.offline.index_files import (
     read_checkpoint,
@@ -299,6 +301,41 @@ def _whole_batches(data: bytes) -> int:
     return position
 
 
+class DecodedScan(Scan):
+    """A `Scan` whose values are decoded through a schema registry."""
+
+    def __init__(
+        self,
+        records: Scan,
+        registry: str,
+        config: Mapping[str, object] | None,
+        on_decode_error: OnDecodeError,
+        dead_letter_topic: str | None,
+    ) -> None:
+        from ottla._schemas.lookup import Schemas
+        from ottla.offline.decoded import BadRecords, Decoding
+
+        columns, records._value_schema = records._value_schema, None
+        bad_records = partial(BadRecords, on_decode_error, dead_letter_topic, records._client)
+        self._decoding = Decoding(
+            str(records._source), records.batches, Schemas(registry, config), columns, bad_records
+        )
+
+    @property
+    def schema(self) -> Any:
+        """The columns, as a `pyarrow.Schema`. The first use queries the registry."""
+        return self._decoding.schema
+
+    def batches(self) -> Iterator[Any]:
+        """Like `Scan.batches`.
+
+        Raises:
+            DecodeError: A record cannot be decoded, with `on_decode_error="raise"`.
+            ConnectionError: The schema registry is unavailable.
+        """
+        return self._decoding.batches()
+
+
 def scan(
     source: str | Path,
     *,
@@ -307,6 +344,10 @@ def scan(
     partitions: Collection[int] | None = None,
     schema: Any = None,
     read_committed: bool = True,
+    registry: str | None = None,
+    registry_config: Mapping[str, object] | None = None,
+    on_decode_error: OnDecodeError = "raise",
+    dead_letter_topic: str | None = None,
     **client: Any,
 ) -> Scan:
     """Return a topic as a lazily read table for Polars, DuckDB, pandas or pyarrow.
@@ -325,6 +366,13 @@ def scan(
             `datetime` is read as UTC; dates, decimals and UUIDs stay text.
             By default the columns are key, value, offset, timestamp, partition and headers.
         read_committed: Whether to skip aborted transactions and stop before the first open one.
+        registry: The URL of a schema registry, through which values are decoded (extra `schemas`). Unless `schema` is
+            given, the columns are then the fields of the topic's latest schema, and `_partition`, `_offset`,
+            `_timestamp` and `_key`. See docs/sql.md for their types.
+        registry_config: The registry's login, as for `serializers.avro`.
+        on_decode_error: With `registry`: `"raise"` raises `DecodeError` for a record that cannot be decoded, `"skip"`
+            logs and skips it, and `"dead_letter"` also writes it to `dead_letter_topic`.
+        dead_letter_topic: The topic for `on_decode_error="dead_letter"`.
         **client: `servers` (with the same default as the command line), and client settings such as TLS and SASL.
 
     Returns:
@@ -332,8 +380,9 @@ def scan(
 
     Raises:
         TypeError: `from_`, `to` or `schema` has an unsupported type.
+        ValueError: An argument for the registry is invalid.
     """
-    return Scan(
+    records = Scan(
         source,
         from_=from_,
         to=to,
@@ -342,3 +391,8 @@ def scan(
         read_committed=read_committed,
         **client,
     )
+    if registry is None:
+        if registry_config or on_decode_error != "raise" or dead_letter_topic:
+            raise ValueError("registry_config, on_decode_error and dead_letter_topic need registry=")
+        return records
+    return DecodedScan(records, registry, registry_config, on_decode_error, dead_letter_topic)

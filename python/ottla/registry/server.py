@@ -23,8 +23,9 @@ async def run(
     timeout_ms: int = 10_000,
     advertised_url: str | None = None,
     on_ready: Callable[[str], None],
+    handle_signals: bool = True,
 ) -> None:
-    """Serve until SIGTERM or SIGINT. Call `on_ready` with the address after the topic has been read.
+    """Serve until cancellation, SIGTERM or SIGINT. Call `on_ready` with the address after the topic has been read.
 
     Raises:
         KafkaError: The schemas topic cannot be created or read.
@@ -55,7 +56,8 @@ async def run(
             )
             nursery.cancel_scope.cancel()
 
-        await nursery.start(stop_on_signal)
+        if handle_signals:
+            await nursery.start(stop_on_signal)
         nursery.start_soon(schemas.run)
         await schemas.ready.wait()
         url: str = await nursery.start(serve_http)

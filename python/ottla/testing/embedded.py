@@ -38,6 +38,7 @@ def embedded(  # type: ignore[overload-overlap]
     port: int = 0,
     settings: Mapping[str, str] | None = None,
     faults: bool = False,
+    registry: bool = False,
 ) -> EmbeddedBroker: ...
 @overload
 def embedded(
@@ -47,6 +48,7 @@ def embedded(
     port: int = 0,
     settings: Mapping[str, str] | None = None,
     faults: bool = False,
+    registry: bool = False,
 ) -> EmbeddedCluster: ...
 def embedded(
     data_dir: Path | str | None = None,
@@ -55,6 +57,7 @@ def embedded(
     port: int = 0,
     settings: Mapping[str, str] | None = None,
     faults: bool = False,
+    registry: bool = False,
 ) -> EmbeddedBroker | EmbeddedCluster:
     """Create a broker or a cluster that runs in this process.
 
@@ -73,6 +76,7 @@ def embedded(
         port: The client port of the first broker; further brokers use the following ports. 0 picks free ports.
         settings: Broker settings, with the keys of `server.properties`. They override `SETTINGS`.
         faults: Enables `broker.faults`, which fails, delays or drops selected requests.
+        registry: Also runs a schema registry, at `broker.registry_url`. Extra `registry`.
 
     Returns:
         An `EmbeddedBroker`, or an `EmbeddedCluster` if `brokers` is greater than 1. It is not started yet.
@@ -80,12 +84,13 @@ def embedded(
     Raises:
         InvalidConfig: A setting is invalid.
         ValueError: `brokers` is less than 1.
+        ModuleNotFoundError: The registry's dependencies are not installed.
     """
     settings = {**SETTINGS, **(settings or {})}
     if brokers < 1:
         raise ValueError(f"brokers={brokers}: must be 1 or more")
     if brokers == 1:
-        return EmbeddedBroker(data_dir, port=port, settings=settings, faults=faults)
+        return EmbeddedBroker(data_dir, port=port, settings=settings, faults=faults, registry=registry)
     from ottla.testing.embedded_cluster import EmbeddedCluster
 
-    return EmbeddedCluster(data_dir, brokers=brokers, port=port, settings=settings, faults=faults)
+    return EmbeddedCluster(data_dir, brokers=brokers, port=port, settings=settings, faults=faults, registry=registry)

@@ -19,6 +19,7 @@ import trio
 from ottla.broker.clock import MovableClock
 from ottla.broker.node import Ready, Server, unwrap_error
 from ottla.client._environment import embedded_plaintext
+from ottla.testing.embedded_registry import EmbeddedRegistry, WithRegistry
 from ottla.testing.faults import FaultProxy, Faults
 from ottla.testing.fork import Owner, is_file_in, is_socket_on
 from ottla.testing.inspector import Inspector
@@ -80,7 +81,7 @@ class Clock:
                 broker._movable_clock.move(ms)
 
 
-class EmbeddedBroker(Owner, Inspector):
+class EmbeddedBroker(Owner, Inspector, WithRegistry):
     """A broker that runs in a thread of this process, on a dedicated event loop.
 
     ```
@@ -103,6 +104,7 @@ class EmbeddedBroker(Owner, Inspector):
         port: int = 0,
         settings: Mapping[str, str] | None = None,
         faults: bool | Faults = False,
+        registry: bool = False,
     ) -> None:
         """Configure the broker without starting it.
 
@@ -112,11 +114,13 @@ class EmbeddedBroker(Owner, Inspector):
             port: The client port on 127.0.0.1; 0 picks a free one.
             settings: Broker settings, with the keys of `server.properties`.
             faults: Routes clients through a proxy in which `broker.faults` fails, delays or drops requests.
+            registry: Also runs a schema registry during the `with` block, at `registry_url`.
 
         Raises:
             InvalidConfig: A setting is invalid.
         """
         super().__init__()
+        self._registry = EmbeddedRegistry() if registry else None
         self.data_dir: Path = new_directory() if data_dir is None else Path(data_dir)
         self._is_temporary = data_dir is None
         self._faults = faults if isinstance(faults, Faults) else Faults(self._topic_id)
@@ -299,6 +303,11 @@ class EmbeddedBroker(Owner, Inspector):
             except BaseException:
                 self._remove_data()
                 raise
+            try:
+                self._start_registry(self.bootstrap_servers)
+            except BaseException:
+                self.__exit__(None, None, None)
+                raise
         return self
 
     def __exit__(
@@ -306,6 +315,8 @@ class EmbeddedBroker(Owner, Inspector):
     ) -> None:
         if not self.is_inherited:
             try:
+                self.thaw()
+                self._stop_registry()
                 self.stop()
             finally:
                 self._remove_data()

@@ -14,6 +14,7 @@ from typing import Final, Self
 from ottla.client.sync import Admin
 from ottla.testing.cluster import free_ports
 from ottla.testing.embedded_broker import START_TIMEOUT_S, BrokerFailed, Clock, EmbeddedBroker, in_thread
+from ottla.testing.embedded_registry import EmbeddedRegistry, WithRegistry
 from ottla.testing.faults import Faults
 from ottla.testing.inspector import Inspector
 from ottla.testing.memory import new_directory
@@ -24,7 +25,7 @@ CONTROLLER_ID: Final = 3000
 _REPLICATED: Final = ("default", "offsets.topic", "transaction.state.log", "share.coordinator.state.topic")
 
 
-class EmbeddedCluster(Inspector):
+class EmbeddedCluster(Inspector, WithRegistry):
     """Brokers 1 to n and one controller, each in a thread of this process. Create it with `ottla.embedded`.
 
     ```
@@ -37,9 +38,17 @@ class EmbeddedCluster(Inspector):
     """
 
     def __init__(
-        self, data_dir: Path | str | None, *, brokers: int, port: int, settings: Mapping[str, str], faults: bool
+        self,
+        data_dir: Path | str | None,
+        *,
+        brokers: int,
+        port: int,
+        settings: Mapping[str, str],
+        faults: bool,
+        registry: bool = False,
     ) -> None:
         super().__init__()
+        self._registry = EmbeddedRegistry() if registry else None
         self._is_temporary = data_dir is None
         controller_port, *ports = free_ports(1 + brokers)
         common = {
@@ -133,6 +142,7 @@ class EmbeddedCluster(Inspector):
                 for broker in self.brokers.values():
                     each.callback(broker._wait_started)
             self._wait_for_metadata()
+            self._start_registry(self.bootstrap_servers)
         except BaseException:
             self.__exit__(None, None, None)
             raise
@@ -158,6 +168,7 @@ class EmbeddedCluster(Inspector):
                 if self._is_temporary:
                     each.callback(shutil.rmtree, node.data_dir, ignore_errors=True)
                 each.callback(node.kill if self._is_temporary else node.stop)
+            each.callback(self._stop_registry)
 
     async def __aenter__(self) -> Self:
         return await in_thread(self.__enter__)

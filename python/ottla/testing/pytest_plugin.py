@@ -1,4 +1,4 @@
-"""pytest fixtures for Kafka applications: `ottla_broker`, an embedded broker, and `ottla_topic`.
+"""pytest fixtures for Kafka applications: `ottla_broker`, an embedded broker, `ottla_topic` and `ottla_registry`.
 
 By default, all tests of a process share one broker, and each test gets a new topic. Set `ottla_broker_scope = function`
 in pytest's configuration for one broker per test. pytest-xdist workers never share a broker.
@@ -14,7 +14,7 @@ import pytest
 if TYPE_CHECKING:
     from ottla.testing.embedded import EmbeddedBroker
 
-__all__ = ["ottla_broker", "ottla_topic"]
+__all__ = ["ottla_broker", "ottla_registry", "ottla_topic"]
 
 Scope = Literal["function", "class", "module", "package", "session"]
 DEFAULTS = {"ottla_broker": "session", "ottla_topic": "function"}
@@ -76,3 +76,21 @@ def ottla_topic(request: pytest.FixtureRequest, ottla_broker: EmbeddedBroker) ->
     """
     marker = request.node.get_closest_marker("ottla")
     return ottla_broker.create_topic(**(marker.kwargs if marker else {}))
+
+
+@pytest.fixture(scope=lambda fixture_name, config: _scope("ottla_broker", config))
+def ottla_registry(ottla_broker: EmbeddedBroker) -> Iterator[str]:
+    """Run a schema registry on `ottla_broker`, with the same scope: `serializers.avro(ottla_registry, Order)`.
+
+    It needs the extra `registry`.
+
+    Yields:
+        The registry's URL.
+    """
+    from ottla.testing.embedded_registry import EmbeddedRegistry
+
+    registry = EmbeddedRegistry()
+    try:
+        yield registry.start(ottla_broker.bootstrap_servers)
+    finally:
+        registry.stop()

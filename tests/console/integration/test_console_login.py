@@ -30,7 +30,7 @@ from ottla.client import Acl, AclOperation, AclResource, NewTopic
 from ottla.client._environment import security_settings
 from ottla.client.sync import Admin, Producer
 from ottla.console.oidc import Provider
-from ottla.console.pages import cluster, connectors, groups, messages, schemas, security, streams, topics
+from ottla.console.pages import cluster, connectors, groups, messages, schemas, security, sql, streams, topics
 from ottla.console.settings import settings_of
 from ottla.errors import KafkaError
 from ottla.testing.broker import BrokerProcess
@@ -56,6 +56,9 @@ class Services(BaseHTTPRequestHandler):
         self.requests.append(f"{self.command} {self.path}")
         subjects = ["open-value", "payroll-value", "com.example.Record"]
         is_known = self.headers["Authorization"] == SERVICE_LOGIN and "Cookie" not in self.headers
+        if is_known and self.path.endswith("/versions/latest"):
+            self.respond(404, {"error_code": 40401})
+            return
         self.respond(200 if is_known else 401, subjects if self.path == "/subjects" else {})
 
     def do_PUT(self) -> None:
@@ -174,7 +177,7 @@ def send(browser: httpx.Client, path: str, form: dict[str, str] | None = None) -
 
 
 def test_no_page_is_served_without_a_session(site: Site) -> None:
-    modules = (cluster, connectors, groups, messages, schemas, security, streams, topics)
+    modules = (cluster, connectors, groups, messages, schemas, security, sql, streams, topics)
     with site.browser() as stranger:
         stranger.cookies.set(f"__Host-ottla-session-{httpx.URL(site.url).port}", "guessed")
         for method, path in (route.split() for module in modules for route in module.ROUTES):
@@ -223,6 +226,16 @@ def test_acls_decide_what_each_session_sees_and_does(site: Site) -> None:
     assert not re.search("denied principal=User:ann.*(QUORUM|LOG_DIRS|REASSIGNMENTS)", site.log.read_text())
 
 
+def test_sql_reads_with_the_credentials_of_the_session(site: Site) -> None:
+    def run(browser: httpx.Client, query: str) -> str:
+        return browser.get("/sql", params={"query": query}, headers=FORM | {"hx-trigger": "sql"}).text
+
+    with site.browser("admin") as admin, site.browser("ann") as ann:
+        wait_until(lambda: "salary" in run(admin, "from payroll"), timeout_s=120)
+        wait_until(lambda: "greeting" in run(ann, "from open"), timeout_s=120)
+        wait_until(lambda: "there is no topic payroll" in run(ann, "from payroll"), timeout_s=120)
+
+
 def test_connect_and_the_registry_are_no_way_around_acls(site: Site) -> None:
     with site.browser("ann") as ann, site.browser("ops") as ops, site.browser("admin") as admin:
         Services.requests.clear()
@@ -230,6 +243,8 @@ def test_connect_and_the_registry_are_no_way_around_acls(site: Site) -> None:
             assert send(ann, path, {} if method == "POST" else None).status_code == 403, path
             assert method == "GET" or send(ops, path, {}).status_code == 403, path
         assert send(ann, "/schemas/payroll-value").status_code == 403
+        assert send(ann, "/schemas?register=payroll-value").status_code == 403
+        assert {send(user, "/schemas", {"subject": "open-value"}).status_code for user in (ann, ops)} == {403}
         assert Services.requests == []
         assert send(ops, "/connectors").is_success
         assert send(admin, "/connectors/one/pause", {}).is_success

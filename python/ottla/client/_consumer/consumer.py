@@ -10,6 +10,7 @@ from typing import Any, Generic, Literal, Self, TypeVar, Unpack
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord, RecordSlice
+from ottla._schemas.pending import SchemaPending
 from ottla.client._configuration import CONSUMER, accepts_config
 from ottla.client._consumer.base import ConsumerBase
 from ottla.client._consumer.core.assignors import Assignor
@@ -156,13 +157,14 @@ class Consumer(ConsumerBase, Generic[K, V]):
         """Return records as soon as some are available. A cancelled call consumes no record.
 
         Args:
-            timeout_ms: Maximum time to wait.
+            timeout_ms: Maximum time to wait for records. A deserializer's wait for a schema registry is additional.
             max_records: The default is `max_poll_records`.
 
         Returns:
             Records in offset order within each partition; an empty list after the timeout.
 
         Raises:
+            ConnectionError: A deserializer's schema registry is unavailable. The next call tries the record again.
             DecodeError: A deserializer failed, with `on_decode_error="raise"`.
             KafkaError: A non-retriable error occurred, or no broker was ever reached.
         """
@@ -180,16 +182,17 @@ class Consumer(ConsumerBase, Generic[K, V]):
                     subscription.put_back(records[len(decoded) :])
             if decoded or error is None:
                 return decoded
-            await self._skip(records[0], error)
-            if time.monotonic() >= deadline_s:
+            if await self._skip(records[0], error) and time.monotonic() >= deadline_s:
                 return []
 
-    async def _skip(self, record: ConsumerRecord, error: Exception) -> None:
-        """Apply `on_decode_error` to the next unread record. It stays unread until that succeeds."""
-        await self._decoder.dispose(record, error)
+    async def _skip(self, record: ConsumerRecord, error: Exception | SchemaPending) -> bool:
+        """Apply `Decoder.dispose` to the next unread record. It stays unread unless it is skipped."""
+        if not await self._decoder.dispose(record, error):
+            return False
         with self._lock:
             if self._subscription.unread and self._subscription.unread[-1] is record:
                 self._subscription.unread.pop()
+        return True
 
     async def poll_raw(self, timeout_ms: int = 1_000, *, max_records: int = 10_000) -> RecordSlice:
         """Like `poll`, but return records of one topic, without deserializing or creating an object for each."""

@@ -6,8 +6,11 @@ import traceback
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Literal
 
+from ottla._common.extras import MissingExtra
 from ottla._native import ConsumerRecord
+from ottla._schemas.pending import DEFERS, RegistryUnavailable, SchemaPending
 from ottla.client._base import Client
+from ottla.client._deferred import wait_for_schema
 from ottla.client._network.thread import log
 from ottla.errors import ErrorCode, InvalidRecordError
 
@@ -46,9 +49,12 @@ class Decoder:
         self._producer: Producer | None = None
         self.is_needed: bool = key is not None or value is not None
 
-    def decode(self, records: list[ConsumerRecord]) -> tuple[list[ConsumerRecord[Any, Any]], Exception | None]:
+    def decode(
+        self, records: list[ConsumerRecord]
+    ) -> tuple[list[ConsumerRecord[Any, Any]], Exception | SchemaPending | None]:
         """Decode up to the first record that fails; returns those before it, and its error. Null stays None."""
         decoded, of_key, of_value = [], self._key, self._value
+        token = DEFERS.set(True)
         try:
             for record in records:
                 key, value = record.raw_key, record.raw_value
@@ -58,21 +64,32 @@ class Decoder:
                         value if value is None or of_value is None else of_value(value),
                     )
                 )
-        except Exception as error:
+        except (Exception, SchemaPending) as error:
             return decoded, error
+        finally:
+            DEFERS.reset(token)
         return decoded, None
 
-    async def dispose(self, record: ConsumerRecord, error: Exception) -> None:
-        """Apply `on_decode_error`, and return if the record may be skipped.
+    async def dispose(self, record: ConsumerRecord, error: Exception | SchemaPending) -> bool:
+        """Wait for a schema and return False, or apply `on_decode_error` and return True: the record may be skipped.
 
         Raises:
             DecodeError: The policy is `"raise"`.
             KafkaError: The dead letter was not written.
             ConnectionError: The schema registry is unreachable.
         """
-        if isinstance(error, ConnectionError):
-            raise error  # the schema registry is unreachable: the record may be valid
-        text = f"{record.topic}-{record.partition} at offset {record.offset} cannot be decoded: {error!r}"
+        if isinstance(error, SchemaPending):
+            try:
+                await wait_for_schema(error)
+                return False
+            except Exception as failure:
+                error = failure
+        place = f"{record.topic}-{record.partition} at offset {record.offset}"
+        if isinstance(error, RegistryUnavailable):
+            raise RegistryUnavailable(f"{place} cannot be decoded now: {error}") from None
+        if isinstance(error, ConnectionError | MissingExtra):
+            raise error  # the record may be valid
+        text = f"{place} cannot be decoded: {error if type(error) is ValueError else repr(error)}"
         if self._on_error == "raise":
             raise DecodeError(record, f'{text}. on_decode_error="skip" or "dead_letter" skips it.') from error
         if self._dead_letter_topic is not None:
@@ -80,6 +97,7 @@ class Decoder:
                 self._producer = await dead_letter_producer(self._client).__aenter__()
             await send_dead_letter(self._producer, self._dead_letter_topic, record, error)
         log.warning("%s (%s)", text, self._on_error)
+        return True
 
     async def aclose(self) -> None:
         if self._producer is not None:
@@ -96,7 +114,14 @@ def dead_letter_producer(client: Client) -> Producer:
 
 
 async def send_dead_letter(producer: Producer, topic: str, record: ConsumerRecord[Any, Any], error: Exception) -> None:
-    """Write the original record with headers that describe the error, named as in Kafka Connect."""
+    """Write the original record with headers that describe the error."""
+    await producer.send_and_wait(
+        topic, record.raw_value, key=record.raw_key, headers=dead_letter_headers(record, error)
+    )
+
+
+def dead_letter_headers(record: ConsumerRecord[Any, Any], error: Exception) -> list[tuple[str, bytes | None]]:
+    """Return the record's headers, and those that describe the error, named as in Kafka Connect."""
     about = {
         "topic": record.topic,
         "partition": str(record.partition),
@@ -107,4 +132,4 @@ async def send_dead_letter(producer: Producer, topic: str, record: ConsumerRecor
     }
     # Truncate the headers: an error may quote the whole value, and the record must still fit the topic's size limit.
     added = [(f"__connect.errors.{name}", text[:8_000].encode(errors="replace")) for name, text in about.items()]
-    await producer.send_and_wait(topic, record.raw_value, key=record.raw_key, headers=[*record.headers, *added])
+    return [*record.headers, *added]

@@ -258,11 +258,14 @@ class ShareConsumer(Client, Generic[K, V]):
                 self._buffer += [one for one in later if self._unacknowledged.pop(_at(one.record), None)]
         if error is not None and not decoded:
             try:
-                await self._decoder.dispose(records[0], error)
-            except BaseException:
+                if await self._decoder.dispose(records[0], error):
+                    self._settle(Acknowledgement.REJECT, records[:1])
+            except KafkaError:
                 self._settle(Acknowledgement.RELEASE, records[:1])
                 raise
-            self._settle(Acknowledgement.REJECT, records[:1])
+            finally:  # a wait for the schema registry must not count as a delivery attempt
+                with client_thread().lock:
+                    self._buffer += [one for one in taken[:1] if self._unacknowledged.pop(_at(one.record), None)]
         return decoded
 
     def __aiter__(self) -> Self:

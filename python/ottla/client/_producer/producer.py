@@ -8,6 +8,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, Unpack
 
@@ -15,8 +16,10 @@ import anyio
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import Delivery, RecordAccumulator
+from ottla._schemas.pending import DEFERS, SchemaPending
 from ottla.client._base import Client
 from ottla.client._configuration import PRODUCER, accepts_config
+from ottla.client._deferred import wait_for_schema
 from ottla.client._network.network import ClosedClient
 from ottla.client._network.signal import checkpoint, is_blocking
 from ottla.client._network.thread import call, check_may_wait, client_thread, log
@@ -120,6 +123,8 @@ class Producer(Client, Generic[K, V]):
         self._transactional_id, self._transaction_timeout_ms = transactional_id, transaction_timeout_ms
         self._transactions: ProducerTransactions | None = None
         self._key_serializer, self._value_serializer = key_serializer, value_serializer
+        self._key_for_topic = getattr(key_serializer, "for_topic", None)
+        self._value_for_topic = getattr(value_serializer, "for_topic", None)
         self._serializes = key_serializer is not None or value_serializer is not None
         self._is_plain = False
         """Neither serializers nor tracing are in use. `_send_slow_path` rechecks this at least every millisecond."""
@@ -231,7 +236,7 @@ class Producer(Client, Generic[K, V]):
         headers: Headers = (),
         timestamp_ms: int | None = None,
     ) -> Delivery:
-        """Enqueue a record. Waits only for topic metadata and for buffer space.
+        """Enqueue a record. Waits only for topic metadata, for buffer space, and for a serializer's schema registry.
 
         Args:
             topic: The topic. It is created if the broker allows automatic creation.
@@ -263,8 +268,13 @@ class Producer(Client, Generic[K, V]):
         self, topic: str, value: object, key: object, partition: int | None, headers: Headers, timestamp_ms: int | None
     ) -> Delivery:
         check_timestamp(timestamp_ms)
-        if self._serializes:
-            key, value = self._serialize(key, value)
+        while self._serializes:
+            try:
+                key, value = self._serialize(topic, key, value)
+                break
+            except SchemaPending as raised:
+                pending = raised
+            await wait_for_schema(pending)
         if traces := is_tracing():
             headers = traced(topic, headers)
         self._is_plain = not (traces or self._serializes)
@@ -272,19 +282,38 @@ class Producer(Client, Generic[K, V]):
             await self._prepare(taken, topic, partition)
         return taken
 
-    def _serialize(self, key: Any, value: Any) -> tuple[Any, Any]:
-        return (
-            key if key is None or self._key_serializer is None else self._key_serializer(key),
-            value if value is None or self._value_serializer is None else self._value_serializer(value),
-        )
+    def _serialize(self, topic: str | None, key: Any, value: Any) -> tuple[Any, Any]:
+        """Apply the serializers. Raises `SchemaPending` if one must query a schema registry first."""
+        token = DEFERS.set(True)
+        try:
+            if key is not None and self._key_serializer is not None:
+                for_topic = topic and self._key_for_topic
+                key = for_topic(f"{topic}-key", key) if for_topic else self._key_serializer(key)
+            if value is not None and self._value_serializer is not None:
+                for_topic = topic and self._value_for_topic
+                value = for_topic(f"{topic}-value", value) if for_topic else self._value_serializer(value)
+        finally:
+            DEFERS.reset(token)
+        return key, value
 
-    def _serialize_record(self, has_topic: bool, record: Any) -> object:
-        if isinstance(record, ProducerRecord):
-            key, value = self._serialize(record.key, record.value)
-            return dataclasses.replace(record, key=key, value=value)
-        if not has_topic:
-            return record  # a `Row` holds bytes
-        return self._serialize(*record) if type(record) is tuple and len(record) == 2 else self._serialize(None, record)
+    def _serialized(
+        self, records: Iterator[Any], topic: str | None, held: list[tuple[Any, SchemaPending]]
+    ) -> Iterator[object]:
+        """Serialize records up to the first that waits for a schema, which is put in `held`."""
+        for record in records:
+            try:
+                if isinstance(record, ProducerRecord):
+                    key, value = self._serialize(record.topic or topic, record.key, record.value)
+                    yield dataclasses.replace(record, key=key, value=value)
+                elif topic is None:
+                    yield record  # a `Row` holds bytes
+                elif type(record) is tuple and len(record) == 2:
+                    yield self._serialize(topic, *record)
+                else:
+                    yield self._serialize(topic, None, record)
+            except SchemaPending as pending:
+                held.append((record, pending))
+                return
 
     async def send_and_wait(
         self,
@@ -327,13 +356,21 @@ class Producer(Client, Generic[K, V]):
         Raises:
             KafkaError: As for `send`. Records that were already enqueued are still sent.
         """
-        return await self._send_all(
-            map(partial(self._serialize_record, topic is not None), records) if self._serializes else iter(records),
-            topic,
-        )
+        source: Iterator[Any] = iter(records)
+        if not self._serializes:
+            return await self._send_all(source, topic)
+        held: list[tuple[Any, SchemaPending]] = []
+        deliveries = await self._send_all(self._serialized(source, topic, held), topic)
+        while held:
+            record, pending = held.pop()
+            await wait_for_schema(pending)
+            await self._send_all(self._serialized(chain([record], source), topic, held), topic, deliveries)
+        return deliveries
 
-    async def _send_all(self, iterator: Iterator[object], topic: str | None) -> Deliveries:
-        deliveries = Deliveries(self._waits)
+    async def _send_all(
+        self, iterator: Iterator[object], topic: str | None, earlier: Deliveries | None = None
+    ) -> Deliveries:
+        deliveries = Deliveries(self._waits) if earlier is None else earlier
         rejected: list[object] = []
         while True:
             if self._append is _closed_append:

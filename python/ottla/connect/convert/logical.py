@@ -5,20 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta
 from datetime import time as time_of_day
-from decimal import Context, Decimal
+from decimal import Decimal
 from typing import Any, Final
 
+from ottla._schemas import types
+from ottla._schemas.types import SCALE_MAX
 from ottla.connect.api import DataError
 from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, SCALE, TIME_NAME, TIMESTAMP_NAME, Schema
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _EPOCH_DAY: Final = EPOCH.date().toordinal()
-_EXACT: Final = Context(prec=100_000)
 _MS: Final = timedelta(milliseconds=1)
-DECIMAL_BYTES_MAX: Final = 16 << 10
-"""About 39 000 digits. Converting between bytes and digits takes quadratic time."""
-SCALE_MAX: Final = 16_383
-"""The largest scale of any supported database (PostgreSQL's)."""
 
 
 def timestamp_of(ms: int) -> datetime:
@@ -70,9 +67,10 @@ def scale_of(schema: Schema) -> int:
 
 def decimal_of(data: bytes, scale: int) -> Decimal:
     """Decode a decimal. `data` is the unscaled number in big-endian two's complement. May raise `DataError`."""
-    if len(data) > DECIMAL_BYTES_MAX:
-        raise DataError(f"a decimal has {len(data)} bytes, and at most {DECIMAL_BYTES_MAX} are supported")
-    return Decimal(int.from_bytes(data, "big", signed=True)).scaleb(-scale, _EXACT)
+    try:
+        return types.decimal_of(data, scale)
+    except ValueError as error:
+        raise DataError(str(error)) from None
 
 
 def unscaled(value: Decimal, scale: int) -> bytes:
@@ -81,10 +79,10 @@ def unscaled(value: Decimal, scale: int) -> bytes:
     Raises:
         DataError: The value has more decimal places than `scale`.
     """
-    number = value.scaleb(scale, _EXACT)
-    if not number.is_finite() or number != (whole := int(number)):
-        raise DataError(f"{value} has more than {scale} decimal places, the scale of its schema")
-    return whole.to_bytes((whole if whole >= 0 else ~whole).bit_length() // 8 + 1, "big", signed=True)
+    try:
+        return types.unscaled(value, scale)
+    except ValueError as error:
+        raise DataError(str(error)) from None
 
 
 def plain_form(schema: Schema) -> tuple[type | tuple[type, ...], Callable[[Any], Any], Callable[[Any], Any]] | None:

@@ -6,16 +6,15 @@ import base64
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from datetime import date, time
 from typing import Any, Final
 
-from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
-from google.protobuf.message import DecodeError
+from google.protobuf import descriptor_pb2, message_factory
 
 from ottla._schemas import protobuf_types
-from ottla._schemas.protobuf_imports import META, with_imports
+from ottla._schemas.protobuf import LOGICAL_READERS, MessageReader, pool_of
+from ottla._schemas.protobuf_imports import META
 from ottla.connect.api import DataError
-from ottla.connect.convert.logical import decimal_of, ms_of, scale_of, timestamp_of, unscaled
+from ottla.connect.convert.logical import ms_of, scale_of, timestamp_of, unscaled
 from ottla.connect.schema import (
     DATE,
     DATE_NAME,
@@ -62,7 +61,7 @@ _BACK: Final = {
     _FIELD.TYPE_ENUM: SchemaType.STRING,
     _FIELD.TYPE_BYTES: SchemaType.BYTES,
 }
-TIMESTAMP_MESSAGE: Final = "google.protobuf.Timestamp"
+TIMESTAMP_MESSAGE: Final = protobuf_types.TIMESTAMP
 _MESSAGES: Final[Mapping[str | None, str]] = {
     TIMESTAMP_NAME: TIMESTAMP_MESSAGE,
     DECIMAL_NAME: protobuf_types.DECIMAL,
@@ -72,9 +71,9 @@ _MESSAGES: Final[Mapping[str | None, str]] = {
 """The messages that stand for Connect's logical types, as in Confluent's converter."""
 _READERS: Final[Mapping[str, tuple[Schema, Convert]]] = {
     TIMESTAMP_MESSAGE: (TIMESTAMP, lambda found: timestamp_of(found.ToMilliseconds())),
-    protobuf_types.DECIMAL: (DECIMAL(0), lambda found: decimal_of(found.value, found.scale)),
-    protobuf_types.DATE: (DATE, lambda found: date(found.year, found.month, found.day)),
-    protobuf_types.TIME: (TIME, lambda found: time(found.hours, found.minutes, found.seconds, found.nanos // 1000)),
+    protobuf_types.DECIMAL: (DECIMAL(0), LOGICAL_READERS[protobuf_types.DECIMAL]),
+    protobuf_types.DATE: (DATE, LOGICAL_READERS[protobuf_types.DATE]),
+    protobuf_types.TIME: (TIME, LOGICAL_READERS[protobuf_types.TIME]),
 }
 _PLAIN_TEXT: Final = re.compile(r"[\w ,.-]*")
 _NAME: Final = "connect.name"
@@ -217,7 +216,7 @@ def protobuf_writer(schema: Schema) -> tuple[str, Callable[[Any], bytes]]:
     full = f"{package}.{name}" if package else name
     _describe(schema, name, file.message_type.add(), full)
     file.dependency.extend(sorted(_imports(file.message_type[0])))
-    message_type = _pool([file]).FindMessageTypeByName(full)
+    message_type = pool_of([file]).FindMessageTypeByName(full)
     make, fill = message_factory.GetMessageClass(message_type), _filler(schema)
 
     def write(value: Any) -> bytes:
@@ -231,29 +230,6 @@ def protobuf_writer(schema: Schema) -> tuple[str, Callable[[Any], bytes]]:
         return written
 
     return base64.b64encode(file.SerializeToString()).decode(), write
-
-
-def _pool(files: list[Any]) -> Any:
-    pool = descriptor_pool.DescriptorPool()
-    for file in with_imports(files):
-        pool.Add(file)
-    return pool
-
-
-def _read_varint(data: bytes, position: int) -> tuple[int, int]:
-    """Read a zigzag varint and return it with the position after it.
-
-    Raises:
-        IndexError: The data is truncated.
-    """
-    shift = found = 0
-    while True:
-        byte = data[position]
-        position += 1
-        found |= (byte & 0x7F) << shift
-        shift += 7
-        if byte < 0x80:
-            return (found >> 1) ^ -(found & 1), position
 
 
 def _schema_of(message_type: Any, depth: int = 0) -> Schema:
@@ -285,74 +261,18 @@ def _element(field: Any, depth: int) -> Schema:
     return replace(schema, name=params.pop(_NAME, schema.name), parameters={**schema.parameters, **params})
 
 
-class _Budget:
-    """The fields that a value may still have. An empty message takes two bytes, and yields all of its fields."""
-
-    def __init__(self, data: bytes) -> None:
-        self._left = 100_000 + 8 * len(data)
-
-    def spend(self, fields: int) -> None:
-        self._left -= fields
-        if self._left < 0:
-            raise DataError("the value expands to more than 8 fields per byte")
-
-
-def _value_of(message: Any, message_type: Any, budget: _Budget) -> dict[str, Any]:
-    budget.spend(len(message_type.fields))
-    found: dict[str, Any] = {}
-    for field in message_type.fields:
-        value = getattr(message, field.name)
-        if field.message_type is not None and field.message_type.GetOptions().map_entry:
-            inner = field.message_type.fields_by_name["value"]
-            found[field.name] = {key: _part(inner, part, budget) for key, part in value.items()}
-        elif field.is_repeated:
-            found[field.name] = [_part(field, part, budget) for part in value]
-        elif field.has_presence and not message.HasField(field.name):
-            found[field.name] = None
-        else:
-            found[field.name] = _part(field, value, budget)
-    return found
-
-
-def _part(field: Any, value: Any, budget: _Budget) -> Any:
-    if field.message_type is None:
-        if field.enum_type is None:
-            return value
-        known = field.enum_type.values_by_number.get(value)
-        return known.name if known is not None else str(value)
-    if field.message_type.full_name in _READERS:
-        try:
-            return _READERS[field.message_type.full_name][1](value)
-        except ValueError as error:
-            raise DataError(f"the field {field.name!r} is not a valid date or time: {error}") from None
-    return _value_of(value, field.message_type, budget)
-
-
 def protobuf_reader(files: Mapping[str, str]) -> Callable[[bytes], tuple[Schema, Any]]:
     """Return a deserializer. `files` maps names to base64 descriptors in dependency order, the main schema last."""
-    parsed = []
-    for name, text in files.items():
-        file = descriptor_pb2.FileDescriptorProto.FromString(base64.b64decode(text))
-        file.name = name or file.name or "connect.proto"
-        parsed.append(file)
-    pool, own = _pool(parsed), parsed[-1]
+    reader = MessageReader(files, {name: read for name, (_, read) in _READERS.items()})
     schemas: dict[str, Schema] = {}
 
     def read(data: bytes) -> tuple[Schema, Any]:
         try:
-            count, position = _read_varint(data, 0)
-            path = []
-            for _ in range(count):
-                index, position = _read_varint(data, position)
-                path.append(index)
-            message_type = pool.FindFileByName(own.name).message_types_by_name[own.message_type[(path or [0])[0]].name]
-            for index in path[1:]:
-                message_type = message_type.nested_types[index]
-            message = message_factory.GetMessageClass(message_type).FromString(data[position:])
-        except (IndexError, DecodeError) as error:
+            message_type, value = reader.read(data)
+        except ValueError as error:
             raise DataError(f"the bytes do not match their schema: {error}") from None
         if message_type.full_name not in schemas:
             schemas[message_type.full_name] = _schema_of(message_type)
-        return schemas[message_type.full_name], _value_of(message, message_type, _Budget(data))
+        return schemas[message_type.full_name], value
 
     return read

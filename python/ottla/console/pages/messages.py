@@ -9,12 +9,17 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import Any, Final
 
+from anyio import to_thread
 from starlette.requests import Request
 from starlette.responses import Response
 
+from ottla._common.extras import MissingExtra
 from ottla._common.topic_partition import TopicPartition
+from ottla._schemas.framing import split_id
+from ottla._schemas.lookup import Schemas
 from ottla.client import EARLIEST, LATEST, ConsumerRecord, SecuritySettings
 from ottla.client.lowlevel import list_offsets
+from ottla.console.decoding import Decoder
 from ottla.console.filters import BadInput, parse_filter, parse_time
 from ottla.console.markup import text_of
 from ottla.console.messages import search
@@ -92,11 +97,18 @@ async def _messages(site: Site, request: Request, topic: TopicState) -> Response
         ranges = {p: range(max(r.start, tail.get(p, 0)), r.stop) for p, r in ranges.items()}
         limit = DOWNLOADED if "download" in query else SHOWN
         found = await search(
-            site.admin.network, ranges, matches, limit=limit, backwards=backwards, read_committed=committed
+            site.admin.network,
+            ranges,
+            matches,
+            limit=limit,
+            schemas=site.options.schemas,
+            backwards=backwards,
+            read_committed=committed,
         )
     if "download" in query:
         lines = (json.dumps(_exported(record)) + "\n" for record in found.records[:: -1 if backwards else 1])
-        headers = {"content-disposition": f'attachment; filename="{name}{"-partial" if found.left else ""}.jsonl"'}
+        suffix = "-partial" if found.left or found.undecodable else ""
+        headers = {"content-disposition": f'attachment; filename="{name}{suffix}.jsonl"'}
         return Response("".join(lines), media_type="application/jsonl", headers=headers)
     return site.page(
         request,
@@ -147,7 +159,11 @@ async def message(site: Site, request: Request) -> Response:
             "content-disposition": f'attachment; filename="{record.topic}-{record.partition}-{record.offset}.bin"'
         }
         return Response(record.value or b"", media_type="application/octet-stream", headers=headers)
-    return site.page(request, "message.html", topic=topic, record=record)
+    decoder = Decoder(site.options.schemas)
+    record = await decoder.decode(record)
+    is_decoded = record.value != record.raw_value
+    schema_id = split_id(record.raw_value or b"")[0] if is_decoded else None
+    return site.page(request, "message.html", topic=topic, record=record, problem=decoder.problem, schema_id=schema_id)
 
 
 async def send_again(site: Site, request: Request) -> Response:
@@ -163,7 +179,24 @@ async def produce(site: Site, request: Request) -> Response:
     if index >= len(topic.view.partitions):
         raise BadInput(f"{topic.view.name} has no partition {index}.")
     value = None if "tombstone" in form else str(form.get("value", "")).encode()
+    if (schemas := site.options.schemas) is not None and "raw" not in form:
+        key, value = [
+            await to_thread.run_sync(_encoded, schemas, f"{topic.view.name}-{part}", text, abandon_on_cancel=True)
+            for part, text in (("key", key), ("value", value))
+        ]
     return await _send(site, request, value, key=key, headers=headers, partition=None if index < 0 else index)
+
+
+def _encoded(schemas: Schemas, subject: str, text: bytes | None) -> bytes | None:
+    """Encode JSON with a subject's latest schema, if there is one. Blocking."""
+    try:
+        if text is None or (schema_id := schemas.latest_id(subject)) is None:
+            return text
+        return schemas.write_text(schema_id, text)
+    except ValueError as error:
+        raise BadInput(f"Nothing was written. For the schema of {subject}, {error}.") from None
+    except (ConnectionError, MissingExtra) as error:
+        raise PageError(503, f"Nothing was written: {error}.") from None
 
 
 async def _send(site: Site, request: Request, value: bytes | None, **fields: Any) -> Response:

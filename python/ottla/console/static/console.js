@@ -128,6 +128,10 @@ on("input", ({ target }) => { // filters go into the URL, so that the link can b
   refresh();
 });
 
+on("submit", ({ target }) => { // so does a query
+  if (target.id === "sql") history.replaceState(null, "", `?${new URLSearchParams(new FormData(target))}`);
+});
+
 on("click", ({ target }) => {
   const button = target.closest("button");
   if (button?.dataset.open) document.getElementById(button.dataset.open).showModal();
@@ -155,6 +159,7 @@ on("keydown", (event) => {
   const { key, target } = event, wasAfterG = afterG;
   afterG = false;
   if (key === "k" && (event.ctrlKey || event.metaKey)) one("#jump")?.showModal();
+  else if (key === "Enter" && (event.ctrlKey || event.metaKey) && target.closest("#sql")) one("#sql").requestSubmit();
   else if (target.closest("#jump") && (key === "ArrowDown" || key === "ArrowUp")) step("#jump :is(input, a)", key === "ArrowDown" ? 1 : -1);
   else if (target.matches("#jump input") && key === "Enter") one("#places a")?.click();
   else if (target.closest("input, textarea, select, dialog") || event.ctrlKey || event.metaKey || event.altKey) return;

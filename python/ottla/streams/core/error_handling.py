@@ -6,6 +6,7 @@ import traceback
 from collections.abc import Iterator
 from typing import Final
 
+from ottla._schemas.pending import RegistryUnavailable
 from ottla.streams.config import ErrorHandler, FailedRecord
 from ottla.streams.core.collector import OutputRecord
 from ottla.streams.core.context import TaskContext
@@ -33,7 +34,7 @@ def handle_error(context: TaskContext, handler: ErrorHandler, node: str, error: 
 
 def should_fail(context: TaskContext, handler: ErrorHandler, node: str, error: Exception) -> bool:
     """Call the handler for the current record, and write a dead letter if a topic is configured."""
-    if isinstance(error, StorageError):
+    if isinstance(error, StorageError | RegistryUnavailable):  # the record is not at fault
         return True
     at = context.source
     failed = FailedRecord(node, at.topic, at.partition, at.offset, context.timestamp, at.headers, at.key, at.value)

@@ -27,8 +27,8 @@ class SinkNode(Node):
         self._spec = spec
         self.context, self._collector = context, context.collector
         self._topic = topic or ""
-        self._serialize_key = (spec.key_serde or context.config.default_key_serde).serialize
-        self._serialize_value = (spec.value_serde or context.config.default_value_serde).serialize
+        self._serialize_key = (spec.key_serde or context.config.default_key_serde).serializer_for(topic, is_key=True)
+        self._serialize_value = (spec.value_serde or context.config.default_value_serde).serializer_for(topic)
         self._is_plain = topic is not None and spec.partitioner is None and not context.config.kafka_exact
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:

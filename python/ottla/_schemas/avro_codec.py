@@ -1,0 +1,222 @@
+"""Avro schemas of a registry, and the translation between Avro and `Type`. Requires `fastavro`."""
+
+from __future__ import annotations
+
+import base64
+import io
+import json
+import re
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from functools import cached_property
+from typing import Any, Final
+
+import fastavro
+from fastavro.read import LOGICAL_READERS
+from fastavro.validation import validate
+from msgspec import UNSET
+
+from ottla._schemas.avro import bounded_reader
+from ottla._schemas.codec import Codec
+from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, decimal_of, union_of, unscaled
+from ottla._schemas.values import EPOCH, Converter
+
+_PRIMITIVES: Final[Mapping[str, Kind]] = {
+    "boolean": "boolean",
+    "bytes": "bytes",
+    "double": "double",
+    "fixed": "bytes",
+    "float": "float",
+    "int": "int",
+    "long": "long",
+    "string": "string",
+}
+_LOGICAL: Final[Mapping[tuple[str, str], Type]] = {
+    ("int", "date"): Type("date"),
+    ("string", "uuid"): Type("uuid"),
+    ("int", "time-millis"): Type("time"),
+    ("long", "time-micros"): Type("time", unit_us=1),
+    ("long", "timestamp-millis"): Type("timestamp"),
+    ("long", "timestamp-micros"): Type("timestamp", unit_us=1),
+    ("long", "local-timestamp-millis"): Type("local-timestamp"),
+    ("long", "local-timestamp-micros"): Type("local-timestamp", unit_us=1),
+}
+_WRITTEN: Final = {type_.kind: {"type": base, "logicalType": name} for (base, name), type_ in _LOGICAL.items()}
+"""The last entry of each kind, which has microseconds."""
+_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_BOUNDED_DECIMAL: Final = "ottla-decimal"
+"""Replaces `decimal` for reading. Fastavro's reader has no limit on the digits, and is not thread-safe."""
+LOGICAL_READERS.update(
+    dict.fromkeys(
+        (f"bytes-{_BOUNDED_DECIMAL}", f"fixed-{_BOUNDED_DECIMAL}"),
+        lambda data, schema, _reader: decimal_of(data, schema.get("scale", 0)),
+    )
+)
+
+
+def _parse(schemas: Iterable[Any]) -> tuple[Any, dict[str, Any]]:
+    """Parse a schema after those that it references, as the field `value` of a record. Also return the named types.
+
+    Fastavro keeps referenced schemas only for a record. Wrapping a value in one does not change its encoding.
+    """
+    named: dict[str, Any] = {}
+    *referenced, own = schemas
+    wrapped = {"type": "record", "name": "OttlaValue", "fields": [{"name": "value", "type": own}]}
+    # Registries store schemas whose defaults are invalid.
+    *_, parsed = [fastavro.parse_schema(one, named, _ignore_default_error=True) for one in (*referenced, wrapped)]
+    return parsed, named
+
+
+def _for_reading(avro: Any) -> Any:
+    if isinstance(avro, list):
+        return list(map(_for_reading, avro))
+    if not isinstance(avro, dict):
+        return avro
+    found = {
+        key: _for_reading(part) if key in ("type", "fields", "items", "values") else part for key, part in avro.items()
+    }
+    return found | ({"logicalType": _BOUNDED_DECIMAL} if avro.get("logicalType") == "decimal" else {})
+
+
+def check_avro(text: str) -> None:
+    """Raise `ValueError` unless the text is a valid Avro schema without references."""
+    try:
+        fastavro.parse_schema(json.loads(text))
+    except Exception as error:
+        raise ValueError(f"the Avro schema is invalid: {type(error).__name__}: {error}") from None
+
+
+class AvroCodec(Codec):
+    """An Avro schema. With `reader`, the text of another schema, values are resolved to that one."""
+
+    format = "AVRO"
+
+    def __init__(self, texts: Mapping[str, str], reader: str | None = None) -> None:
+        schemas = [json.loads(text) for text in texts.values()]
+        self._schema, self._named = _parse(schemas)
+        target = None if reader is None else _parse([json.loads(reader)])[0]
+        self._decode = bounded_reader(*_parse(map(_for_reading, schemas)), target, strict=True)
+
+    @cached_property
+    def type(self) -> Type:
+        return self._type(self._schema["fields"][0]["type"], Expansion(), ())
+
+    def _read(self, payload: bytes) -> Any:
+        return self._decode(payload)["value"]
+
+    def _write(self, value: Any) -> bytes:
+        out, wrapped = io.BytesIO(), {"value": value}
+        if not validate(wrapped, self._schema, raise_errors=False):  # the writer would store any text as true
+            self.convert(value)  # names the field, unless it is missing
+            names = [f.name for f in self.type.fields if f.name not in value and f.default is UNSET]
+            raise ValueError(
+                f"the field {names[0]!r} is missing" if names else "a field is missing or has a wrong type"
+            )
+        fastavro.schemaless_writer(out, self._schema, wrapped)
+        return out.getvalue()
+
+    def _type(self, avro: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Type:
+        if expansion.is_exhausted(len(enclosing)):
+            return ANY
+        if isinstance(avro, list):
+            branches = [self._type(branch, expansion, enclosing) for branch in avro if branch != "null"]
+            return union_of(branches, nullable="null" in avro)
+        if isinstance(avro, str):
+            if avro in enclosing:
+                return Type("recursion", name=avro)
+            avro = self._named.get(avro) or {"type": avro}
+        match base := avro["type"]:
+            case "record" | "error":
+                inner = (*enclosing, avro["name"])
+                fields = [_field(field, self._type(field["type"], expansion, inner)) for field in avro["fields"]]
+                return Type("record", name=avro["name"], fields=tuple(fields))
+            case "array" | "map":
+                element = self._type(avro["items" if base == "array" else "values"], expansion, (*enclosing, ""))
+                return Type("array" if base == "array" else "map", parts=(element,))
+            case "enum":
+                return Type("enum", name=avro["name"], symbols=tuple(avro["symbols"]))
+            case "bytes" | "fixed" if avro.get("logicalType") == "decimal":
+                return Type("decimal", precision=avro.get("precision", 38), scale=avro.get("scale", 0))
+        if base not in _PRIMITIVES:
+            return ANY
+        return _LOGICAL.get((base, str(avro.get("logicalType")))) or Type(_PRIMITIVES[base])
+
+
+def _field(avro: Mapping[str, Any], type_: Type) -> Field:
+    default = avro.get("default", UNSET)
+    if isinstance(default, str) and type_.kind in ("bytes", "decimal"):
+        data = default.encode("latin-1", errors="replace")
+        default = base64.b64encode(data).decode() if type_.kind == "bytes" else decimal_of(data, type_.scale)
+    return Field(avro["name"], type_, default, tuple(avro.get("aliases", ())))
+
+
+def to_avro(type_: Type) -> str:
+    """Return the text of the Avro schema for a type, or raise `TypeError` if Avro cannot express it."""
+    return json.dumps(_to_avro(type_, set(), type_.name or "the value"))
+
+
+def _to_avro(type_: Type, defined: set[str], where: str, *, null_first: bool = True) -> Any:
+    branches = [_branch(part, defined, where) for part in (type_.parts if type_.kind == "union" else [type_])]
+    if type_.nullable:
+        branches.insert(0 if null_first else len(branches), "null")
+    return branches if len(branches) > 1 else branches[0]
+
+
+def _branch(type_: Type, defined: set[str], where: str) -> Any:
+    is_enum = type_.kind == "enum" and bool(type_.name) and all(map(_NAME.fullmatch, type_.symbols))
+    if type_.kind in ("record", "recursion") or is_enum:
+        if type_.name in defined:
+            return type_.name
+        defined.add(type_.name)
+        if is_enum:
+            return {"type": "enum", "name": type_.name, "symbols": type_.symbols}
+        fields = [_avro_field(field, defined, f"{type_.name}.{field.name}") for field in type_.fields]
+        return {"type": "record", "name": type_.name, "fields": fields}
+    match type_.kind:
+        case "any":
+            raise TypeError(f"{where}: Avro has no untyped values and no tuples of mixed types. Use json_schema")
+        case "array" | "map":
+            element = _to_avro(type_.parts[0], defined, where)
+            return {"type": type_.kind, "items" if type_.kind == "array" else "values": element}
+        case "decimal":
+            return {"type": "bytes", "logicalType": "decimal", "precision": type_.precision, "scale": type_.scale}
+        case "enum":
+            return "string"
+    return _WRITTEN.get(type_.kind, type_.kind)
+
+
+def _avro_field(field: Field, defined: set[str], where: str) -> dict[str, Any]:
+    if not _NAME.fullmatch(field.name):
+        raise TypeError(f"{where}: Avro allows only letters, digits and underscores in a name")
+    has_value = field.default is not None and field.default is not UNSET
+    made = {"name": field.name, "type": _to_avro(field.type, defined, where, null_first=not has_value)}
+    if field.default is not UNSET:
+        with suppress(ValueError):  # the default of a union must be of its first branch
+            type_ = field.type.parts[0] if has_value and field.type.kind == "union" else field.type
+            made["default"] = _avro_default(Converter(type_)(field.default), type_)
+    return made
+
+
+def _avro_default(value: Any, type_: Type) -> Any:
+    if value is None:
+        return None
+    match type_.kind:
+        case "record":
+            return {f.name: _avro_default(value[f.name], f.type) for f in type_.fields if f.name in value}
+        case "array":
+            return [_avro_default(part, type_.parts[0]) for part in value]
+        case "map":
+            return {key: _avro_default(part, type_.parts[0]) for key, part in value.items()}
+        case "bytes" | "decimal":
+            return (value if type_.kind == "bytes" else unscaled(value, type_.scale)).decode("latin-1")
+        case "date":
+            return (value - EPOCH.date()).days
+        case "time" | "timestamp" | "local-timestamp":
+            moment = datetime.combine(EPOCH.date(), value) if type_.kind == "time" else value
+            return (moment.replace(tzinfo=moment.tzinfo or UTC) - EPOCH) // timedelta(microseconds=1)
+        case "uuid":
+            return str(value)
+        case "union" | "recursion":
+            raise ValueError("Avro has no such default")
+    return value

@@ -1,0 +1,227 @@
+"""JSON Schemas of a registry, validated in bounded time. Requires `jsonschema-rs` and `referencing`."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Mapping
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import cached_property
+from graphlib import TopologicalSorter
+from typing import Any, Final
+
+import jsonschema_rs
+import msgspec
+from referencing import Registry, Resource
+from referencing.jsonschema import DRAFT7, specification_with
+
+from ottla._common import fast_json
+from ottla._common.expressions import BACKTRACKS_MAX, check_total_cost
+from ottla._schemas.codec import Codec
+from ottla._schemas.json_types import type_of_json_schema
+from ottla._schemas.types import Type, unscaled
+from ottla._schemas.values import EPOCH, Converter, from_text
+
+DEPTH_MAX: Final = 100
+SUBSCHEMAS_MAX: Final = 20_000
+PATTERNS_MAX: Final = 500
+CHECKS_PER_VALUE_MAX: Final = 10_000
+CHECKS_MAX: Final = 100_000_000
+"""The limit for one record: its values, times the subschemas that can apply to each."""
+_IN_PLACE: Final = frozenset(
+    ("allOf", "anyOf", "oneOf", "not", "if", "then", "else", "dependentSchemas", "dependencies", "$ref")
+)
+"""Keywords whose subschemas apply to the same value."""
+_EXCLUSIVE: Final = frozenset(("properties", "additionalProperties", "items", "prefixItems", "additionalItems"))
+"""Keywords of whose subschemas at most one applies to each part of the value."""
+_OVERLAPPING: Final = frozenset(
+    ("patternProperties", "propertyNames", "contains", "unevaluatedProperties", "unevaluatedItems")
+)
+_BY_NAME: Final = ("properties", "patternProperties", "dependentSchemas", "dependencies")
+_REFERENCES: Final = ("$ref", "$dynamicRef", "$recursiveRef")
+_DROPPED: Final = frozenset(
+    ("$schema", "$id", "id", "$anchor", "$dynamicAnchor", "$recursiveAnchor", "$defs", "definitions", "contentSchema")
+)
+_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
+
+
+class _Bundle:
+    """Copies a schema and its references into one document whose references all point into its `$defs`.
+
+    The validator then fetches nothing, and it runs exactly the subschemas whose cost was counted here.
+    """
+
+    def __init__(self, texts: Mapping[str, str]) -> None:
+        documents = {name: json.loads(text) for name, text in texts.items()}
+        root = documents[""]
+        dialect = root.get("$schema", "") if isinstance(root, dict) else ""
+        self._specification = specification_with(dialect, default=DRAFT7)
+        resources = {name: Resource.from_contents(one, self._specification) for name, one in documents.items()}
+        registry: Registry[Any] = Registry().with_resources(resources.items())
+        self.patterns: list[str] = []
+        self._names: dict[int, str] = {}
+        self._definitions: dict[str, Any] = {}
+        self._subschemas: list[dict[str, Any]] = []
+        self._queue: list[tuple[Any, Any]] = []
+        reference = self._define(root, registry.resolver_with_root(resources[""]))
+        for node, resolver in self._queue:  # grows
+            self._definitions[self._names[id(node)]] = self._copy(node, resolver)
+        dialect = "http://json-schema.org/draft-07/schema#" if self._specification is DRAFT7 else dialect
+        self.document = {"$schema": dialect, "allOf": [{"$ref": reference}], "$defs": self._definitions}
+
+    def _define(self, node: Any, resolver: Any) -> str:
+        if id(node) not in self._names:
+            self._names[id(node)] = f"d{len(self._names)}"
+            self._queue.append((node, resolver))
+        return f"#/$defs/{self._names[id(node)]}"
+
+    def _copy(self, node: Any, resolver: Any, *, is_nested: bool = False) -> Any:
+        if isinstance(node, list):
+            return [self._copy(part, resolver, is_nested=True) for part in node]
+        if not isinstance(node, dict):
+            return node
+        if is_nested:
+            resolver = resolver.in_subresource(self._specification.create_resource(node))
+        copy: dict[str, Any] = {}
+        for key, part in node.items():
+            if key in _REFERENCES:
+                target = resolver.lookup(part)
+                copy["$ref"] = self._define(target.contents, target.resolver)
+            elif key in _BY_NAME:
+                copy[key] = {name: self._copy(one, resolver, is_nested=True) for name, one in part.items()}
+            elif key in _IN_PLACE or key in _EXCLUSIVE or key in _OVERLAPPING:
+                copy[key] = self._copy(part, resolver, is_nested=True)
+            elif key not in _DROPPED:
+                copy[key] = part
+        self.patterns += [*copy.get("patternProperties", ()), *([copy["pattern"]] if "pattern" in copy else ())]
+        self._subschemas.append(copy)
+        if len(self._subschemas) > SUBSCHEMAS_MAX or len(self.patterns) > PATTERNS_MAX:
+            raise ValueError(f"it has more than {SUBSCHEMAS_MAX} subschemas or {PATTERNS_MAX} patterns")
+        return copy
+
+    def _children(self, node: Mapping[str, Any], keywords: frozenset[str]) -> list[int]:
+        found: list[Any] = []
+        for key in keywords.intersection(node):
+            part = self._definitions[node[key].rpartition("/")[2]] if key == "$ref" else node[key]
+            found += part.values() if key in _BY_NAME else part if isinstance(part, list) else [part]
+        return [id(part) for part in found if isinstance(part, dict)]
+
+    def checks_by_depth(self) -> list[int]:
+        """Return how many subschemas can apply to a value at each depth, while that is within the limit.
+
+        Alternatives that refer to each other double this number at each level.
+        """
+        nodes = {id(node): node for node in self._subschemas}
+        same, exclusive, overlapping = (
+            {key: self._children(node, keywords) for key, node in nodes.items()}
+            for keywords in (_IN_PLACE, _EXCLUSIVE, _OVERLAPPING)
+        )
+        order = list(TopologicalSorter(same).static_order())  # a cycle raises a ValueError
+        before, found = dict.fromkeys(nodes, 0), list[int]()
+        while len(found) <= DEPTH_MAX:
+            checks: dict[int, int] = {}
+            for key in order:
+                count = 1 + sum(checks[child] for child in same[key]) + sum(before[child] for child in overlapping[key])
+                count += max((before[child] for child in exclusive[key]), default=0)
+                repeats = "unevaluatedProperties" in nodes[key] or "unevaluatedItems" in nodes[key]
+                checks[key] = min(count * (3 if repeats else 1), CHECKS_PER_VALUE_MAX + 1)
+            if (most := max(checks.values(), default=1)) > CHECKS_PER_VALUE_MAX:
+                break
+            found += [most] * (DEPTH_MAX + 1 - len(found) if checks == before else 1)
+            before = checks
+        if not found:
+            raise ValueError(f"it applies more than {CHECKS_PER_VALUE_MAX} subschemas to one value")
+        return found
+
+
+def _depth_and_count(value: Any) -> tuple[int, int]:
+    depth, count, level = 0, 1, [value]
+    while level := [
+        part for one in level if type(one) in (dict, list) for part in (one.values() if type(one) is dict else one)
+    ]:
+        depth, count = depth + 1, count + len(level)
+    return depth, count
+
+
+class JsonCodec(Codec):
+    """A JSON Schema. Values are validated in both directions. Connect's logical types are read as Python's."""
+
+    format = "JSON"
+
+    def __init__(self, texts: Mapping[str, str]) -> None:
+        bundle = _Bundle(texts)
+        self._document, self._checks = bundle.document, bundle.checks_by_depth()
+        check_total_cost(bundle.patterns)
+        options = jsonschema_rs.FancyRegexOptions(backtrack_limit=BACKTRACKS_MAX // 100, size_limit=1 << 20)
+        self._validator = jsonschema_rs.validator_for(
+            self._document, validate_formats=False, pattern_options=options, offline=True
+        )
+        self.has_connect_types = _has_connect_types(self.type)
+
+    @cached_property
+    def type(self) -> Type:
+        return type_of_json_schema(self._document)
+
+    def _validated(self, payload: bytes) -> Any:
+        value = fast_json.loads(payload)
+        # The number of brackets bounds the depth, and the length bounds the number of values.
+        depth, count = payload.count(b"{") + payload.count(b"["), len(payload)
+        if depth >= len(self._checks) or count * self._checks[depth] > CHECKS_MAX:
+            depth, count = _depth_and_count(value)
+            if depth >= len(self._checks):
+                raise ValueError(f"it is nested more than {len(self._checks) - 1} deep, the limit for this schema")
+            if count * self._checks[depth] > CHECKS_MAX:
+                raise ValueError("it has too many values to be validated with this schema")
+        if not self._validator.is_valid(value):
+            if count * self._checks[depth] > CHECKS_MAX // 100:  # an error describes each alternative that failed
+                raise ValueError("it is invalid")
+            try:
+                self._validator.validate(value)
+            except jsonschema_rs.ValidationError as error:
+                path = ".".join(map(str, error.instance_path))
+                raise ValueError(f"the field {path!r}: {error.message}" if path else error.message) from None
+        return value
+
+    def _read(self, payload: bytes) -> Any:
+        value = self._validated(payload)
+        return _mapped(value, self.type, _from_connect) if self.has_connect_types else value
+
+    def _write(self, value: Any) -> bytes:
+        payload = _encode(_mapped(value, self.type, _to_connect) if self.has_connect_types else value)
+        self._validated(payload)
+        return payload
+
+    def write_text(self, text: bytes) -> bytes:
+        return self.write(from_text(text, self.type))
+
+
+def _has_connect_types(type_: Type) -> bool:
+    return type_.is_connect or any(map(_has_connect_types, (*type_.parts, *(field.type for field in type_.fields))))
+
+
+def _mapped(value: Any, type_: Type, convert: Any) -> Any:
+    """Apply `convert` to the parts of a value that have one of Connect's logical types."""
+    if value is not None and type_.is_connect:
+        return convert(value, type_)
+    if isinstance(value, dict) and type_.kind == "record":
+        return value | {f.name: _mapped(value[f.name], f.type, convert) for f in type_.fields if f.name in value}
+    if isinstance(value, dict) and type_.kind == "map":
+        return {key: _mapped(part, type_.parts[0], convert) for key, part in value.items()}
+    if isinstance(value, list) and type_.kind == "array":
+        return [_mapped(part, type_.parts[0], convert) for part in value]
+    return value
+
+
+def _from_connect(value: Any, type_: Type) -> Any:
+    return Converter(type_)(value)
+
+
+def _to_connect(given: Any, type_: Type) -> Any:
+    value = Converter(type_)(given)
+    if isinstance(value, bytes | Decimal):
+        return base64.b64encode(value if isinstance(value, bytes) else unscaled(value, type_.scale)).decode()
+    if type(value) is date:
+        return (value - EPOCH.date()).days
+    moment = datetime.combine(EPOCH.date(), value, EPOCH.tzinfo) if isinstance(value, time) else value
+    return (moment - EPOCH) // timedelta(milliseconds=1)

@@ -1,0 +1,102 @@
+"""One description of a value's type for all formats.
+
+Each format translates its schemas into a `Type`, from which table columns and the conversion of JSON input follow.
+The type of a class is translated the other way, into Avro and Protobuf.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from decimal import Context, Decimal
+from typing import Any, Final, Literal
+
+from msgspec import UNSET, Struct
+from msgspec.structs import replace
+
+Kind = Literal[
+    "any", "array", "boolean", "bytes", "date", "decimal", "double", "enum", "float", "int", "local-timestamp", "long",
+    "map", "record", "recursion", "string", "time", "timestamp", "union", "unsigned", "uuid",
+]  # fmt: skip
+NODES_MAX: Final = 10_000
+DEPTH_MAX: Final = 40
+DECIMAL_BYTES_MAX: Final = 16 << 10
+"""About 39 000 digits. Converting between bytes and digits takes quadratic time."""
+SCALE_MAX: Final = 16_383
+"""The largest scale of any supported database (PostgreSQL's)."""
+_EXACT: Final = Context(prec=100_000)
+
+
+class Field(Struct, frozen=True):
+    """A field of a record. `default` is in the form of JSON input, or `UNSET`."""
+
+    name: str
+    type: Type
+    default: Any = UNSET
+    aliases: tuple[str, ...] = ()
+
+
+class Type(Struct, frozen=True):
+    """A type. The kind `recursion` stands for the enclosing record of the same name."""
+
+    kind: Kind
+    nullable: bool = False
+    name: str = ""
+    fields: tuple[Field, ...] = ()
+    parts: tuple[Type, ...] = ()
+    """The element of an array, the value of a map, or the branches of a union."""
+    symbols: tuple[str, ...] = ()
+    precision: int = 38
+    scale: int = 9
+    unit_us: int = 1000
+    """The unit of a time or a timestamp that is given as a number."""
+    is_connect: bool = False
+    """JSON holds the value as Connect writes it: times as numbers, and bytes and decimals in Base64."""
+
+
+ANY: Final = Type("any", nullable=True)
+
+
+class Expansion:
+    """Limits the translation of a schema, whose named types can expand exponentially. The rest becomes `ANY`."""
+
+    def __init__(self) -> None:
+        self._left = NODES_MAX
+
+    def is_exhausted(self, depth: int) -> bool:
+        """Count one more type."""
+        self._left -= 1
+        return self._left < 0 or depth > DEPTH_MAX
+
+
+def union_of(branches: Sequence[Type], *, nullable: bool) -> Type:
+    """Return the type of a choice between these types, which do not include null."""
+    nullable = nullable or any(branch.nullable for branch in branches)
+    flat = [part for branch in branches for part in (branch.parts if branch.kind == "union" else [branch])]
+    if not flat or any(branch.kind == "any" for branch in flat):
+        return ANY
+    if len(flat) == 1:
+        return replace(flat[0], nullable=nullable)
+    return Type("union", nullable, parts=tuple(replace(branch, nullable=False) for branch in flat))
+
+
+def decimal_of(data: bytes, scale: int) -> Decimal:
+    """Decode a decimal. `data` is the unscaled number in big-endian two's complement. May raise `ValueError`."""
+    if len(data) > DECIMAL_BYTES_MAX:
+        raise ValueError(f"a decimal has {len(data)} bytes, and at most {DECIMAL_BYTES_MAX} are supported")
+    return Decimal(int.from_bytes(data, "big", signed=True)).scaleb(-_checked(scale), _EXACT)
+
+
+def unscaled(value: Decimal, scale: int) -> bytes:
+    """Encode a decimal as its unscaled number, or raise `ValueError` if it has more decimal places than `scale`."""
+    if value.is_finite() and value.adjusted() > 8 * DECIMAL_BYTES_MAX:
+        raise ValueError(f"a decimal has {value.adjusted()} digits, which is too many")
+    number = value.scaleb(_checked(scale), _EXACT)
+    if not number.is_finite() or number != (whole := int(number)):
+        raise ValueError(f"{value} has more than {scale} decimal places, the scale of its schema")
+    return whole.to_bytes((whole if whole >= 0 else ~whole).bit_length() // 8 + 1, "big", signed=True)
+
+
+def _checked(scale: int) -> int:
+    if abs(scale) > SCALE_MAX:
+        raise ValueError(f"a decimal's scale is {scale}, and at most {SCALE_MAX} is supported")
+    return scale

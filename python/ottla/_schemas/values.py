@@ -1,0 +1,352 @@
+"""Checks and converts values by their `Type`, and writes decoded values as JSON."""
+
+from __future__ import annotations
+
+import base64
+import reprlib
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Context, Decimal, Inexact, InvalidOperation
+from typing import Any, Final
+from uuid import UUID
+
+import msgspec
+from msgspec import UNSET
+
+from ottla._schemas.types import Field, Type, decimal_of
+
+Convert = Callable[[Any], Any]
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+EXPANDED_BYTES_MAX: Final = 64 << 20
+"""The limit for one value as JSON or as a row. A schema's names, symbols and defaults take no bytes in a record."""
+_RANGES: Final = {"int": range(-(2**31), 2**31), "long": range(-(2**63), 2**63), "unsigned": range(2**64)}
+_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
+_decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+
+
+class Mismatch(ValueError):
+    """A value does not fit its type. `path` has the names of the enclosing fields."""
+
+    def __init__(self, problem: str) -> None:
+        super().__init__(problem)
+        self.path: list[str] = []
+
+    def __str__(self) -> str:
+        return f"the field {'.'.join(self.path)!r} {self.args[0]}" if self.path else f"the value {self.args[0]}"
+
+
+def to_json(value: Any) -> bytes:
+    """Write a decoded value as JSON: times in ISO 8601, bytes in Base64, and NaN as null. May raise `ValueError`."""
+    left, stack = EXPANDED_BYTES_MAX, [value]
+    while stack:
+        part = stack.pop()
+        left -= 4
+        if type(part) is str:
+            left -= len(part)
+        elif type(part) is dict:
+            stack += part
+            stack += part.values()
+        elif type(part) is list:
+            stack += part
+        if left < 0:
+            raise ValueError(f"the value has more than {EXPANDED_BYTES_MAX} bytes as JSON")
+    try:
+        return _encode(value)
+    except TypeError:  # Protobuf allows booleans as the keys of a map
+        return _encode(_with_text_keys(value))
+    except RecursionError:
+        raise ValueError("the value is nested too deeply") from None
+
+
+def _with_text_keys(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {_key_text(key): _with_text_keys(part) for key, part in value.items()}
+    return list(map(_with_text_keys, value)) if isinstance(value, list) else value
+
+
+def _key_text(key: Any) -> str:
+    return key if isinstance(key, str) else _encode(key).decode()
+
+
+def to_text(value: Any) -> bytes:
+    """Like `to_json`, but a string has no quotes."""
+    return value.encode(errors="replace") if isinstance(value, str) else to_json(value)
+
+
+def from_text(text: bytes, type_: Type) -> Any:
+    """Parse what `to_text` writes, without rounding numbers. May raise `ValueError`."""
+    if type_.kind in ("string", "enum"):
+        return text.decode()
+    try:
+        return _decode_exactly(text)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(f"the text is not JSON: {error}") from None
+
+
+class Converter:
+    """Checks a value against a type, and converts its JSON forms: an ISO 8601 text becomes a `datetime`, and so on.
+
+    Unknown fields are an error. Missing fields stay missing, because the format's writer knows its defaults.
+    """
+
+    def __init__(self, type_: Type) -> None:
+        self._records: dict[str, Convert] = {}
+        self._convert = self._build(type_)
+
+    def __call__(self, value: Any) -> Any:
+        """Return the converted value, or raise `Mismatch`."""
+        try:
+            return self._convert(value)
+        except RecursionError:
+            raise Mismatch("is nested too deeply") from None
+
+    def _allows_null(self, type_: Type) -> bool:
+        return type_.nullable
+
+    def _build(self, type_: Type) -> Convert:
+        convert, allows_null = self._not_null(type_), self._allows_null(type_)
+
+        def checked(value: Any) -> Any:
+            try:
+                if value is not None:
+                    return convert(value)
+                if allows_null:
+                    return None
+            except Mismatch:
+                raise
+            except (TypeError, ValueError, ArithmeticError):
+                raise _mismatch(value, type_) from None
+            raise _mismatch(value, type_)
+
+        return checked
+
+    def _not_null(self, type_: Type) -> Convert:
+        match type_.kind:
+            case "record":
+                convert = self._records[type_.name] = self._record(type_)
+                return convert
+            case "recursion":
+                return lambda value: self._records[type_.name](value)  # noqa: PLW0108  # not built yet
+            case "array":
+                element = self._build(type_.parts[0])
+                return lambda value: list(map(element, _of(value, list | tuple)))
+            case "map":
+                entry = self._build(type_.parts[0])
+                return lambda value: {_key_text(key): entry(part) for key, part in _of(value, Mapping).items()}
+            case "union":
+                return self._union(type_)
+        return _scalar(type_)
+
+    def _union(self, type_: Type) -> Convert:
+        branches = [self._build(branch) for branch in type_.parts]
+        native = {"string": str, "long": int, "int": int}
+        exact = tuple(native[branch.kind] for branch in type_.parts if branch.kind in native)
+
+        def convert(value: Any) -> Any:
+            if type(value) in exact:
+                return value
+            for branch in branches:
+                with suppress(Mismatch):
+                    return branch(value)
+            raise TypeError
+
+        return convert
+
+    def _record(self, type_: Type) -> Convert:
+        fields = {field.name: self._build(field.type) for field in type_.fields}
+
+        def convert(value: Any) -> dict[str, Any]:
+            found = {}
+            for name, part in _of(value, Mapping).items():
+                try:
+                    if name not in fields:
+                        raise Mismatch("is not in the schema")
+                    found[name] = fields[name](part)
+                except Mismatch as error:
+                    error.path.insert(0, str(name)[:100])
+                    raise
+            return found
+
+        return convert
+
+
+class RowConverter(Converter):
+    """Converts values of any version of a schema to the columns of one version.
+
+    Fields are matched by name or alias. A missing field gets its default, or else null. Values without a column type,
+    such as unions, become JSON text.
+
+    Attributes:
+        size_bytes: The size of the last row, without the text and bytes that the record itself holds.
+    """
+
+    size_bytes = 0
+
+    def __init__(self, row: Type) -> None:
+        self._records = {}
+        self._convert = self._record(row)
+
+    def __call__(self, value: Any) -> Any:
+        self.size_bytes = 0
+        return super().__call__(value)
+
+    def _allows_null(self, type_: Type) -> bool:
+        return True
+
+    def _spend(self, size_bytes: int) -> None:
+        self.size_bytes += size_bytes
+        if self.size_bytes > EXPANDED_BYTES_MAX:
+            raise Mismatch(f"expands to more than {EXPANDED_BYTES_MAX} bytes")
+
+    def _counted(self, text: str) -> str:
+        self._spend(len(text))
+        return text
+
+    def _not_null(self, type_: Type) -> Convert:
+        if is_json_column(type_):
+            return lambda value: self._counted(to_text(value).decode())
+        if type_.kind in ("string", "enum", "uuid"):
+            return lambda value: self._counted(value) if type(value) is str else self._counted(_as_text(value))
+        if type_.kind == "decimal":
+            unit, exact = Decimal(1).scaleb(-type_.scale), Context(prec=38, traps=[Inexact, InvalidOperation])
+            return lambda value: _decimal(value, type_).quantize(unit, context=exact)
+        if type_.kind in ("array", "map"):  # Arrow reserves space for all fields of a null element
+            convert, element_bytes = super()._not_null(type_), 8 * width_of(type_)
+
+            def counted(value: Any) -> Any:
+                self._spend(len(value) * element_bytes)
+                return convert(value)
+
+            return counted
+        return super()._not_null(type_)
+
+    def _record(self, type_: Type) -> Convert:
+        fields = [(field.name, self._build(field.type), field) for field in type_.fields]
+
+        def convert(value: Any) -> dict[str, Any]:
+            if type(value) is not dict:
+                raise _mismatch(value, type_)
+            self._spend(8 * len(fields))
+            found, name = {}, ""
+            try:
+                for name, convert_field, field in fields:
+                    found[name] = convert_field(value[name] if name in value else _missing(field, value))
+            except Mismatch as error:
+                error.path.insert(0, name)
+                raise
+            return found
+
+        return convert
+
+
+def _as_text(value: Any) -> str:
+    """Convert a value that is a string in JSON."""
+    return _encode(_of(value, UUID | Decimal | date | time | bytes)).decode().strip('"')
+
+
+def is_json_column(type_: Type) -> bool:
+    """Return whether a column holds values of this type as JSON text."""
+    if type_.kind == "decimal":
+        return not 0 <= type_.scale <= 38
+    return type_.kind in ("any", "union", "recursion") or (type_.kind == "record" and not type_.fields)
+
+
+def width_of(type_: Type) -> int:
+    """Return the number of types in a type, itself included."""
+    return 1 + sum(map(width_of, (*type_.parts, *(field.type for field in type_.fields))))
+
+
+def _missing(field: Field, value: Mapping[str, Any]) -> Any:
+    for alias in field.aliases:
+        if alias in value:
+            return value[alias]
+    return None if field.default is UNSET else field.default
+
+
+def _mismatch(value: Any, type_: Type) -> Mismatch:
+    wanted = f"one of {reprlib.repr(list(type_.symbols))}" if type_.kind == "enum" else f"of type {type_.kind}"
+    if type_.kind == "decimal":
+        wanted = f"a decimal with at most {type_.scale} places"
+    shown = "null" if value is None else reprlib.repr(float(value) if isinstance(value, Decimal) else value)
+    return Mismatch(f"is {shown}, which is not {wanted}")
+
+
+def _of(value: Any, kind: Any) -> Any:
+    if not isinstance(value, kind):
+        raise TypeError
+    return value
+
+
+def _scalar(type_: Type) -> Convert:
+    """Return a converter that raises `TypeError`, `ValueError` or `ArithmeticError` for a value that does not fit."""
+    match type_.kind:
+        case "boolean":
+            return lambda value: _of(value, bool)
+        case "string":
+            return lambda value: _of(value, str)
+        case "enum":
+            symbols = frozenset(type_.symbols)
+            return lambda value: _of(value, str if value in symbols else ())
+        case "int" | "long" | "unsigned":
+            bounds = _RANGES[type_.kind]
+            return lambda value: value if type(value) is int and value in bounds else _whole(value, bounds)
+        case "float" | "double":
+            return _float
+        case "decimal":
+            return lambda value: _decimal(value, type_)
+        case "bytes":
+            return lambda value: value if isinstance(value, bytes) else base64.b64decode(_of(value, str), validate=True)
+        case "uuid":
+            return lambda value: value if isinstance(value, UUID) else UUID(_of(value, str))
+        case "date":
+            return _date
+        case "time":
+            return lambda value: _time(value, type_.unit_us)
+        case "timestamp":
+            return lambda value: _timestamp(value, type_.unit_us)
+        case "local-timestamp":
+            return lambda value: _timestamp(value, type_.unit_us).astimezone(UTC).replace(tzinfo=None)
+    return lambda value: value
+
+
+def _whole(value: Any, bounds: range) -> int:
+    if not (isinstance(value, float | Decimal) and bounds.start <= value < bounds.stop and value == int(value)):
+        raise TypeError
+    return int(value)
+
+
+def _float(value: Any) -> float:
+    if type(value) in (float, int, Decimal) or value in ("NaN", "Infinity", "-Infinity"):
+        return float(value)
+    raise TypeError
+
+
+def _decimal(value: Any, type_: Type) -> Decimal:
+    if type_.is_connect and isinstance(value, str):
+        return decimal_of(base64.b64decode(value, validate=True), type_.scale)
+    if type(value) not in (Decimal, int, float, str) or not (number := Decimal(str(value))).is_finite():
+        raise TypeError
+    return number
+
+
+def _date(value: Any) -> date:
+    if type(value) is int:
+        return EPOCH.date() + timedelta(days=value)
+    return value if type(value) is date else date.fromisoformat(value)
+
+
+def _time(value: Any, unit_us: int) -> time:
+    if type(value) is int and 0 <= value * unit_us < 86_400_000_000:
+        return (EPOCH + timedelta(microseconds=value * unit_us)).time()
+    found = value if isinstance(value, time) else time.fromisoformat(value)
+    if found.tzinfo is not None:
+        return datetime.combine(EPOCH.date(), found).astimezone(UTC).time()
+    return found
+
+
+def _timestamp(value: Any, unit_us: int) -> datetime:
+    if type(value) is int:
+        return EPOCH + timedelta(microseconds=value * unit_us)
+    found = value if isinstance(value, datetime) else datetime.fromisoformat(value)
+    return found if found.tzinfo else found.replace(tzinfo=UTC)

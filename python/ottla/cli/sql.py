@@ -1,0 +1,189 @@
+"""`ottla sql`."""
+
+from __future__ import annotations
+
+import csv
+import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from decimal import Decimal
+from io import TextIOWrapper
+from pathlib import Path
+from typing import Annotated, Any, BinaryIO, Final
+
+import typer
+
+from ottla._common.extras import needs_extra
+from ottla.cli.clients import open_admin
+from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
+from ottla.cli.output import print_notice, run
+from ottla.cli.schema_options import (
+    DeadLetterTopic,
+    RegistryConfig,
+    SkipInvalid,
+    decode_policy,
+    open_registry,
+    registry_url,
+    with_options_named,
+)
+from ottla.cli.table import lay_out
+from ottla.client import DecodeError
+from ottla.errors import ErrorCode, KafkaError
+
+app = typer.Typer(add_completion=False)
+FORMATS: Final = ("table", "json", "jsonl", "csv", "parquet")
+REGISTRY_DEFAULT: Final = "http://localhost:8081"
+TABLE_ROWS_MAX: Final = 10_000
+ROWS_PER_FETCH: Final = 2048
+
+
+@app.command()
+def sql(
+    query: Annotated[str, typer.Argument(help="DuckDB's SQL, with topics as tables. - reads standard input.")],
+    bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
+    registry: Annotated[
+        str | None,
+        typer.Option(
+            "--registry",
+            show_default=f"OTTLA_REGISTRY_URL, or {REGISTRY_DEFAULT}",
+            help="The schema registry's URL. An empty one leaves values undecoded.",
+        ),
+    ] = None,
+    registry_config: RegistryConfig = None,
+    format_: Annotated[
+        str | None, typer.Option("--format", show_default="the suffix of --output, or table", help=", ".join(FORMATS))
+    ] = None,
+    output: Annotated[
+        Path | None, typer.Option("--output", "-o", dir_okay=False, help="Write this file instead of standard output.")
+    ] = None,
+    skip_invalid: SkipInvalid = False,
+    dead_letter_topic: DeadLetterTopic = None,
+    stats: Annotated[bool, typer.Option("--stats", help="Report how many records were read.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Query topics with SQL. It reads committed records, up to the end that each topic has when the query begins.
+
+    A table has the fields of the topic's values, and _partition, _offset, _timestamp and _key.
+    Filters on the first three limit what is read.
+
+    Example: ottla sql "select country, sum(amount) from orders group by 1"
+    """
+    suffix = "" if output is None else output.suffix.removeprefix(".").lower()
+    form = format_ or ("json" if as_json else suffix if suffix in FORMATS else "table")
+    if form not in FORMATS:
+        raise typer.BadParameter(f"--format takes one of {', '.join(FORMATS)}")
+    if form == "parquet" and output is None and sys.stdout.isatty():
+        raise typer.BadParameter("Parquet is binary: pass --output FILE, or redirect standard output")
+    with needs_extra("sql", "ottla sql"):
+        from ottla.offline.decoded import BadRecords
+        from ottla.offline.sql import QueryError, Session
+    url = registry_url(registry)
+    schemas = open_registry(REGISTRY_DEFAULT if url is None else url, registry_config)
+    text, client = sys.stdin.read() if query == "-" else query, {"servers": bootstrap_server}
+
+    async def reach() -> None:
+        async with open_admin(bootstrap_server):
+            return
+
+    run(reach)
+    try:
+        with (
+            BadRecords(decode_policy(skip_invalid, dead_letter_topic), dead_letter_topic, client) as bad,
+            Session(client, schemas, bad, is_registry_assumed=url is None) as session,
+            session.query(text) as relation,
+        ):
+            if relation is not None:
+                with _opened(output) as out:
+                    _write(relation, form, out)
+    except DecodeError as error:
+        raise with_options_named(error) from None
+    except QueryError as error:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, str(error)) from None
+    except BrokenPipeError:
+        raise
+    except ConnectionError as error:
+        raise ConnectionError(f"{error}{'. Pass its URL with --registry.' * (url is None)}") from None
+    if bad.skipped:
+        print_notice(f"records that cannot be decoded, and are not in the result: {len(bad.skipped)}")
+    if stats:
+        print_notice(f"records read: {session.fetched}; decoded: {session.decoded}")
+
+
+@contextmanager
+def _opened(path: Path | None) -> Iterator[BinaryIO]:
+    """Open the output. A regular file appears only when it is complete."""
+    if path is None:
+        yield sys.stdout.buffer
+    elif path.is_symlink() or (path.exists() and not path.is_file()):
+        with path.open("wb") as file:
+            yield file
+    else:
+        partial = path.with_name(f".{path.name}.partial")
+        try:
+            with partial.open("wb") as file:
+                yield file
+            partial.replace(path)
+        finally:
+            partial.unlink(missing_ok=True)
+
+
+def _rows(relation: Any) -> Iterator[tuple[Any, ...]]:
+    while rows := relation.fetchmany(ROWS_PER_FETCH):
+        yield from rows
+
+
+def _unique(names: list[str]) -> list[str]:
+    found: list[str] = []
+    for name in names:
+        found.append(next(one for n in range(len(names)) if (one := f"{name}_{n}" if n else name) not in found))
+    return found
+
+
+def _write(relation: Any, form: str, out: BinaryIO) -> None:
+    from ottla._schemas.values import to_json
+    from ottla.offline.sql import cell_text
+
+    names = _unique(relation.columns)
+    if form == "parquet":
+        from pyarrow.parquet import ParquetWriter
+
+        reader = relation.to_arrow_reader(100_000)
+        schema = reader.schema.empty_table().rename_columns(names).schema
+        with ParquetWriter(out, schema, compression="zstd") as writer:
+            for batch in reader:
+                writer.write_batch(batch.rename_columns(names))
+    elif form == "csv":
+        text = TextIOWrapper(out, "utf-8", newline="")
+        try:
+            lines = csv.writer(text, lineterminator="\n")
+            lines.writerow(names)
+            lines.writerows([None if value is None else cell_text(value) for value in row] for row in _rows(relation))
+        finally:
+            text.detach()
+    elif form == "jsonl":
+        out.writelines(to_json(dict(zip(names, row, strict=True))) + b"\n" for row in _rows(relation))
+    elif form == "json":
+        separator = b"["
+        for row in _rows(relation):
+            out.write(separator + to_json(dict(zip(names, row, strict=True))))
+            separator = b",\n"
+        out.write(b"[]\n" if separator == b"[" else b"]\n")
+    else:
+        _write_table(relation, out)
+
+
+def _write_table(relation: Any, out: BinaryIO) -> None:
+    from ottla.offline.sql import cell_text
+
+    rows, names = relation.fetchmany(TABLE_ROWS_MAX + 1), relation.columns
+    if names == ["explain_key", "explain_value"]:
+        lines = [plan for _, plan in rows]
+    else:
+        right = {i for i in range(len(names)) if all(isinstance(row[i], int | float | Decimal | None) for row in rows)}
+        cells = [["NULL" if value is None else cell_text(value) for value in row] for row in rows[:TABLE_ROWS_MAX]]
+        lines = lay_out(names, cells, right=right, width=shutil.get_terminal_size().columns if out.isatty() else None)
+    out.write("\n".join([*lines, ""]).encode())
+    if len(rows) > TABLE_ROWS_MAX:
+        out.flush()
+        print_notice(f"a table shows the first {TABLE_ROWS_MAX} rows; --format csv, json or parquet writes all")

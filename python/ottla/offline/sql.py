@@ -1,0 +1,247 @@
+"""SQL over topics: DuckDB, with each topic as a table that is read on demand. Requires the extra `sql`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from difflib import get_close_matches
+from functools import cached_property
+from types import SimpleNamespace
+from typing import Any, Final
+
+import duckdb
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.dataset as ds
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._schemas.lookup import Schemas
+from ottla._schemas.values import to_json
+from ottla.client import EARLIEST, LATEST
+from ottla.client._consumer.arrow import record_batch
+from ottla.client.sync import Admin
+from ottla.offline.decoded import METADATA, RAW, SAMPLE_RECORDS, OnError, Rows, Sampled, sample_of
+from ottla.offline.pushdown import ALL_TIMES_MS, Bounds
+from ottla.offline.scan import Scan
+
+SAMPLE_PARTITIONS: Final = 4
+_MISSING_TABLE: Final = re.compile(r'Table with name "?([A-Za-z0-9._-]+)"? does not exist( because)?')
+_QUERIES: Final = ("SELECT", "EXPLAIN", "MULTI")
+"""`MULTI` is a PIVOT, which first collects its columns."""
+_ISOLATION: Final = (
+    "allow_community_extensions = false",
+    "allow_persistent_secrets = false",
+    "autoinstall_known_extensions = false",
+    "autoload_known_extensions = false",
+    "temp_directory = ''",
+    "threads = 1",
+    "enable_external_access = false",
+    "disabled_filesystems = 'LocalFileSystem'",
+    "lock_configuration = true",
+)
+
+
+class QueryError(ValueError):
+    """A query is invalid, or has failed in DuckDB."""
+
+
+class _Topic(ds.Dataset):  # type: ignore[misc]
+    """A topic up to its last stable offsets at the time of creation. DuckDB passes each scan's filter to `scanner`."""
+
+    def __init__(self, session: Session, name: str, raw_columns: Sequence[str]) -> None:
+        self._session, self._name = session, name
+        offsets = session.admin.offsets
+        (view,) = session.admin.topics.describe(name)
+        partitions = [TopicPartition(name, index) for index in sorted(view.partitions)]
+        starts = offsets.list_offsets(dict.fromkeys(partitions, EARLIEST))
+        ends = offsets.list_offsets(dict.fromkeys(partitions, LATEST), read_committed=True)
+        self._offsets = {at.partition: range(starts[at].offset, ends[at].offset) for at in partitions}
+        self._rows = Rows(name, session.schemas, self._sample, is_registry_assumed=session.is_registry_assumed)
+        self._schema = self._rows.schema([*METADATA, *raw_columns])
+
+    @property
+    def schema(self) -> Any:
+        return self._schema
+
+    def __repr__(self) -> str:
+        return f"topic {self._name}"
+
+    def _read(self, offsets: Mapping[int, range]) -> Iterator[Any]:
+        if not (offsets := {index: part for index, part in offsets.items() if part}):
+            return
+        first, last = ({index: getattr(part, end) for index, part in offsets.items()} for end in ("start", "stop"))
+        scan = Scan(self._name, from_=first, to=last, partitions=offsets, **self._session.client)
+        with closing(scan._from_brokers(self._name)) as chunks:  # type: ignore[type-var]
+            yield from map(record_batch, filter(None, chunks))
+
+    def _sample(self) -> list[Sampled]:
+        """Return the oldest values, and the newest of a few partitions."""
+        count = SAMPLE_RECORDS // SAMPLE_PARTITIONS
+        longest = sorted(self._offsets.items(), key=lambda item: -len(item[1]))[:SAMPLE_PARTITIONS]
+        parts = [self._offsets]
+        if sum(map(len, self._offsets.values())) > SAMPLE_RECORDS:
+            parts.append({index: offsets[-count:] for index, offsets in longest})
+        return [
+            one for part in parts for one in sample_of(self._read(part))
+        ]
+
+    def scanner(self, columns: Sequence[str] | None = None, filter: Any = None, **_: Any) -> Any:
+        result = pa.schema([self._schema.field(name) for name in columns or self._schema.names])
+        batches = self._scan(result, filter)
+        self._session.scans.append(batches)
+        return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(result, batches))
+
+    def _scan(self, result: Any, expression: Any) -> Generator[Any]:
+        session = self._session
+        try:
+            bounds = Bounds(expression, self._schema)
+            needed = pa.schema([f for f in self._schema if f.name in result.names or bounds.mentions(f.name)])
+            times_ms = bounds.times_ms()
+            for batch in self._read(self._matching_offsets(bounds, times_ms)):
+                session.fetched += batch.num_rows
+                if times_ms != ALL_TIMES_MS:
+                    stamps = batch["timestamp"].cast(pa.int64())
+                    is_early = pc.and_(pc.less(stamps, times_ms.start), times_ms.start > ALL_TIMES_MS.start)
+                    is_late = pc.and_(pc.greater_equal(stamps, times_ms.stop), times_ms.stop < ALL_TIMES_MS.stop)
+                    batch = batch.filter(pc.invert(pc.or_(is_early, is_late)).fill_null(True))
+                session.decoded += batch.num_rows
+                for rows in self._rows.batches(batch, needed, session.on_error):
+                    table = pa.table(rows) if expression is None else pa.table(rows).filter(expression)
+                    yield from table.select(result.names).to_batches()
+        except Exception as error:
+            session.failure = error  # DuckDB keeps only its text
+            raise
+
+    def _matching_offsets(self, bounds: Bounds, times_ms: range) -> dict[int, range]:
+        """An upper limit on time cannot end the reading, because timestamps need not increase."""
+        found = {index: bounds.offsets(index, offsets) for index, offsets in self._offsets.items() if times_ms}
+        wanted = {TopicPartition(self._name, index): times_ms.start for index, offsets in found.items() if offsets}
+        if wanted and times_ms.start > 0 and not bounds.matches_no_timestamp():
+            for (_, index), first in self._session.admin.offsets.list_offsets(wanted).items():
+                offsets = found[index]
+                found[index] = range(max(first.offset, offsets.start), offsets.stop if first.offset >= 0 else 0)
+        return found
+
+
+class Session:
+    """A DuckDB database in memory, in which each unknown table name is looked up as a topic. Use `with`.
+
+    Args:
+        client: `servers`, and other settings for the Kafka clients.
+        schemas: The registry, if there is one.
+        on_error: Called with each record that cannot be decoded. The record is skipped if it returns.
+        is_registry_assumed: Query the registry only for topics whose values are in Confluent's wire format.
+        isolated_bytes: For untrusted queries: DuckDB's memory limit. Only a single query is then accepted, and it has
+            no access to files, the network, extensions or settings.
+
+    Attributes:
+        fetched: The number of records that the queries have read.
+        decoded: How many of them passed the filters on time.
+    """
+
+    def __init__(
+        self,
+        client: Mapping[str, Any],
+        schemas: Schemas | None,
+        on_error: OnError,
+        *,
+        is_registry_assumed: bool = False,
+        isolated_bytes: int | None = None,
+    ) -> None:
+        self.client, self.schemas, self.on_error = client, schemas, on_error
+        self.is_registry_assumed, self._is_isolated = is_registry_assumed, isolated_bytes is not None
+        self.fetched = self.decoded = 0
+        self.failure: Exception | None = None
+        self.scans: list[Generator[Any]] = []
+        self._exit = ExitStack()
+        self._tables: set[str] = set()
+        self._database = duckdb.connect(config={"python_enable_replacements": False})
+        limits = [] if isolated_bytes is None else [f"memory_limit = '{isolated_bytes} bytes'", *_ISOLATION]
+        self._database.sql("SET enable_progress_bar = false")
+        for setting in ("TimeZone = 'UTC'", *limits):
+            self._database.sql(f"SET GLOBAL {setting}")
+
+    def __enter__(self) -> Session:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._exit:
+            self._database.close()
+            for scan in self.scans:  # LIMIT leaves them unfinished
+                with suppress(ValueError):  # still running after an interruption
+                    scan.close()
+
+    @cached_property
+    def admin(self) -> Admin:
+        settings = {name: value for name, value in self.client.items() if name != "servers"}
+        return self._exit.enter_context(Admin(self.client["servers"], **settings))
+
+    @cached_property
+    def _topics(self) -> list[str]:
+        return sorted(topic.name for topic in self.admin.topics.list_topics())
+
+    @contextmanager
+    def query(self, text: str) -> Iterator[Any]:
+        """Run statements, and yield the last one's `duckdb.DuckDBPyRelation`, or None. Fetch its rows in the block.
+
+        Raises:
+            QueryError: A statement is invalid or has failed.
+            KafkaError: A topic cannot be read.
+            ConnectionError: The schema registry is unavailable.
+        """
+        try:
+            statements = self._database.extract_statements(text)
+            if not statements:
+                raise QueryError("the query is empty")
+            if self._is_isolated and (len(statements) > 1 or statements[0].type.name not in _QUERIES):
+                raise QueryError("only one query is allowed here, such as SELECT, DESCRIBE or SUMMARIZE")
+            relation = None
+            for statement in statements:
+                relation = self._bind(statement.query, text)
+            yield relation
+        except (duckdb.Error, pa.ArrowException, OSError) as error:
+            if self.failure is not None:
+                raise self.failure from self.failure.__cause__
+            if isinstance(error, OSError) and (type(error) is not OSError or error.errno is not None):
+                raise  # Arrow reports DuckDB's errors as a plain OSError
+            raise QueryError(str(error).strip()) from None
+
+    def _bind(self, statement: str, text: str) -> Any:
+        if re.fullmatch(r"\s*show\s+(tables|topics)\s*;?\s*", statement, re.IGNORECASE):
+            return self._database.from_arrow(pa.table({"name": pa.array(self._topics, pa.string())}))
+        for name in re.findall(r'"([\w-]+(?:\.[\w-]+)*\.(?:csv|json|jsonl|parquet|avro|db))"', statement):
+            if name in self._topics and name not in self._tables:  # DuckDB would look for a file
+                self._add_table(name, text)
+        while True:
+            try:
+                return self._database.sql(statement)
+            except duckdb.CatalogException as error:
+                if (missing := _MISSING_TABLE.search(str(error))) is None or missing[1] in self._tables:
+                    raise
+                if missing[2]:
+                    raise QueryError(f'put a topic name with dots in double quotes: "{missing[1]}"') from None
+                self._add_table(missing[1], text)
+
+    def _add_table(self, name: str, text: str) -> None:
+        same = [topic for topic in self._topics if topic.lower() == name.lower()]
+        if not same:
+            near = "".join(f' Did you mean "{topic}"?' for topic in get_close_matches(name, self._topics, 1))
+            raise QueryError(f"there is no topic {name}, or you may not describe it.{near} SHOW TABLES lists them.")
+        if len(same) > 1 and [one for one in same if re.search(rf"\b{re.escape(one)}\b", text)] != [name]:
+            raise QueryError(f"SQL cannot tell the topics {' and '.join(same)} apart: name exactly one of them")
+        raw_columns = [column for column in RAW if re.search(rf"\b{column}\b", text, re.IGNORECASE)]
+        try:
+            table = _Topic(self, name if name in same else same[0], raw_columns)
+        except ValueError as error:
+            raise QueryError(f"{name} has no columns: {error}") from None
+        self._database.register(name, table)
+        self._tables.add(name)
+
+
+def cell_text(value: Any) -> str:
+    """Return a value of a result as text. Lists and structs become JSON, and bytes Base64."""
+    if isinstance(value, str | float):
+        return str(value)
+    text = to_json(value).decode()
+    return text[1:-1] if text.startswith('"') else text

@@ -1,0 +1,161 @@
+"""`ottla.scan` and SQL over decoded records."""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections.abc import Iterable
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+import ottla
+from ottla._schemas.lookup import Schemas
+from ottla.client import DecodeError, serializers
+from ottla.client.sync import Producer
+from ottla.connect import schema as connect
+from ottla.connect.schema_converters import AvroConverter, JsonSchemaConfig, JsonSchemaConverter, ProtobufConverter
+from ottla.testing.embedded import EmbeddedBroker
+
+pytest.importorskip("duckdb")
+from ottla.offline.decoded import BadRecords
+from ottla.offline.sql import QueryError, Session
+
+
+def write(broker: EmbeddedBroker, topic: str, values: Iterable[bytes | None]) -> None:
+    with Producer(broker.bootstrap_servers) as producer:
+        producer.send_many(values, topic=topic)
+
+
+def scan(broker: EmbeddedBroker, topic: Any, **options: Any) -> list[dict[str, Any]]:
+    options = {"servers": broker.bootstrap_servers, "registry": broker.registry_url} | options
+    return ottla.scan(topic, **options).to_arrow().to_pylist()
+
+
+def run(broker: EmbeddedBroker, query: str, **options: Any) -> tuple[list[Any], Session]:
+    client, bad = {"servers": broker.bootstrap_servers}, BadRecords("raise", None, {})
+    with Session(client, Schemas(broker.registry_url), bad, **options) as session, session.query(query) as relation:
+        return relation.fetchall(), session
+
+
+@pytest.mark.parametrize("converter", [AvroConverter, JsonSchemaConverter, ProtobufConverter])
+def test_what_connect_wrote_is_read_and_written_back(broker: EmbeddedBroker, converter: Any) -> None:
+    kinds = {"price": connect.DECIMAL(2), "day": connect.DATE, "at": connect.TIMESTAMP, "photo": connect.BYTES}
+    schema = connect.struct({"after": connect.optional(connect.struct(kinds, name="Row"))}, name="Envelope")
+    row = {"price": Decimal("1.50"), "day": date(2026, 1, 2), "at": datetime(2026, 1, 2, tzinfo=UTC), "photo": b"\xff"}
+    topic, writer = broker.create_topic(), converter(JsonSchemaConfig(schema_registry_url=(broker.registry_url,)))
+    data = writer.to_bytes(topic, schema, {"after": row})
+    write(broker, topic, [data, None])
+    assert [found["after"] for found in scan(broker, topic)] == [row, None]
+    assert run(broker, f'select after.day from "{topic}" where after.price > 1')[0] == [(row["day"],)]
+    serde = serializers.registered(broker.registry_url, subject=f"{topic}-value")
+    assert writer.from_bytes(topic, serde.serialize(serde.deserialize(data)))[1] == {"after": row}
+
+
+def test_old_records_follow_the_latest_schema(broker: EmbeddedBroker) -> None:
+    def serde(*fields: dict[str, Any]) -> Any:
+        schema = {"type": "record", "name": "R", "fields": fields}
+        return serializers.avro(broker.registry_url, schema, subject=f"{topic}-value")
+
+    topic = broker.create_topic()
+    old = serde({"name": "n", "type": "int"}, {"name": "gone", "type": "int"}).serialize({"n": 1, "gone": 0})
+    new = serde(
+        {"name": "count", "type": "double", "aliases": ["n"]}, {"name": "unit", "type": "string", "default": "g"}
+    )
+    write(broker, topic, [old, new.serialize({"count": 2.5, "unit": "kg"})])
+    assert [(row["count"], row["unit"]) for row in scan(broker, topic)] == [(1.0, "g"), (2.5, "kg")]
+    assert scan(broker, topic, schema={"gone": int}) == [{"gone": 0}, {"gone": None}]
+    assert scan(broker, broker.data_dir / topic) == scan(broker, topic)
+
+
+def test_bad_records_are_named_or_become_dead_letters(broker: EmbeddedBroker) -> None:
+    topic, dead = broker.create_topic(), broker.create_topic()
+    good = serializers.json_schema(broker.registry_url, {"type": "integer"}, subject=f"{topic}-value").serialize(1)
+    write(broker, topic, [good, *(bad := [good[:5] + b'"one"', b"\0\0\0\x27\x0f", b"plain"]), good])
+    for offset, problem in enumerate(['is not of type "integer"', "id 9999 is unknown", "do not begin with the id"], 1):
+        with pytest.raises(DecodeError, match=f"{topic}-0 at offset {offset} cannot be decoded: .*{problem}"):
+            run(broker, f'select count(*) from "{topic}" where _offset >= {offset}')
+    rows = scan(broker, topic, on_decode_error="dead_letter", dead_letter_topic=dead)
+    assert [(row["value"], row["_offset"]) for row in rows] == [(1, 0), (1, 4)]
+    broker.assert_records(dead, bad)
+    assert run(broker, f'select _value from "{topic}" where _offset = 3')[0] == [(b"plain",)]
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        with pytest.raises(ConnectionError, match=f"{topic}-0 at offset 0 .* unavailable"):
+            scan(broker, topic, registry=f"http://127.0.0.1:{unused.getsockname()[1]}", on_decode_error="skip")
+
+
+@pytest.fixture(scope="module")
+def numbers(broker: EmbeddedBroker) -> None:
+    """Three partitions of 100 records. Record `n` has the time `n` s, except that 290 has 5 s."""
+    broker.create_topic("numbers", partitions=3, configs={"retention.ms": "-1"})
+    with Producer(broker.bootstrap_servers) as producer:
+        for n in range(300):
+            value = json.dumps({"n": n, "tag": {"odd": n % 2 == 1}}).encode()
+            producer.send("numbers", value, partition=n % 3, timestamp_ms=5000 if n == 290 else n * 1000)
+
+
+@pytest.mark.usefixtures("numbers")
+@pytest.mark.parametrize(
+    ("where", "expected", "fetched", "decoded"),
+    [
+        ("_partition = 1 and _offset between 10 and 11", [31, 34], 2, 2),
+        ("_partition in (0, 2) and _offset > 98", [297, 299], 2, 2),
+        ("_offset < 0", [], 0, 0),
+        ("_timestamp >= to_timestamp(298)", [298, 299], 2, 2),
+        ("_timestamp > to_timestamp(4) and _timestamp <= '1970-01-01 00:00:05'", [5, 290], 295, 2),
+        ("_offset = 0 or n = 7", [0, 1, 2, 7], 300, 300),
+        ("tag.odd and n < 4", [1, 3], 300, 300),
+    ],
+)
+def test_filters_limit_what_is_read(
+    broker: EmbeddedBroker, where: str, expected: list[int], fetched: int, decoded: int
+) -> None:
+    rows, session = run(broker, f"with t as (from numbers) select n from t where {where} order by n")
+    assert ([n for (n,) in rows], session.fetched, session.decoded) == (expected, fetched, decoded)
+
+
+@pytest.mark.usefixtures("numbers")
+def test_joins_limits_and_descriptions(broker: EmbeddedBroker) -> None:
+    join = "select count(*) from numbers a join NUMBERS b using (_offset) where a._partition = 0 and b._partition > 0"
+    assert run(broker, join)[0] == [(200,)]
+    assert len(run(broker, "from numbers limit 2")[0]) == 2
+    columns = [row[0] for row in run(broker, "describe numbers")[0]]
+    assert columns == ["n", "tag", "_partition", "_offset", "_timestamp", "_key"]
+    assert run(broker, "explain select n from numbers")[0]
+    assert ("numbers",) in run(broker, "show tables")[0]
+    with pytest.raises(QueryError, match='Did you mean "numbers"'):
+        run(broker, "from number")
+
+
+def test_only_committed_records_are_rows(broker: EmbeddedBroker) -> None:
+    topic = broker.create_topic("shop.ledger.json")
+    with Producer(broker.bootstrap_servers, transactional_id="ledger") as producer:
+        for value, end in [(b"aborted", producer.abort_transaction), (b"kept", producer.commit_transaction)]:
+            producer.begin_transaction()
+            producer.send_and_wait(topic, value)
+            end()
+        with producer.transaction():
+            producer.send_and_wait(topic, b"open")
+            assert run(broker, f'select value from "{topic}"')[0] == [("kept",)]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "from read_text('pyproject.toml')",
+        "from glob('*')",
+        "from 'http://127.0.0.1:1/a.csv'",
+        "copy (select 1) to 'out.csv'",
+        "explain analyze copy (select 1) to 'out.csv'",
+        "install httpfs",
+        "attach 'other.db'",
+        "select 1; select 2",
+        "explain analyze set enable_external_access = true",
+    ],
+)
+def test_an_isolated_query_reaches_only_topics(broker: EmbeddedBroker, query: str) -> None:
+    with pytest.raises(QueryError, match=r"only one query|disabled|locked|requires the extension"):
+        run(broker, query, isolated_bytes=1 << 28)
