@@ -134,6 +134,7 @@ class Rows:
         except RegistryUnavailable as error:
             place = sample()[0][0] if sample() else topic
             raise RegistryUnavailable(f"{place} cannot be decoded now: {error}") from None
+        self._type_name = type_.name if columns is None else None
         if columns is not None:
             type_ = type_of_arrow(pa.struct(columns))
         self._is_record = type_.kind == "record" and not is_json_column(type_)
@@ -171,7 +172,9 @@ class Rows:
         assert self._schemas is not None
         value = self._schemas.read(data)
         if self._is_record and type(value) is dict and value and self._names.isdisjoint(value):
-            raise ValueError(f"its schema, with id {split_id(data)[0]}, has none of the table's columns")
+            schema_id, payload = split_id(data)
+            if self._type_name not in (None, self._schemas.codec(schema_id).type_of(payload).name):
+                raise ValueError(f"its schema, with id {schema_id}, has none of the table's columns")
         return value
 
     def _read_json(self, data: bytes) -> Any:
