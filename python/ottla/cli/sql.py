@@ -9,8 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from decimal import Decimal
 from io import TextIOWrapper
+from itertools import islice
 from pathlib import Path
-from typing import Annotated, Any, BinaryIO, Final
+from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 
 import typer
 
@@ -31,11 +32,13 @@ from ottla.cli.table import lay_out
 from ottla.client import DecodeError
 from ottla.errors import ErrorCode, KafkaError
 
+if TYPE_CHECKING:
+    from ottla.offline.sql import Result
+
 app = typer.Typer(add_completion=False)
 FORMATS: Final = ("table", "json", "jsonl", "csv", "parquet")
 REGISTRY_DEFAULT: Final = "http://localhost:8081"
 TABLE_ROWS_MAX: Final = 10_000
-ROWS_PER_FETCH: Final = 2048
 
 
 @app.command()
@@ -91,11 +94,11 @@ def sql(
         with (
             BadRecords(decode_policy(skip_invalid, dead_letter_topic), dead_letter_topic, client) as bad,
             Session(client, schemas, bad, is_registry_assumed=url is None) as session,
-            session.query(text) as relation,
+            session.query(text) as result,
         ):
-            if relation is not None:
+            if result is not None:
                 with _opened(output) as out:
-                    _write(relation, form, out)
+                    _write(result, form, out)
     except DecodeError as error:
         raise with_options_named(error) from None
     except QueryError as error:
@@ -128,11 +131,6 @@ def _opened(path: Path | None) -> Iterator[BinaryIO]:
             partial.unlink(missing_ok=True)
 
 
-def _rows(relation: Any) -> Iterator[tuple[Any, ...]]:
-    while rows := relation.fetchmany(ROWS_PER_FETCH):
-        yield from rows
-
-
 def _unique(names: list[str]) -> list[str]:
     found: list[str] = []
     for name in names:
@@ -140,15 +138,15 @@ def _unique(names: list[str]) -> list[str]:
     return found
 
 
-def _write(relation: Any, form: str, out: BinaryIO) -> None:
+def _write(result: Result, form: str, out: BinaryIO) -> None:
     from ottla._schemas.values import to_json
     from ottla.offline.sql import cell_text
 
-    names = _unique(relation.columns)
+    names = _unique(result.columns)
     if form == "parquet":
         from pyarrow.parquet import ParquetWriter
 
-        reader = relation.to_arrow_reader(100_000)
+        reader = result.arrow()
         schema = reader.schema.empty_table().rename_columns(names).schema
         with ParquetWriter(out, schema, compression="zstd") as writer:
             for batch in reader:
@@ -158,26 +156,26 @@ def _write(relation: Any, form: str, out: BinaryIO) -> None:
         try:
             lines = csv.writer(text, lineterminator="\n")
             lines.writerow(names)
-            lines.writerows([None if value is None else cell_text(value) for value in row] for row in _rows(relation))
+            lines.writerows([None if value is None else cell_text(value) for value in row] for row in result.rows())
         finally:
             text.detach()
     elif form == "jsonl":
-        out.writelines(to_json(dict(zip(names, row, strict=True))) + b"\n" for row in _rows(relation))
+        out.writelines(to_json(dict(zip(names, row, strict=True))) + b"\n" for row in result.rows())
     elif form == "json":
         separator = b"["
-        for row in _rows(relation):
+        for row in result.rows():
             out.write(separator + to_json(dict(zip(names, row, strict=True))))
             separator = b",\n"
         out.write(b"[]\n" if separator == b"[" else b"]\n")
     else:
-        _write_table(relation, out)
+        _write_table(result, out)
 
 
-def _write_table(relation: Any, out: BinaryIO) -> None:
+def _write_table(result: Result, out: BinaryIO) -> None:
     from ottla.offline.sql import cell_text
 
-    rows, names = relation.fetchmany(TABLE_ROWS_MAX + 1), relation.columns
-    if names == ["explain_key", "explain_value"]:
+    rows, names = list(islice(result.rows(), TABLE_ROWS_MAX + 1)), result.columns
+    if result.is_plan:
         lines = [plan for _, plan in rows]
     else:
         right = {i for i in range(len(names)) if all(isinstance(row[i], int | float | Decimal | None) for row in rows)}

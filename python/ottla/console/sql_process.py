@@ -18,6 +18,7 @@ import msgspec
 
 if TYPE_CHECKING:
     from ottla.client import ConsumerRecord
+    from ottla.offline.sql import Result
 
 ROWS_MAX: Final = 1000
 COLUMNS_MAX: Final = 200
@@ -89,9 +90,9 @@ def run(job: Job) -> Outcome:
         schemas = None if job.registry is None else Schemas(job.registry, job.registry_config)
         with Session(job.client, schemas, on_error, isolated_bytes=job.memory_bytes // 2) as session:
             _limit(job)
-            with session.query(job.query) as relation:
-                if relation is not None:
-                    _fill(outcome, relation)
+            with session.query(job.query) as result:
+                if result is not None:
+                    _fill(outcome, result)
             outcome.fetched, outcome.skipped = session.fetched, len(skipped)
     except MemoryError:
         return Outcome(status=400, failure=_TOO_LARGE)
@@ -102,16 +103,15 @@ def run(job: Job) -> Outcome:
     return outcome
 
 
-def _fill(outcome: Outcome, relation: Any) -> None:
+def _fill(outcome: Outcome, result: Result) -> None:
     from ottla.offline.sql import cell_text
 
-    names = relation.columns
-    is_plan = names == ["explain_key", "explain_value"]
+    names = result.columns
     outcome.columns = [name[:CELL_LENGTH_MAX] for name in names[:COLUMNS_MAX]]
     outcome.numeric = [True] * len(outcome.columns)
     outcome.is_truncated, length = len(names) > COLUMNS_MAX, 0
-    cell_max = RESULT_LENGTH_MAX // 4 if is_plan else CELL_LENGTH_MAX
-    while (row := relation.fetchone()) is not None:
+    cell_max = RESULT_LENGTH_MAX // 4 if result.is_plan else CELL_LENGTH_MAX
+    for row in result.rows():
         if len(outcome.rows) >= min(ROWS_MAX, CELLS_MAX // len(outcome.columns)) or length > RESULT_LENGTH_MAX:
             outcome.is_truncated = True
             return

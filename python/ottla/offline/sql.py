@@ -25,6 +25,8 @@ from ottla.offline.decoded import METADATA, RAW, SAMPLE_RECORDS, OnError, Rows, 
 from ottla.offline.pushdown import ALL_TIMES_MS, Bounds
 from ottla.offline.scan import Scan
 
+ROWS_PER_FETCH: Final = 256
+ROWS_PER_BATCH: Final = 100_000
 SAMPLE_PARTITIONS: Final = 4
 _MISSING_TABLE: Final = re.compile(r'Table with name "?([A-Za-z0-9._-]+)"? does not exist( because)?')
 _QUERIES: Final = ("SELECT", "EXPLAIN", "MULTI")
@@ -44,6 +46,23 @@ _ISOLATION: Final = (
 
 class QueryError(ValueError):
     """A query is invalid, or has failed in DuckDB."""
+
+
+class Result:
+    """The result of a query. Read it once, with `rows` or `arrow`."""
+
+    def __init__(self, cursor: Any) -> None:
+        self._cursor = cursor
+        self.columns: list[str] = [name for name, *_ in cursor.description]
+        self.is_plan = self.columns == ["explain_key", "explain_value"]
+
+    def rows(self) -> Iterator[tuple[Any, ...]]:
+        while rows := self._cursor.fetchmany(ROWS_PER_FETCH):
+            yield from rows
+
+    def arrow(self) -> Any:
+        """Return a `pyarrow.RecordBatchReader`."""
+        return self._cursor.to_arrow_reader(ROWS_PER_BATCH)
 
 
 class _Topic(ds.Dataset):  # type: ignore[misc]
@@ -182,8 +201,8 @@ class Session:
         return sorted(topic.name for topic in self.admin.topics.list_topics())
 
     @contextmanager
-    def query(self, text: str) -> Iterator[Any]:
-        """Run statements, and yield the last one's `duckdb.DuckDBPyRelation`, or None. Fetch its rows in the block.
+    def query(self, text: str) -> Iterator[Result | None]:
+        """Run statements, and yield the last one's result, or None if it is no query. Read the result in the block.
 
         Raises:
             QueryError: A statement is invalid or has failed.
@@ -196,10 +215,14 @@ class Session:
                 raise QueryError("the query is empty")
             if self._is_isolated and (len(statements) > 1 or statements[0].type.name not in _QUERIES):
                 raise QueryError("only one query is allowed here, such as SELECT, DESCRIBE or SUMMARIZE")
-            relation = None
-            for statement in statements:
-                relation = self._bind(statement.query, text)
-            yield relation
+            for statement in statements[:-1]:
+                self._execute(statement.query, text).fetchall()
+            cursor = self._execute(statements[-1].query, text)
+            if statements[-1].type.name in (*_QUERIES, "CALL", "PRAGMA", "EXECUTE"):
+                yield Result(cursor)
+            else:
+                cursor.fetchall()
+                yield None
         except (duckdb.Error, pa.ArrowException, OSError) as error:
             if self.failure is not None:
                 raise self.failure from self.failure.__cause__
@@ -207,15 +230,15 @@ class Session:
                 raise  # Arrow reports DuckDB's errors as a plain OSError
             raise QueryError(str(error).strip()) from None
 
-    def _bind(self, statement: str, text: str) -> Any:
+    def _execute(self, statement: str, text: str) -> Any:
         if re.fullmatch(r"\s*show\s+(tables|topics)\s*;?\s*", statement, re.IGNORECASE):
-            return self._database.from_arrow(pa.table({"name": pa.array(self._topics, pa.string())}))
+            return self._database.execute("SELECT unnest(?::VARCHAR[]) AS name", [self._topics])
         for name in re.findall(r'"([\w-]+(?:\.[\w-]+)*\.(?:csv|json|jsonl|parquet|avro|db))"', statement):
             if name in self._topics and name not in self._tables:  # DuckDB would look for a file
                 self._add_table(name, text)
         while True:
             try:
-                return self._database.sql(statement)
+                return self._database.execute(statement)
             except duckdb.CatalogException as error:
                 if (missing := _MISSING_TABLE.search(str(error))) is None or missing[1] in self._tables:
                     raise

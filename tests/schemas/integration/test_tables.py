@@ -36,8 +36,8 @@ def scan(broker: EmbeddedBroker, topic: Any, **options: Any) -> list[dict[str, A
 
 def run(broker: EmbeddedBroker, query: str, **options: Any) -> tuple[list[Any], Session]:
     client, bad = {"servers": broker.bootstrap_servers}, BadRecords("raise", None, {})
-    with Session(client, Schemas(broker.registry_url), bad, **options) as session, session.query(query) as relation:
-        return relation.fetchall(), session
+    with Session(client, Schemas(broker.registry_url), bad, **options) as session, session.query(query) as result:
+        return list(result.rows()), session
 
 
 @pytest.mark.parametrize("converter", [AvroConverter, JsonSchemaConverter, ProtobufConverter])
