@@ -105,9 +105,10 @@ class AvroCodec(Codec):
     def _read(self, payload: bytes) -> Any:
         return self._decode(payload)["value"]
 
-    def _write(self, value: Any) -> bytes:
+    def _write(self, value: Any, is_converted: bool) -> bytes:
         out, wrapped = io.BytesIO(), {"value": value}
-        if not validate(wrapped, self._schema, raise_errors=False):  # the writer would store any text as true
+        # The writer checks little: it would store any text as true.
+        if not is_converted and not validate(wrapped, self._schema, raise_errors=False):
             self.convert(value)  # names the field, unless it is missing
             names = [f.name for f in self.type.fields if f.name not in value and f.default is UNSET]
             raise ValueError(

@@ -38,10 +38,10 @@ class Codec:
         except Exception as error:  # the libraries raise many kinds of errors for malformed data
             raise self._mismatch("the bytes do not match their", error) from None
 
-    def write(self, value: Any) -> bytes:
-        """Encode a value."""
+    def write(self, value: Any, *, is_converted: bool = False) -> bytes:
+        """Encode a value. `is_converted` says that a `Converter` has checked it, which saves a second check."""
         try:
-            return self._write(value)
+            return self._write(value, is_converted)
         except Exception as error:
             raise self._mismatch("the value does not match its", error) from None
 
@@ -57,5 +57,5 @@ class Codec:
     def _read(self, payload: bytes) -> Any:
         raise NotImplementedError
 
-    def _write(self, value: Any) -> bytes:
+    def _write(self, value: Any, is_converted: bool) -> bytes:
         raise NotImplementedError

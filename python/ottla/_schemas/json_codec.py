@@ -187,7 +187,7 @@ class JsonCodec(Codec):
         value = self._validated(payload)
         return _mapped(value, self.type, _from_connect) if self.has_connect_types else value
 
-    def _write(self, value: Any) -> bytes:
+    def _write(self, value: Any, is_converted: bool) -> bytes:
         payload = _encode(_mapped(value, self.type, _to_connect) if self.has_connect_types else value)
         self._validated(payload)
         return payload

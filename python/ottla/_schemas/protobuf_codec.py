@@ -68,9 +68,9 @@ class ProtobufCodec(Codec):
     def _read(self, payload: bytes) -> Any:
         return self._reader.read(payload)[1]
 
-    def _write(self, value: Any) -> bytes:
+    def _write(self, value: Any, is_converted: bool) -> bytes:
         message = message_factory.GetMessageClass(self._reader.message_type((0,)))()
-        fill(message, self.convert(value))
+        fill(message, value if is_converted else self.convert(value))
         return b"\0" + bytes(message.SerializeToString())
 
 

@@ -87,14 +87,16 @@ def functions(schemas: Schemas, kind: str, schema: Any, subject: str | None, aut
 def _avro(model: Model) -> tuple[str, Write]:
     from ottla._schemas.avro_codec import to_avro
 
-    return to_avro(model.type), lambda codec, value: codec.write(codec.convert(model.to_plain(value)))
+    return to_avro(model.type), lambda codec, value: codec.write(
+        codec.convert(model.to_plain(value)), is_converted=True
+    )
 
 
 def _protobuf(model: Model) -> tuple[str, Write]:
     from ottla._schemas.protobuf_codec import AsWritten, to_protobuf
 
     convert = AsWritten(model.type)
-    return to_protobuf(model.type), lambda codec, value: codec.write(convert(model.to_plain(value)))
+    return to_protobuf(model.type), lambda codec, value: codec.write(convert(model.to_plain(value)), is_converted=True)
 
 
 def _json(model: Model) -> tuple[str, Write]:

@@ -129,7 +129,6 @@ def main() -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGALRM})
     job = msgspec.json.decode(sys.stdin.buffer.read(), type=Job)
     signal.alarm(math.ceil(STARTUP_S))
-    os.nice(10)
     sys.stdout.buffer.write(msgspec.json.encode(run(job)))
     sys.stdout.buffer.flush()
     os._exit(0)

@@ -157,7 +157,7 @@ class Rows:
                 return latest.type, self._read_framed
             if _are_framed(sample()):
                 return _merged(schemas, [value for _, value in sample()]), self._read_framed
-        values, objects = [value for _, value in sample()], []
+        values, objects = [value for _, value in sample()], list[Any]()
         for value in values:
             with suppress(ValueError, RecursionError):
                 objects += [found] if isinstance(found := fast_json.loads(value), dict) else []
@@ -271,7 +271,7 @@ def _are_framed(sample: list[Sampled]) -> bool:
 
 def _merged(schemas: Schemas, values: list[bytes]) -> Type:
     """Return a record with the fields of all schemas of these values. The newest schema decides a field's type."""
-    payloads, types = dict(split_id(value) for value in values if is_framed(value)), []
+    payloads, types = dict(split_id(value) for value in values if is_framed(value)), list[Type]()
     for schema_id in sorted(payloads, reverse=True)[:SAMPLE_SCHEMAS_MAX]:
         with suppress(ValueError):  # reported when the record is decoded
             types.append(schemas.codec(schema_id).type_of(payloads[schema_id]))

@@ -6,6 +6,7 @@ bounds without parsing the filter, so they are safe for any expression.
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections.abc import Callable
 from typing import Any, Final
@@ -26,7 +27,7 @@ class Bounds:
 
     def mentions(self, column: str) -> bool:
         """Return whether the filter may use a column."""
-        return column in self._text
+        return re.search(rf"(?<!\w){re.escape(column)}(?!\w)", self._text) is not None
 
     def _may_match(self, guarantee: Any) -> bool:
         files = ds.FileSystemDataset.from_paths(  # no file is opened

@@ -101,9 +101,7 @@ class _Topic(ds.Dataset):  # type: ignore[misc]
         parts = [self._offsets]
         if sum(map(len, self._offsets.values())) > SAMPLE_RECORDS:
             parts.append({index: offsets[-count:] for index, offsets in longest})
-        return [
-            one for part in parts for one in sample_of(self._read(part))
-        ]
+        return [one for part in parts for one in sample_of(self._read(part))]
 
     def scanner(self, columns: Sequence[str] | None = None, filter: Any = None, **_: Any) -> Any:
         result = pa.schema([self._schema.field(name) for name in columns or self._schema.names])

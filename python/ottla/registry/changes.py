@@ -14,6 +14,7 @@ from ottla.registry.errors import (
     not_permitted,
     schema_not_found,
     subject_not_found,
+    version_not_found,
 )
 from ottla.registry.formats.base import ParsedSchema, SchemaError
 from ottla.registry.records import (
@@ -34,9 +35,12 @@ MODES: Final = ("READWRITE", "READONLY", "READONLY_OVERRIDE", "IMPORT", "FORWARD
 IMPORTING: Final = ("IMPORT", "FORWARD")
 EXTRAS: Final = {"metadata": "Metadata", "ruleSet": "RuleSet"}
 """The optional parts of a version, with their names in the settings `default...` and `override...`."""
-SETTINGS: Final[dict[str, type]] = {"alias": str, "normalize": bool, "compatibilityGroup": str} | {
-    when + name: dict for when in ("default", "override") for name in EXTRAS.values()
-}
+SETTINGS: Final[dict[str, type]] = {
+    "alias": str,
+    "normalize": bool,
+    "compatibilityGroup": str,
+    "validateNewSchemas": bool,
+} | {when + name: dict for when in ("default", "override") for name in EXTRAS.values()}
 
 Records = list[tuple[bytes, bytes | None]]
 
@@ -124,7 +128,9 @@ def _parse(state: Subjects, subject: str, request: SchemaRequest) -> tuple[Schem
     return request, state.parsed(subject, request.schema_type, request.schema, request.references)
 
 
-def _validate(parsed: ParsedSchema, request: SchemaRequest) -> None:
+def _validate(state: Subjects, subject: str, parsed: ParsedSchema, request: SchemaRequest) -> None:
+    if request.schema_type == "AVRO" and state.config(subject).get("validateNewSchemas") is False:
+        return
     try:
         parsed.validate()
     except SchemaError as error:
@@ -222,7 +228,7 @@ def register(state: Subjects, subject: str, request: SchemaRequest, *, normalize
     everything = state.of(subject, deleted=True)
     next_version = everything[-1].version + 1 if everything else 1
     if not importing:
-        _validate(parsed, request)
+        _validate(state, subject, parsed, request)
         if problems := incompatibilities(state, subject, request, parsed, state.of(subject)):
             raise incompatible_schema(problems)
         if request.version not in (0, LATEST, next_version):
@@ -396,7 +402,9 @@ def test_compatibility(state: Subjects, subject: str, request: SchemaRequest, ve
     """Check compatibility with one version or, if `version` is None, with those that the level selects."""
     versions = state.of(subject)
     if version is not None and ((wanted := parse_version(version)) != LATEST or versions):
+        if not versions:
+            raise version_not_found(wanted)  # Confluent's registry does not report a missing subject here
         versions = [state.version(subject, wanted)]
     request, parsed = _parse(state, subject, request)
-    _validate(parsed, request)
+    _validate(state, subject, parsed, request)
     return incompatibilities(state, subject, request, parsed, versions)

@@ -11,11 +11,12 @@ from typing import Any, Final, TypeVar
 from urllib.parse import unquote
 
 from starlette.applications import Starlette
+from starlette.datastructures import Headers, MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
-from starlette.types import ASGIApp
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ottla._http.asgi import Handler, KeepEncodedPaths, flag, routes
 from ottla.registry import changes
@@ -30,6 +31,8 @@ from ottla.registry.subjects import Subjects, parse_version
 from ottla.registry.topic import SchemasTopic
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
+MEDIA_TYPES: Final = (CONTENT_TYPE, "application/vnd.schemaregistry+json", "application/json")
+"""In the order of preference. The body is the same for all."""
 
 T = TypeVar("T")
 
@@ -336,6 +339,28 @@ async def _on_deep_nesting(request: Request, error: Exception) -> Response:
     return await _on_registry_error(request, invalid_schema("The schema is nested too deeply"))
 
 
+def media_type_for(accept: str) -> str:
+    """Return the type that an `Accept` header prefers, or the default if it names none of `MEDIA_TYPES`."""
+    weights = {}
+    for entry in accept.lower().replace(" ", "").split(","):
+        weight = re.search(r";q=([01](?:\.[0-9]*)?)", entry)
+        weights[entry.partition(";")[0]] = float(weight[1]) if weight else 1.0
+    return max(MEDIA_TYPES, key=lambda name: weights.get(name, 0))
+
+
+async def _negotiate(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+    """Label responses as the client has requested. Some HTTP libraries parse only `application/json`."""
+
+    async def send_labelled(message: Message) -> None:
+        if message["type"] == "http.response.start":
+            headers = MutableHeaders(scope=message)
+            if headers.get("content-type") == CONTENT_TYPE:
+                headers["content-type"] = media_type_for(Headers(scope=scope).get("accept", ""))
+        await send(message)
+
+    await app(scope, receive, send_labelled)
+
+
 def application(topic: SchemasTopic, tls: Callable[[], ssl.SSLContext | None] = lambda: None) -> ASGIApp:
     """Build the application. `tls` returns the context for connections to another registry."""
     handlers: dict[Any, Any] = {
@@ -343,6 +368,5 @@ def application(topic: SchemasTopic, tls: Callable[[], ssl.SSLContext | None] = 
         HTTPException: _on_http_error,
         RecursionError: _on_deep_nesting,
     }
-    return KeepEncodedPaths(
-        Starlette(routes=_routes(Resources(topic), Forwarding(topic, tls)), exception_handlers=handlers)
-    )
+    app = Starlette(routes=_routes(Resources(topic), Forwarding(topic, tls)), exception_handlers=handlers)
+    return KeepEncodedPaths(partial(_negotiate, app))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -34,6 +35,9 @@ def test_schemas_survive_a_registry_restart(tmp_path: Path) -> None:
             assert call("GET", f"{url}/subjects/shop/versions")[1]["error_code"] == 40401
             assert call("GET", f"{url}/schemas/ids/{'9' * 5000}")[0] == 404
             assert call("GET", f"{url}/schemas?limit={'9' * 5000}")[0] == 404
+            for accept, expected in {"text/html, application/json;q=0.5": "json", "*/*": "v1+json"}.items():
+                with urllib.request.urlopen(urllib.request.Request(url, headers={"Accept": accept})) as response:
+                    assert re.split("[/.]", response.headers["Content-Type"])[-1] == expected
             nested: list[object] = []
             for _ in range(900):
                 nested = [nested]

@@ -25,7 +25,9 @@ def test_example(
     broker: EmbeddedBroker, code: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "example", module := ModuleType("example"))
-    local = code.replace("localhost:9092", broker.bootstrap_servers).replace("http://localhost:8081", broker.registry_url)
+    local = code.replace("localhost:9092", broker.bootstrap_servers).replace(
+        "http://localhost:8081", broker.registry_url
+    )
     exec(compile(local, "example", "exec"), vars(module))
     assert capsys.readouterr().out.splitlines() == re.findall(r"# > (.*)", code)
 
