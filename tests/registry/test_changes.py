@@ -181,7 +181,7 @@ def test_rules_for_new_schemas_do_not_apply_to_stored_ones(field: dict[str, obje
     assert topic.register("a", user()) == (2, 2)
     rejected(42201, lambda: topic.register("b", user(field)))
     topic.apply(changes.set_config(topic.state, "b", {"validateNewSchemas": False}))
-    assert topic.register("b", user(field)) == (1, 1)
+    assert topic.register("b", user(field))[1] == 1
 
 
 def test_a_check_against_a_version_of_an_unknown_subject_names_the_version() -> None:

@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from bench.servers import ApacheKafka
-from ottla.client import TopicPartition
-from ottla.client.sync import Admin, Consumer
+from ottla.client import TopicPartition, serializers
+from ottla.client.sync import Admin, Consumer, Producer
 from ottla.testing.broker import BrokerProcess
 from tests.compat import test_kafka_connect as java
 from tests.kit.connect_worker import ConnectWorker, lines_of, running
+from tests.kit.console import serving
 from tests.kit.migration import fill, migrate, unread, write
 from tests.kit.operating import OTTLA
 from tests.systems.pipes import Pipe
@@ -116,3 +117,18 @@ def test_tasks_move_from_java_workers_and_back(tmp_path: Path, exactly_once: str
             for line, record in zip(lines, consumer, strict=False):  # the same bytes, whichever worker wrote them
                 value = b'{"schema":{"type":"string","optional":false},"payload":"%b"}' % line.encode()
                 assert (record.key, record.value, list(record.headers)) == (None, value, [])
+
+
+def test_sql_reads_committed_records_through_a_registry(kafka: ApacheKafka) -> None:
+    servers = kafka.bootstrap
+    schema = {"type": "record", "name": "Order", "fields": [{"name": "amount", "type": "int"}]}
+    with serving("registry", "-b", servers) as url:
+        serde = serializers.avro(url, schema)
+        with Producer(servers, transactional_id="shop", value_serializer=serde.serialize) as producer:
+            for amount, end in [(1, producer.abort_transaction), (2, producer.commit_transaction)]:
+                producer.begin_transaction()
+                producer.send_and_wait("orders", {"amount": amount})
+                end()
+        query = "select sum(amount) as n from orders where _timestamp > now() - interval 1 day"
+        command = [*OTTLA, "sql", query, "-b", servers, "--registry", url, "--json"]
+        wait_until(lambda: subprocess.check_output(command, text=True) == '[{"n":2}]\n', lambda: query)

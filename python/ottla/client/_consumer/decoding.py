@@ -89,7 +89,7 @@ class Decoder:
             raise RegistryUnavailable(f"{place} cannot be decoded now: {error}") from None
         if isinstance(error, ConnectionError | MissingExtra):
             raise error  # the record may be valid
-        text = f"{place} cannot be decoded: {error if type(error) is ValueError else repr(error)}"
+        text = f"{place} cannot be decoded: {type(error).__name__}: {error}"
         if self._on_error == "raise":
             raise DecodeError(record, f'{text}. on_decode_error="skip" or "dead_letter" skips it.') from error
         if self._dead_letter_topic is not None:
