@@ -25,7 +25,7 @@ COLUMNS_MAX: Final = 200
 CELL_LENGTH_MAX: Final = 1000
 RESULT_LENGTH_MAX: Final = 1 << 20
 CELLS_MAX: Final = 20_000
-STARTUP_S: Final = 20.0
+STARTUP_S: Final = 120.0
 """The time for starting the process and importing its libraries, which does not count towards the limit."""
 _TOO_LARGE: Final = "The query needs more memory than sql.memory.bytes allows. Narrow it, or use ottla sql."
 

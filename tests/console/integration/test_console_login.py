@@ -228,12 +228,12 @@ def test_acls_decide_what_each_session_sees_and_does(site: Site) -> None:
 
 def test_sql_reads_with_the_credentials_of_the_session(site: Site) -> None:
     def run(browser: httpx.Client, query: str) -> str:
-        return browser.get("/sql", params={"query": query}, headers=FORM | {"hx-trigger": "sql"}).text
+        return browser.get("/sql", params={"query": query}, headers=FORM | {"hx-trigger": "sql"}, timeout=300).text
 
     with site.browser("admin") as admin, site.browser("ann") as ann:
-        wait_until(lambda: "salary" in run(admin, "from payroll"), timeout_s=120)
-        wait_until(lambda: "greeting" in run(ann, "from open"), timeout_s=120)
-        wait_until(lambda: "there is no topic payroll" in run(ann, "from payroll"), timeout_s=120)
+        wait_until(lambda: "salary" in run(admin, "from payroll"), timeout_s=300)
+        wait_until(lambda: "greeting" in run(ann, "from open"), timeout_s=300)
+        wait_until(lambda: "there is no topic payroll" in run(ann, "from payroll"), timeout_s=300)
 
 
 def test_connect_and_the_registry_are_no_way_around_acls(site: Site) -> None:

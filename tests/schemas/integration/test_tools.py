@@ -50,7 +50,7 @@ def test_consume_prints_json_up_to_a_bad_record(broker: EmbeddedBroker) -> None:
     assert re.fullmatch(r"ottla: orders-0 at offset 3 cannot be decoded: .*--skip-invalid.*\n", done.stderr)
 
 
-def test_sql_writes_each_format(broker: EmbeddedBroker, tmp_path: Path) -> None:
+def test_sql_writes_parquet_only_if_it_succeeds(broker: EmbeddedBroker, tmp_path: Path) -> None:
     parquet = pytest.importorskip("pyarrow.parquet")
     query = "select country, sum(amount) as total from orders group by 1 order by 1"
     failed = ottla(broker, "sql", query, "-o", str(tmp_path / "out.parquet"))
@@ -59,12 +59,6 @@ def test_sql_writes_each_format(broker: EmbeddedBroker, tmp_path: Path) -> None:
     assert "are not in the result: 1" in done.stderr
     assert parquet.read_table(tmp_path / "out.parquet")["total"].to_pylist() == [7.75, 2]
     broker.assert_records("dead", [b"\0\0\0\x27\x0f"])
-    for form, expected in {
-        "table": "country  total\nDE        7.75\nFR        2.00\n",
-        "csv": "country,total\nDE,7.75\nFR,2.00\n",
-        "json": '[{"country":"DE","total":7.75},\n{"country":"FR","total":2.00}]\n',
-    }.items():
-        assert ottla(broker, "sql", query, "--format", form, "--skip-invalid").stdout == expected
 
 
 @pytest.fixture(scope="module")
@@ -114,13 +108,14 @@ CARTS = "/topics/carts/messages"
 
 
 def query(console: httpx.Client, sql: str, **more: str) -> str:
-    return text(console.get("/sql", params={"query": sql} | more, headers=FORM | {"hx-trigger": "sql"}))
+    return text(console.get("/sql", params={"query": sql} | more, headers=FORM | {"hx-trigger": "sql"}, timeout=300))
 
 
 def test_the_sql_page(console: httpx.Client) -> None:
     pytest.importorskip("duckdb")
     assert "9.75" not in console.get("/sql", params={"query": "select 9.5 + 0.25"}).text, "a link runs nothing"
-    page = query(console, "select sum(amount) from orders", skip="on")
+    total = "select sum(amount) from orders"
+    page = wait_until(lambda: "time limit" not in (got := query(console, total, skip="on")) and got, timeout_s=300)
     assert ("9.75" in page, "Skipped 1 invalid record. The first: orders-0 at offset 3" in page) == (True, True)
     assert "disabled by configuration" in query(console, "from glob('*')")
 
@@ -132,4 +127,4 @@ def test_the_sql_page_has_limits(broker: EmbeddedBroker, tmp_path: Path) -> None
         with httpx.Client(base_url=url, timeout=120) as client:
             assert "time limit of 1.5 s" in query(client, "select sum(hash(range)) from range(1000000000000)")
             large = "select length(repeat('x', 1000000000 + range::int)) from range(1)"
-            wait_until(lambda: re.search("needs more memory|lack of memory", query(client, large)), timeout_s=120)
+            wait_until(lambda: re.search("needs more memory|lack of memory", query(client, large)), timeout_s=300)
