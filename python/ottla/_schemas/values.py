@@ -21,7 +21,7 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 EXPANDED_BYTES_MAX: Final = 64 << 20
 """The limit for one value as JSON or as a row. A schema's names, symbols and defaults take no bytes in a record."""
 _RANGES: Final = {"int": range(-(2**31), 2**31), "long": range(-(2**63), 2**63), "unsigned": range(2**64)}
-_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
+_encode: Final = msgspec.json.Encoder(decimal_format="number", enc_hook=str).encode
 _decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
 
 

@@ -80,7 +80,7 @@ def sql(
         raise typer.BadParameter("Parquet is binary: pass --output FILE, or redirect standard output")
     with needs_extra("sql", "ottla sql"):
         from ottla.offline.decoded import BadRecords
-        from ottla.offline.sql import QueryError, Session
+        from ottla.offline.sql import Session
     url = registry_url(registry)
     schemas = open_registry(REGISTRY_DEFAULT if url is None else url, registry_config)
     text, client = sys.stdin.read() if query == "-" else query, {"servers": bootstrap_server}
@@ -101,7 +101,7 @@ def sql(
                     _write(result, form, out)
     except DecodeError as error:
         raise with_options_named(error) from None
-    except QueryError as error:
+    except ValueError as error:  # an invalid query, or a result that the format cannot hold
         raise KafkaError(ErrorCode.INVALID_REQUEST, str(error)) from None
     except BrokenPipeError:
         raise
