@@ -50,6 +50,12 @@ for name in "$@"; do
   exec 9>"$tools/$name.lock"
   flock 9
   case $name in
+    actionlint) conda actionlint actionlint shellcheck ;;
+    buildah) package buildah buildah crun && package debootstrap debootstrap ;;
+    compose) conda compose docker-compose ;;
+    helm) conda helm kubernetes-helm ;;
+    iproute2) package ip iproute2 ;;
+    kubernetes) conda kubernetes kubernetes-server kubernetes-client etcd ;;
     franz_login) (cd "$here/$name" && PATH=$tools/../go/bin:$PATH go build -o "$tools/$name" .) ;;
     kerberos)
       package krb5kdc krb5-kdc krb5-admin-server krb5-user libkrb5-dev libsasl2-modules-gssapi-mit

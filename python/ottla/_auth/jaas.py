@@ -20,11 +20,17 @@ SCRAM_MODULE: Final = "org.apache.kafka.common.security.scram.ScramLoginModule"
 OAUTH_MODULE: Final = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule"
 KERBEROS_MODULE: Final = "com.sun.security.auth.module.Krb5LoginModule"
 
+SCRAM_USER_OPTION: Final = "ottla_user_"
+"""The prefix of the options with which a broker's SCRAM module defines users. Kafka ignores `user_` there."""
+FILE_PROPERTY: Final = "java.security.auth.login.config"
+
+_FILE_OPTION: Final = re.compile(rf"-D{re.escape(FILE_PROPERTY)}==?[\"']?([^\s\"']+)")
 _FLAGS: Final = ("required", "requisite", "sufficient", "optional")
 _WORD: Final = re.compile(r"\s*(?:\"((?:[^\"\\]|\\.)*)\"|'((?:[^'\\]|\\.)*)'|([^\s=;\"']+)|([=;]))")
 _QUOTED: Final = r'"(?:[^"\\]|\\.)*"'
 _COMMENT: Final = re.compile(rf"({_QUOTED})|//[^\n]*|/\*.*?\*/", re.DOTALL)
 _SECTION: Final = re.compile(rf'(?<![^\s;])([^\s{{}};]+)\s*\{{((?:{_QUOTED}|[^"{{}}])*)\}}')
+_LOGIN: Final = re.compile(rf'(?:{_QUOTED}|[^";])++;')
 _ESCAPED: Final = re.compile(r"\\(.)")
 
 
@@ -46,11 +52,24 @@ def parse_login(text: str) -> LoginModule:
 
 def parse_login_file(text: str, section: str) -> LoginModule:
     """Return the only login module in a section of a JAAS file, `section { ... };`, or raise `InvalidLogin`."""
+    if (body := _section(text, section)) is None:
+        raise InvalidLogin(f"there is no section {section}")
+    return _module(_words(body))
+
+
+def logins_in_file(text: str, section: str) -> list[str]:
+    """Return each login module in a section of a JAAS file, as a value for `sasl.jaas.config`."""
+    return [login.strip() for login in _LOGIN.findall(_section(text, section) or "")]
+
+
+def file_of_jvm_options(options: str) -> str | None:
+    """Return the JAAS file that a JVM's command-line options name, if any."""
+    return next(iter(_FILE_OPTION.findall(options)), None)
+
+
+def _section(text: str, section: str) -> str | None:
     text = _COMMENT.sub(lambda found: found[1] or " ", text)
-    for found in _SECTION.finditer(text):
-        if found[1].strip('"') == section:
-            return _module(_words(found[2]))
-    raise InvalidLogin(f"there is no section {section}")
+    return next((found[2] for found in _SECTION.finditer(text) if found[1].strip('"') == section), None)
 
 
 def _module(words: list[tuple[str, bool]]) -> LoginModule:

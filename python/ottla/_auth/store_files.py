@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from ottla._auth.key_store import InvalidKeyStore, KeyStore, as_pem, read_pem, read_store
+from ottla._common.files import TLS_SECRET_FILES
 
 
 def own_store(values: Mapping[str, Any]) -> KeyStore:
@@ -26,8 +27,9 @@ def own_store(values: Mapping[str, Any]) -> KeyStore:
         return read_pem(text.encode(), key_password=values["ssl.key.password"])
     if not values["ssl.keystore.location"]:
         raise InvalidKeyStore("neither ssl.keystore.location nor ssl.keystore.key is set")
+    path = Path(values["ssl.keystore.location"])
     return read_store(
-        Path(values["ssl.keystore.location"]).read_bytes(),
+        b"\n".join((path / name).read_bytes() for name in TLS_SECRET_FILES) if path.is_dir() else path.read_bytes(),
         password=values["ssl.keystore.password"],
         key_password=values["ssl.key.password"],
     )

@@ -3,11 +3,19 @@
 from __future__ import annotations
 
 import os
+from typing import Final
+
+TLS_SECRET_FILES: Final = ("tls.key", "tls.crt")
+"""The files of a key store that is a directory, as Kubernetes mounts a TLS secret."""
 
 
 def file_versions(*paths: str | None) -> tuple[tuple[int, int, int] | None, ...]:
     """Return a value that changes when one of the files is written, replaced or deleted. Blocking."""
-    return tuple(_version(path) for path in paths if path)
+    return tuple(_version(file) for path in paths if path for file in _files(path))
+
+
+def _files(path: str) -> list[str]:
+    return [os.path.join(path, name) for name in TLS_SECRET_FILES] if os.path.isdir(path) else [path]
 
 
 def _version(path: str) -> tuple[int, int, int] | None:

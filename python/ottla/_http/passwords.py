@@ -5,20 +5,18 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
-import re
 from collections.abc import Collection
 from hmac import compare_digest
 from pathlib import Path
 from typing import Final
 
-from ottla._auth.jaas import parse_login_file
+from ottla._auth.jaas import FILE_PROPERTY, file_of_jvm_options, parse_login_file
 from ottla._common.files import file_versions
 from ottla._config.properties import decode_properties, parse_properties
 
 log = logging.getLogger("ottla.http")
 
-JAAS_FILE: Final = "java.security.auth.login.config"
-_JAAS_OPTION: Final = re.compile(rf"-D{re.escape(JAAS_FILE)}==?[\"']?([^\s\"']+)")
+JAAS_FILE: Final = FILE_PROPERTY
 
 
 class PasswordFile:
@@ -83,7 +81,7 @@ def from_jaas(path: str | None, section: str, roles: Collection[str]) -> Passwor
         ValueError: A file is malformed, or there is no JAAS file.
     """
     options = " ".join(os.environ.get(name, "") for name in ("KAFKA_OPTS", "SCHEMA_REGISTRY_OPTS"))
-    if not (path := path or next(iter(_JAAS_OPTION.findall(options)), None)):
+    if not (path := path or file_of_jvm_options(options)):
         raise ValueError("there is no password file")
     module = parse_login_file(Path(path).read_text(), section)
     if not module.name.endswith(".PropertyFileLoginModule") or "file" not in module.options:

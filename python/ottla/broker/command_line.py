@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from ottla._common.arguments import UsageError, split_arguments
 from ottla.broker.config import InvalidConfig
 from ottla.broker.config.endpoints import Endpoint, InvalidEndpoint, parse_endpoints
-from ottla.broker.config.sources import CLIENT_FILE, InvalidSetting, load_settings
+from ottla.broker.config.sources import CLIENT_FILE, UNUSED_VARIABLES, InvalidSetting, load_settings
 
 HOST_DEFAULT: Final = "127.0.0.1"
 PORT_DEFAULT: Final = 9092
@@ -38,6 +38,7 @@ OPTIONS: Final[Mapping[str, Option]] = {
     "controller_port": Option(("--controller-port",), int, "Port of this node's controller listener."),
     "quorum_voters": Option(("--quorum-voters",), str, "All controllers of the cluster.", "ID@HOST:PORT,..."),
     "secure": Option(("--secure",), bool, "Enable TLS, an admin user and ACLs, and write a file of client settings."),
+    "kafka_env": Option(("--kafka-env",), bool, "Read KAFKA_* and KAFKA_CFG_* variables, as Kafka's images do."),
 }
 """The options, by their keyword in `settings_of`. `ottla.cli.serve` builds its Typer command from this table."""
 
@@ -50,6 +51,7 @@ def settings_of(
     config: Path | None = None,
     assignments: Iterable[str] | None = None,
     secure: bool = False,
+    kafka_env: bool = False,
     node_id: int | None = None,
     roles: str | None = None,
     controller_port: int | None = None,
@@ -58,13 +60,20 @@ def settings_of(
     """Return a broker's settings by Kafka's keys.
 
     The sources, in increasing precedence: the file, the environment, `assignments` and the other options. With
-    `secure`, the settings include TLS, authentication, ACLs and the key `CLIENT_FILE`.
+    `secure`, the settings include TLS, authentication, ACLs and the key `CLIENT_FILE`. With `kafka_env`, they include
+    those of Kafka's container images, and the key `UNUSED_VARIABLES` if there are any.
 
     Raises:
         OSError: A file cannot be read or written.
         InvalidSetting: A setting or an option is malformed.
     """
-    settings = load_settings(file=config, environment=os.environ, assignments=assignments or ())
+    if kafka_env:
+        from ottla.broker.container.environment import load_container_settings
+
+        settings, unused = load_container_settings(file=config, environment=os.environ, assignments=assignments or ())
+        settings |= {UNUSED_VARIABLES: ", ".join(unused)} if unused else {}
+    else:
+        settings = load_settings(file=config, environment=os.environ, assignments=assignments or ())
     if data_dir == "":  # probably an unset shell variable
         raise InvalidSetting("--data-dir is empty")
     if data_dir is not None:
@@ -75,6 +84,10 @@ def settings_of(
         if value is not None:
             settings[key] = str(value)
     is_broker = "broker" in settings.get("process.roles", "broker")
+    if kafka_env and is_broker and "listeners" not in settings:
+        settings["listeners"] = f"PLAINTEXT://:{PORT_DEFAULT}"
+        if host is None and "controller.quorum.voters" not in settings:  # for `docker run -p 9092:9092`
+            settings["advertised.listeners"] = f"PLAINTEXT://localhost:{PORT_DEFAULT if port is None else port}"
     if is_broker and (host is not None or port is not None or "listeners" not in settings):
         settings["listeners"] = _listeners(settings, host, port)
     # On a combined node, `roles.membership` binds the controller listener to the client listener's host.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import logging
 import os
-import resource
 import signal
 import sys
 import threading
@@ -17,10 +16,11 @@ from typing import Final, NoReturn
 
 import trio
 
+from ottla._common.platform import raise_open_file_limit
 from ottla._native import QuorumCorruptError, QuorumNotLeaderError, keep_freed_memory
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.endpoints import InvalidEndpoint, parse_endpoints
-from ottla.broker.config.sources import CLIENT_FILE
+from ottla.broker.config.sources import CLIENT_FILE, UNUSED_VARIABLES
 from ottla.broker.metadata.core.delta import InconsistentMetadata
 from ottla.broker.metadata.core.records import MalformedRecord
 from ottla.broker.node import SWITCH_INTERVAL_S, Ready, Server
@@ -150,12 +150,6 @@ def freeze_heap() -> None:
     gc.set_threshold(*GC_THRESHOLDS)
 
 
-def _allow_open_files() -> None:
-    """Raise the open file limit to the hard limit. The soft limit is often low for the sake of select(2)."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-
-
 def run(settings: Mapping[str, str]) -> int:
     """Run a broker until it stops, and return the exit status. `settings` uses Kafka's keys."""
     make_output_nonblocking()
@@ -168,7 +162,7 @@ def run(settings: Mapping[str, str]) -> int:
 def _run(settings: Mapping[str, str]) -> int:
     signal.signal(signal.SIGQUIT, _dump_threads)
     settings = dict(settings)
-    client_file = settings.pop(CLIENT_FILE, None)
+    client_file, unused = settings.pop(CLIENT_FILE, None), settings.pop(UNUSED_VARIABLES, "")
 
     def on_started(ready: Ready) -> None:
         if client_file is not None:
@@ -181,12 +175,16 @@ def _run(settings: Mapping[str, str]) -> int:
         print(f"cannot start: {invalid}", file=sys.stderr)
         return 1
     configure_logging(level=config.string("ottla.log.level"), as_json=config.string("ottla.log.format") == "json")
+    if unused:
+        log.warning("unused_variables", names=unused)
+    if "_ZOOKEEPER_CONNECT" in unused and not config.names("controller.quorum.voters"):
+        log.warning("serving_alone", ignored="ZooKeeper", remedy="controller.quorum.voters joins a cluster")
     if unknown := sorted(config.unknown()):
         log.warning("unknown_configurations", keys=", ".join(unknown))
     if idle := sorted(config.without_effect()):
         log.warning("configurations_without_effect", keys=", ".join(idle))
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    _allow_open_files()
+    raise_open_file_limit()
     keep_freed_memory()
     status = trio.run(serve, settings, on_started)
     if has_abandoned_threads():

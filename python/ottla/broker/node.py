@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import uuid
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -22,7 +22,7 @@ from ottla._common.topics import METADATA_PARTITION
 from ottla._native import DataPlane
 from ottla.broker.batching import RequestBatch
 from ottla.broker.config import BrokerConfig, check_broker_config
-from ottla.broker.config.endpoints import Endpoint, parse_endpoints
+from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.config.protection import check_protection
 from ottla.broker.config.roles import (
     Membership,
@@ -38,6 +38,7 @@ from ottla.broker.controller.wiring import register_admin_apis
 from ottla.broker.coordinator.wiring import register_find_coordinator
 from ottla.broker.groups.lag import GroupLag
 from ottla.broker.groups.wiring import Groups
+from ottla.broker.health import ControllerRole, Health
 from ottla.broker.metadata.core.records import Endpoint as RegisteredEndpoint
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
 from ottla.broker.metadata.wiring import Metadata
@@ -47,10 +48,7 @@ from ottla.broker.network.dispatch import Dispatcher
 from ottla.broker.network.handlers import Handlers
 from ottla.broker.network.metrics import network_families
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.observability.http import Page, serve_pages
-from ottla.broker.observability.jmx_names import jmx_families
-from ottla.broker.observability.metrics import Family, Metrics, render
-from ottla.broker.observability.process import process_families
+from ottla.broker.observability.metrics import Family, Metrics
 from ottla.broker.replication.settings import configure_replication
 from ottla.broker.replication.wiring import Replication
 from ottla.broker.rpc.broker_peers import BrokerPeers
@@ -61,6 +59,7 @@ from ottla.broker.share.core.coordinator.state import is_share_partition_key
 from ottla.broker.share.wiring import Share
 from ottla.broker.storage.data_dirs import (
     DataDirs,
+    check_cluster_id,
     known_identity,
     lock_directory,
     metadata_directory_id,
@@ -334,9 +333,16 @@ class BrokerServer:
     def disconnect_clients(self) -> None:
         self._network.close()
 
-    async def metrics_page(self) -> tuple[int, str]:
-        """Return the status and body for `/metrics`. It takes a few microseconds per partition."""
-        families = [
+    @property
+    def config(self) -> BrokerConfig:
+        return self._publisher.broker_config
+
+    async def unready_reason(self) -> str | None:
+        return None if isinstance(self._controller, SingleNode) else self._metadata.unready_reason()
+
+    async def families(self) -> list[Family]:
+        """Return the metrics. It takes a few microseconds per partition."""
+        return [
             *await self._lag.families(),
             *network_families(self._metrics, self._plane.metrics(), connections=len(self._connections)),
             *log_dir_families(self._plane, self._dirs),
@@ -346,12 +352,6 @@ class BrokerServer:
             *self._share.families(),
             *self._metadata.families(),
         ]
-        return 200, _metrics_text(families, self._publisher.broker_config)
-
-
-def _metrics_text(families: Iterable[Family], config: BrokerConfig) -> str:
-    own = [*families, *process_families()]
-    return render([*own, *jmx_families(own)] if config.boolean("ottla.metrics.jmx.names.enable") else own)
 
 
 class Server:
@@ -379,7 +379,7 @@ class Server:
         self._metrics = Metrics()
         self._stop = trio.Event()
         self._stopped = trio.Event()
-        self._is_ready = False
+        self._health = Health(self.config)
 
     def stop(self) -> None:
         """Request a clean shutdown, after which `run` returns. Call this from the event loop's thread."""
@@ -412,6 +412,7 @@ class Server:
     ) -> None:
         config = self.config
         advertised = advertised_listeners(config)
+        http = self._health.open(quorum, resources)
         log_dirs = list(config.names("log.dirs") or config.names("log.dir"))
         node_id = config.integer("node.id") if "node.id" in config.static else None
         metadata_dir = same_directory(config.text("metadata.log.dir") or log_dirs[0], log_dirs)
@@ -437,9 +438,8 @@ class Server:
             )
             if not member.is_broker:
                 assert member.listener is not None
-                page = partial(controller.families, config)
-                http = self._open_http(lambda: (200, _metrics_text(page(), config)), quorum, resources)
-                await self._wait_for_stop(dirs, {member.listener.name: member.listener}, http, task_status)
+                with self._health.serving(ControllerRole(controller, config)):
+                    await self._wait_for_stop(dirs, {member.listener.name: member.listener}, http, task_status)
                 return
 
         async with self._data_plane(controller, dirs, metadata_dir) as (plane, dirs):
@@ -460,14 +460,14 @@ class Server:
             try:
                 async with trio.open_nursery() as services:
                     await broker.start(services)
-                    http = self._open_http(broker.metrics_page, services, resources)
                     async with trio.open_nursery() as requests:
                         broker.accept(sockets, tls, services=services, requests=requests)
                         for endpoint in listeners.values():
                             log.info("listener_opened", listener=endpoint.name, host=endpoint.host, port=endpoint.port)
-                        await self._wait_for_stop(dirs, listeners, http, task_status)
-                        log.info("stopping", connections=len(self.connections))
-                        await broker.drain()
+                        with self._health.serving(broker):
+                            await self._wait_for_stop(dirs, listeners, http, task_status)
+                            log.info("stopping", connections=len(self.connections))
+                            await broker.drain()
                         requests.cancel_scope.cancel()
                     services.cancel_scope.cancel()
             finally:
@@ -477,7 +477,10 @@ class Server:
         self, node_id: int | None, log_dirs: list[str], metadata_dir: str, resources: contextlib.ExitStack
     ) -> tuple[SingleNode, DataDirs]:
         """Open the log directories, which hold the cluster id or get a new one."""
-        dirs = await in_thread(partial(open_data_dirs, log_dirs, node_id=node_id, metadata_dir=metadata_dir))
+        wanted_id = self.config.text("ottla.cluster.id") or None
+        open_dirs = partial(open_data_dirs, log_dirs, node_id=node_id, metadata_dir=metadata_dir, cluster_id=wanted_id)
+        dirs = await in_thread(open_dirs)
+        check_cluster_id(dirs.cluster_id, wanted_id)
         if metadata_dir not in log_dirs:
             resources.enter_context(await in_thread(partial(lock_directory, metadata_dir)))
         await in_thread(partial(check_alone, self.config, dirs.node_id, [metadata_dir, *log_dirs]))
@@ -502,6 +505,8 @@ class Server:
         from ottla.broker.controller.cluster_node import ClusterNode
         from ottla.broker.security.cluster_security import ClusterSecurity
 
+        wanted_id = self.config.text("ottla.cluster.id") or None
+        check_cluster_id(cluster_id, wanted_id)
         if takeover is not None:
             await takeover.check_kafka_stopped(self.config, member)
         lock = resources.enter_context(await in_thread(partial(lock_directory, metadata_dir)))
@@ -510,7 +515,7 @@ class Server:
             member,
             config=self.config,
             metadata_log=str(Path(metadata_dir) / METADATA_PARTITION),
-            cluster_id=cluster_id,
+            cluster_id=cluster_id or wanted_id,
             directory_id=await in_thread(partial(metadata_directory_id, metadata_dir)),
             security=await in_thread(partial(ClusterSecurity, self.config, member, listening, self._metrics)),
         )
@@ -518,12 +523,13 @@ class Server:
             await in_thread(takeover.run)
         await in_thread(partial(remove_kafka_marker, metadata_dir))
         await quorum.start(node.run)
+        resources.enter_context(self._health.in_cluster(node, member.node_id))
         open_dirs = partial(
             open_data_dirs,
             log_dirs if member.is_broker else [metadata_dir],
             node_id=member.node_id,
             metadata_dir=metadata_dir,
-            cluster_id=await node.wait_cluster_id(),
+            cluster_id=cluster_id or await node.wait_cluster_id(),
         )
         dirs = await in_thread(open_dirs)
         if member.is_broker and metadata_dir in log_dirs:
@@ -552,26 +558,7 @@ class Server:
     async def _wait_for_stop(
         self, dirs: DataDirs, listeners: Mapping[str, Endpoint], http: Endpoint | None, status: trio.TaskStatus[Ready]
     ) -> None:
-        """Report that the node is ready, and return when it must stop."""
-        self._is_ready = True
+        """Report that the node has started, and return when it must stop."""
         status.started(Ready(node_id=dirs.node_id, cluster_id=dirs.cluster_id, listeners=listeners, http=http))
         await self._stop.wait()
-        self._is_ready = False
-
-    def _open_http(self, metrics: Page, nursery: trio.Nursery, resources: contextlib.ExitStack) -> Endpoint | None:
-        pages: dict[str, Page] = {
-            "/metrics": metrics,
-            "/livez": lambda: (200, "ok\n"),
-            "/readyz": lambda: (200, "ok\n") if self._is_ready else (503, "not ready\n"),
-        }
-        opened = []
-        for endpoint in parse_endpoints(self.config.text("ottla.http.listeners") or ""):
-            from ottla.broker.security.http_port import http_security
-
-            security, hosts = http_security(self.config, endpoint)
-            sock = resources.enter_context(open_listener(endpoint))
-            bound = _bound(endpoint, sock)
-            log.info("http_opened", host=bound.host, port=bound.port)
-            nursery.start_soon(serve_pages, sock, pages, security, hosts)
-            opened.append(bound)
-        return opened[0] if opened else None
+        self._health.on_stopping()

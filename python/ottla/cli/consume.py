@@ -158,8 +158,8 @@ def _is_reading(consumer: Consumer) -> bool:
 def _is_pipe_closed(pipe: int) -> bool:
     """Return whether the reader has closed the output pipe, as `| head -1` does after its line."""
     poll = select.poll()
-    poll.register(pipe, 0)
-    return any(event & select.POLLERR for _, event in poll.poll(0))
+    poll.register(pipe, select.POLLOUT)  # macOS reports nothing without an event to wait for
+    return any(event & (select.POLLERR | select.POLLHUP) for _, event in poll.poll(0))
 
 
 async def _start(consumer: Consumer, topic: str, group: str | None, partition: int | None, offset: int | None) -> None:

@@ -20,6 +20,9 @@ from typing import Annotated, Final
 
 import typer
 
+from ottla._common.platform import CAN_BIND_TWICE
+from ottla.cli.http_options import Insecure
+
 app = typer.Typer(add_completion=False)
 
 TOPIC: Final = "clicks"
@@ -27,8 +30,13 @@ GROUP: Final = "sample-reader"
 RECORDS_PER_SECOND: Final = 20
 STOP_WITHIN_S: Final = 15
 START_WITHIN_S: Final = 120
-_CHILD: Final = "import ctypes; ctypes.CDLL(None).prctl(1, 15); from ottla.cli.entry import main; main()"
-"""The code that a service's process runs. prctl(PR_SET_PDEATHSIG, SIGTERM) stops it even if `ottla dev` is killed."""
+_CHILD: Final = """
+import os, signal, threading
+threading.Thread(target=lambda: (os.read(0, 1), os.kill(os.getpid(), signal.SIGTERM)), daemon=True).start()
+from ottla.cli.entry import main
+main()
+"""
+"""The code that a service's process runs. It stops at the end of its input, so even if `ottla dev` is killed."""
 _OF_TERMINAL: Final = (signal.SIGINT, signal.SIGHUP)
 _NEEDS: Final = {
     "console": ("httpx", "hypercorn", "jinja2", "starlette"),
@@ -38,19 +46,40 @@ _NEEDS: Final = {
 """The third-party modules that each service needs."""
 
 
-def _reserve(wanted: Sequence[int]) -> list[socket.socket]:
-    """Bind these ports, or free ones in place of those that are in use.
+def _reserve(host: str, wanted: Sequence[int]) -> list[socket.socket]:
+    """Bind these ports, or free ones in place of those that are in use. Raise `OSError` if `host` is not this host.
 
     The sockets do not listen, so a service can bind the same port while the system does not reassign it.
     """
-    reserved = [socket.socket() for _ in wanted]
+    reserved = [socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) for _ in wanted]
     for index, (held, port) in enumerate(zip(reserved, wanted, strict=True)):
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            held.bind(("127.0.0.1", 0 if port in wanted[:index] else port))
+            held.bind((host, 0 if port in wanted[:index] else port))
         except OSError:
-            held.bind(("127.0.0.1", 0))
+            try:
+                held.bind((host, 0))
+            except OSError as error:
+                for each in reserved:
+                    each.close()
+                raise OSError(f"cannot listen on {host}: {error.strerror}. Choose another --host.") from error
     return reserved
+
+
+def _check_exposure(host: str, *, insecure: bool) -> None:
+    from ottla._http.listener import is_exposed
+
+    if not is_exposed(host):
+        return
+    if not insecure:
+        raise typer.BadParameter(
+            f"the development stack has no login, and other hosts can reach {host}: pass --insecure to allow that"
+        )
+    print(f"ottla: everyone who reaches {host} can read and change all data, without a login", file=sys.stderr)
+
+
+def _in_url(host: str) -> str:
+    return f"[{host}]" if ":" in host else host
 
 
 class _Services:
@@ -69,7 +98,7 @@ class _Services:
         try:
             with (self._directory / f"{name}.log").open("w") as log:
                 words = [sys.executable, "-P", "-c", _CHILD, *command]
-                self._started[name] = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+                self._started[name] = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=log, stderr=log)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
@@ -104,7 +133,7 @@ class _Services:
                 with suppress(subprocess.TimeoutExpired):
                     process.wait(STOP_WITHIN_S)
                 process.kill()
-                process.wait()
+                process.communicate()
 
 
 def _run_samples(servers: str, stop: threading.Event) -> None:
@@ -149,6 +178,9 @@ def _worker_settings(servers: str, url: str, allowed: Sequence[Path], plugins: S
 
 @app.command()
 def dev(
+    host: Annotated[
+        str, typer.Option(help="The address that all services listen on. One that is not loopback needs --insecure.")
+    ] = "127.0.0.1",
     port: Annotated[
         int, typer.Option("--port", "-p", min=0, max=65_535, help="The broker's port. 0 picks free ports for all.")
     ] = 9092,
@@ -162,6 +194,7 @@ def dev(
     plugin_path: Annotated[
         list[Path] | None, typer.Option(help="A folder with your own connectors and transforms. May be repeated.")
     ] = None,
+    insecure: Insecure = False,
 ) -> None:
     """Start a broker, a schema registry, a Connect worker and the console, until Ctrl-C.
 
@@ -170,10 +203,16 @@ def dev(
     Example: ottla dev, then open the console's address
     """
     os.environ.pop("OTTLA_CLIENT_CONFIG", None)  # that file holds the credentials of another cluster
-    reserved = _reserve([port, 8080, 8081, 8083] if port else [0] * 4)
+    host = host.strip("[]") or "0.0.0.0"
+    _check_exposure(host, insecure=insecure)
+    reserved = _reserve(host, [port, 8080, 8081, 8083] if port else [0] * 4)
     ports = [str(held.getsockname()[1]) for held in reserved]
-    servers = f"127.0.0.1:{ports[0]}"
-    console, registry, worker = (f"http://127.0.0.1:{at}" for at in ports[1:])
+    for held in () if CAN_BIND_TWICE else reserved:
+        held.close()
+    address = _in_url({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host))
+    servers = f"{address}:{ports[0]}"
+    console, registry, worker = (f"http://{address}:{at}" for at in ports[1:])
+    exposure = ["--insecure"] if insecure else []
     endings = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # under nohup, SIGHUP stays ignored
         endings.append(signal.SIGHUP)
@@ -186,17 +225,18 @@ def dev(
         try:
             # The console's first page needs only the broker and the console, so start those first.
             data = str(data_dir or directory / "data")
-            parts.start("broker", "serve", "--host", "127.0.0.1", "--port", ports[0], "--data-dir", data)
+            parts.start("broker", "serve", "--host", host, "--port", ports[0], "--data-dir", data)
             options = {"connect worker": f"--connect={worker}", "schema registry": f"--registry={registry}"}
             services = [option for name, option in options.items() if name not in parts.missing]
-            parts.start("console", "console", "-b", servers, "--port", ports[1], *services)
+            parts.start("console", "console", "-b", servers, "--host", host, "--port", ports[1], *services, *exposure)
             parts.announce("broker", servers)
             parts.announce("console", console)
             if not no_samples:
                 sampler.start()
-            settings.write_text(_worker_settings(servers, worker, allow_path or (), plugin_path or ()))
-            parts.start("schema registry", "registry", "-b", servers, "--port", ports[2])
-            parts.start("connect worker", "connect", "worker", str(settings))
+            listener = f"http://{_in_url(host)}:{ports[3]}"
+            settings.write_text(_worker_settings(servers, listener, allow_path or (), plugin_path or ()))
+            parts.start("schema registry", "registry", "-b", servers, "--host", host, "--port", ports[2], *exposure)
+            parts.start("connect worker", "connect", "worker", str(settings), *exposure)
             parts.announce("schema registry", registry)
             parts.announce("connect worker", worker)
             print("Ctrl-C stops them all.", flush=True)

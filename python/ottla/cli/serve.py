@@ -18,7 +18,8 @@ def serve(**options: Any) -> None:
     """Start a broker in the foreground. An empty directory is formatted; SIGTERM and Ctrl-C shut down cleanly.
 
     In increasing precedence: --config, environment variables (OTTLA_LOG_RETENTION_MS sets log.retention.ms), --set,
-    the other options. Without advertised.listeners, the broker advertises the address that a client connected to.
+    the other options. --kafka-env adds KAFKA_* variables after --config.
+    Without advertised.listeners, the broker advertises the address that a client connected to.
 
     Example: ottla serve --port 9092 --data-dir ./data --set num.partitions=6
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib
 import importlib.util
 import inspect
-import os
 import re
 import shutil
 import sys
@@ -14,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from ottla._common.platform import usable_processors
 from ottla._common.topic_partition import TopicPartition
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values, with_servers
@@ -104,8 +104,7 @@ def run_application(
         Streams(topology, settings)
     except ValueError as error:
         raise typer.BadParameter(str(error)) from error
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    if not Supervisor(source, settings, processes or cores).run():
+    if not Supervisor(source, settings, processes or usable_processors()).run():
         raise typer.Exit(1)
 
 

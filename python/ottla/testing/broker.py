@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
 
+from ottla._common.platform import wait_stopped
 from ottla.testing.embedded_broker import START_TIMEOUT_S, STOP_TIMEOUT_S, BrokerFailed, EmbeddedBroker
 
 __all__ = ["BrokerFailed", "BrokerProcess", "EmbeddedBroker"]
@@ -125,7 +126,7 @@ class BrokerProcess:
         if number == signal.SIGSTOP and self._launched.returncode is None:
             # Wait until the process has stopped. Only one thread receives the signal, and the other threads keep
             # serving requests until that thread is scheduled.
-            os.waitid(os.P_PID, self._launched.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+            wait_stopped(self._launched.pid)
 
     def kill(self) -> None:
         """Simulate a crash: send SIGKILL and wait for the process to exit.

@@ -16,11 +16,12 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from ottla._common.platform import is_file_in
 from ottla.broker.clock import MovableClock
 from ottla.broker.node import Ready, Server, unwrap_error
 from ottla.client._environment import embedded_plaintext
 from ottla.testing.faults import FaultProxy, Faults
-from ottla.testing.fork import Owner, is_file_in, is_socket_on
+from ottla.testing.fork import Owner, is_socket_on
 from ottla.testing.inspector import Inspector
 from ottla.testing.memory import new_directory
 

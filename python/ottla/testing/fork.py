@@ -10,13 +10,11 @@ import os
 import socket
 import stat
 from collections.abc import Callable, Collection, Iterable
-from pathlib import Path
-from typing import Final
 from weakref import WeakSet
 
-__all__ = ["ForkedBroker"]
+from ottla._common.platform import open_descriptors
 
-DESCRIPTORS: Final = "/proc/self/fd"
+__all__ = ["ForkedBroker"]
 
 
 class ForkedBroker(RuntimeError):
@@ -63,19 +61,14 @@ def is_socket_on(ports: Collection[int], descriptor: int) -> bool:
         sock.detach()
 
 
-def is_file_in(directory: Path, descriptor: int) -> bool:
-    """Return whether a descriptor refers to `directory` or to a file below it."""
-    return Path(os.readlink(f"{DESCRIPTORS}/{descriptor}")).is_relative_to(directory)
-
-
 def _release_descriptors() -> None:
     """In the child, replace each broker descriptor with /dev/null, so that closing its number later is harmless."""
     inherited = [owner.holds for owner in _owners if owner.is_inherited]
-    if not inherited or not os.path.isdir(DESCRIPTORS):
+    if not inherited:
         return
     nothing = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     try:
-        for descriptor in map(int, os.listdir(DESCRIPTORS)):
+        for descriptor in open_descriptors():
             if _is_held(inherited, descriptor):
                 os.dup2(nothing, descriptor, inheritable=False)
     finally:

@@ -10,11 +10,11 @@ import uuid
 from pathlib import Path
 from typing import Final
 
+from ottla._common.platform import SHARED_MEMORY
 from ottla.broker.storage.data_dirs import InvalidDataDirectory, lock_directory
 
-SHARED_MEMORY: Final = Path("/dev/shm")
 FREE_BYTES_MIN: Final = 256 * 1024 * 1024
-"""Minimum free space in /dev/shm (containers default to 64 MiB). With less, the temporary directory is used."""
+"""Minimum free space in shared memory (containers default to 64 MiB). With less, the temporary directory is used."""
 PREFIX: Final = "ottla-embedded-"
 ORPHAN_AGE_S: Final = 60.0
 """A younger directory may belong to a broker that is about to lock it."""
@@ -22,7 +22,7 @@ ORPHAN_AGE_S: Final = 60.0
 
 def new_directory() -> Path:
     """Return an unused path for a data directory, in shared memory if it has enough free space."""
-    parent = SHARED_MEMORY if _has_free_space(SHARED_MEMORY) else Path(tempfile.gettempdir())
+    parent = SHARED_MEMORY if SHARED_MEMORY and _has_free_space(SHARED_MEMORY) else Path(tempfile.gettempdir())
     _remove_orphans(parent)
     return parent / f"{PREFIX}{uuid.uuid4().hex}"
 

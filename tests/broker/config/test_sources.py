@@ -14,6 +14,10 @@ from ottla.broker.config.sources import InvalidSetting, key_of_variable, load_se
     [
         ("OTTLA_LOG_RETENTION_MS", "log.retention.ms"),
         ("OTTLA_NODE_ID", "node.id"),
+        ("OTTLA_HTTP_LISTENERS", "ottla.http.listeners"),
+        ("OTTLA_OTTLA_HTTP_LISTENERS", "ottla.http.listeners"),
+        ("OTTLA_LOG_LEVEL", "ottla.log.level"),
+        ("OTTLA_LOG_DIR", "log.dir"),
         ("OTTLA_A__B_C", "a_b.c"),
         ("OTTLA_A___B", "a-b"),
     ],

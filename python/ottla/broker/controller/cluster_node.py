@@ -138,7 +138,7 @@ class ClusterNode:
 
         Args:
             metadata_log: The directory `__cluster_metadata-0`.
-            cluster_id: The id stored in the log directories, or None if they are unformatted.
+            cluster_id: The id stored in the log directories or else configured, or None if there is neither.
             directory_id: The id of the directory that holds the metadata log.
             security: The node's credentials and, on a controller, its listeners.
         """
@@ -246,16 +246,24 @@ class ClusterNode:
         if self._known_cluster_id not in (None, self._relay.cluster_id):
             raise InvalidDataDirectory(
                 f"the log directories belong to cluster {self._known_cluster_id}, but the controllers belong to "
-                f"{self._relay.cluster_id}: correct log.dirs or controller.quorum.voters"
+                f"{self._relay.cluster_id}: correct log.dirs, ottla.cluster.id or controller.quorum.voters"
             )
 
     async def wait_cluster_id(self) -> str:
-        """Return the cluster id from the log directories, or wait until the controllers have agreed on one."""
-        if self.cluster_id is None:
+        """Return the cluster id once the controllers have agreed on one. Directories are formatted only after that."""
+        if self._relay.cluster_id is None:
             log.info("waiting_for_controllers", voters=", ".join(map(str, self._membership.voters)))
-            await self._relay.has_cluster_id.wait()
+        await self._check_cluster_id()
         assert self.cluster_id is not None
         return self.cluster_id
+
+    async def catch_up(self) -> bool:
+        """Wait for all metadata that was committed before this call. Return False if no controller is active."""
+        try:
+            await self._relay.wait_received(await self._link.committed_offset())
+        except KafkaError:
+            return False
+        return True
 
     def families(self, config: BrokerConfig) -> Iterator[Family]:
         """Yield the metrics of a controller-only node."""

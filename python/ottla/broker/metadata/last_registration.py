@@ -18,13 +18,13 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from ottla._common.platform import boot_id as _boot_id
 from ottla.broker.metadata.core.image import BrokerRegistration
 
 if TYPE_CHECKING:
     from ottla._native._types import LogDirInfo
 
 FILE: Final = "last-registration"
-_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 class LastRegistration:
@@ -102,11 +102,3 @@ def _replace(path: Path, content: Mapping[str, object]) -> None:
         file.flush()
         os.fsync(file.fileno())
     temporary.replace(path)
-
-
-def _boot_id() -> str:
-    """Return the id that changes on each boot of the host, or "" if the OS does not provide one."""
-    try:
-        return _BOOT_ID.read_text().strip()
-    except OSError:
-        return ""

@@ -12,6 +12,7 @@ from ottla._protocol.messages.api_versions import ApiVersion
 from ottla._protocol.versions import ApiKey
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.metadata.channel import ControllerChannel
+from ottla.broker.metadata.core.readiness import lagging_replicas
 from ottla.broker.metadata.core.records import Endpoint as RegisteredEndpoint
 from ottla.broker.metadata.endpoints import BrokerEndpoints
 from ottla.broker.metadata.isolation import watch_isolation
@@ -93,6 +94,18 @@ class Metadata:
         await services.start(self._liveness.run)
         services.start_soon(watch_isolation, self.lifecycle, self._metadata, self._peers, disconnect_clients)
         services.start_soon(self.lifecycle.run)
+
+    def unready_reason(self) -> str | None:
+        """Return why this broker of a cluster must not count as available, or None."""
+        image, node_id = self._metadata.image, self._metadata.node_id
+        # Without a controller the image may be out of date. Two sessions outlast the election of a new one.
+        silent_s = trio.current_time() - self.lifecycle.last_response_s
+        if silent_s > 2 * self._metadata.config.integer("broker.session.timeout.ms") / 1000:
+            return f"no controller has responded for {silent_s:.0f} s"
+        if not self._metadata.is_registered(image) or not image.brokers[node_id].is_live:
+            return "the broker is fenced"
+        lagging = lagging_replicas(image, node_id)
+        return f"replicas out of the ISR: {lagging}" if lagging else None
 
     def families(self) -> Iterator[Family]:
         image, node_id = self._metadata.image, self._metadata.node_id

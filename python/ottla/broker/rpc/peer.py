@@ -11,6 +11,7 @@ import trio
 
 from ottla._auth import sasl
 from ottla._common.backoff import backoff
+from ottla._common.platform import tcp_timeout_options
 from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.header import decode_response_frame, encode_request_frame
 from ottla._protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
@@ -222,8 +223,8 @@ class Peer:
         except ConnectionLost as error:
             self.refusal = f"{name}: {error.message}"
             return False
-        if hasattr(socket, "TCP_USER_TIMEOUT"):  # only Linux has it
-            stream.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)
+        for option, value in tcp_timeout_options(TCP_USER_TIMEOUT_MS, keepalive=False):
+            stream.socket.setsockopt(socket.IPPROTO_TCP, option, value)
         connection = Connection(stream, name, address)
         try:
             async with trio.open_nursery() as nursery:

@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from ottla._auth.principals import ANONYMOUS
+from ottla._common.platform import tcp_timeout_options
 from ottla.broker.rpc.connection import FrameStream
 from ottla.broker.rpc.frames import RequestFrame, parse_request
 from ottla.broker.rpc.peer import TCP_USER_TIMEOUT_MS
@@ -72,9 +73,8 @@ def _keep_alive(stream: trio.SocketStream) -> None:
     The listener only sends responses, so it would never notice, and would reject the restarted node as a duplicate.
     """
     stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in {"TCP_KEEPIDLE": 2, "TCP_KEEPINTVL": 1, "TCP_USER_TIMEOUT": TCP_USER_TIMEOUT_MS}.items():
-        if hasattr(socket, name):
-            stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    for option, value in tcp_timeout_options(TCP_USER_TIMEOUT_MS, keepalive=True):
+        stream.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 async def _serve_one(

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
+from ottla._auth.jaas import SCRAM_USER_OPTION
 from ottla._auth.principals import parse_kerberos_rules, user
 from ottla._auth.scram import (
     ITERATIONS_MIN,
@@ -140,7 +141,7 @@ class Authentication:
     def _credential(self, security: ListenerSecurity, mechanism: str, name: str, is_token: bool) -> ScramCredential:
         # Computed for every name, so that response times do not reveal which users exist.
         unknown = unknown_credential(mechanism, name, like=self._typical_credential(mechanism))
-        own_name, own_password = self._node_login(security, mechanism)
+        password = self._configured_users(security, mechanism).get(name)
         image = self.image()
         if is_token:
             token = image.records_by_key(DelegationTokenRecord).get(name)
@@ -151,16 +152,20 @@ class Authentication:
             found = image.records_by_key(UserScramCredentialRecord).get((name, MECHANISMS[mechanism]))
             if isinstance(found, UserScramCredentialRecord):
                 return _stored(found)
-            if name == own_name and own_password:
-                return _node_credential(mechanism, own_password, unknown.salt, unknown.iterations)
+            if password:
+                return _node_credential(mechanism, password, unknown.salt, unknown.iterations)
         return unknown
 
-    def _node_login(self, security: ListenerSecurity, mechanism: str) -> tuple[str | None, str | None]:
-        """Return this node's own user name and password on the listener. A new cluster has no other users yet."""
+    def _configured_users(self, security: ListenerSecurity, mechanism: str) -> dict[str, str]:
+        """Return the passwords in the listener's JAAS configuration, by name. A new cluster has no other users yet."""
         config = self.config()
+        if (login := security.login(config, mechanism)) is None:
+            return {}
+        users = users_of(login.options, SCRAM_USER_OPTION)
         key = security.node_mechanism_key(config)
-        login = security.login(config, mechanism) if key and config.text(key) == mechanism else None
-        return (None, None) if login is None else (login.options.get("username"), login.options.get("password"))
+        if key and config.text(key) == mechanism and "username" in login.options:
+            users[login.options["username"]] = login.options.get("password", "")
+        return users
 
     def _typical_credential(self, mechanism: str) -> ScramCredential:
         """Return a credential with the most common parameters, as a template for the decoys of unknown users.
@@ -214,7 +219,7 @@ def _token_credential(mechanism: str, token_id: str, secret: str) -> ScramCreden
     return token_credential(mechanism, token_id, password_of(hmac_of(token_id, secret)), secret)
 
 
-@lru_cache(maxsize=8)
+@lru_cache(maxsize=1024)
 def _node_credential(mechanism: str, password: str, salt: bytes, iterations: int) -> ScramCredential:
     salted = salted_password(mechanism, password, salt, iterations)
     return credential_of(mechanism, salted, salt=salt, iterations=iterations)

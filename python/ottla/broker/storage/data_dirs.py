@@ -8,10 +8,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import fcntl
 import os
-import struct
-import sys
 import uuid
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -20,6 +17,7 @@ from typing import IO, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ottla._common.platform import lock_file
 from ottla._common.topics import METADATA_PARTITION
 from ottla._config.properties import format_properties, parse_properties
 
@@ -93,10 +91,7 @@ def lock_directory(path: str) -> IO[bytes]:
     """
     file = (Path(path) / LOCK).open("ab")
     try:
-        if sys.platform == "linux":
-            fcntl.fcntl(file, fcntl.F_OFD_SETLK, struct.pack("hhqqi", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
-        else:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        lock_file(file)
     except BlockingIOError:
         file.close()
         raise InvalidDataDirectory(f"{path} is locked by another process") from None
@@ -122,6 +117,13 @@ def known_identity(
         if found is not None:
             read[text] = found
     return _agreed(read, "cluster.id"), _node_id(_agreed(read, "node.id", "broker.id"), node_id, node_id_default)
+
+
+def check_cluster_id(stored: str | None, configured: str | None) -> None:
+    """Raise `InvalidDataDirectory` if the directories belong to another cluster than the configured one."""
+    if stored and configured and stored != configured:
+        problem = f"the data belongs to cluster {stored}, the configuration says cluster {configured}"
+        raise InvalidDataDirectory(f"{problem}: correct ottla.cluster.id (CLUSTER_ID) or log.dirs")
 
 
 def metadata_directory_id(metadata_dir: str) -> uuid.UUID:
@@ -162,7 +164,7 @@ def open_data_dirs(
         paths: The log directories.
         node_id: The configured id. None means the stored id, or `node_id_default` for unformatted directories.
         metadata_dir: The metadata directory, which must be usable. If it is not in `paths`, the result omits it.
-        cluster_id: The id that the cluster has agreed on. None for a single node, which generates one if needed.
+        cluster_id: The id that the cluster has agreed on. None lets a single node generate one if needed.
 
     Raises:
         InvalidDataDirectory: The directories are corrupt, inconsistent, or belong to another node.

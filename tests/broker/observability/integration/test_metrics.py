@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from ottla._common.platform import IS_PLAIN
 from ottla.broker.observability import jmx_names
 from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
@@ -58,7 +59,7 @@ def test_traffic_by_topic_and_errors_by_code(node: BrokerProcess) -> None:
         assert found["kafka_server_brokertopicmetrics_messagesin_total"] == 7
         assert found["kafka_controller_kafkacontroller_globaltopiccount"] == 2
         assert 3 < found["process_open_fds"] < found["process_max_fds"]
-        assert found["process_resident_memory_bytes"] > 1 << 20
+        assert IS_PLAIN or found["process_resident_memory_bytes"] > 1 << 20
         admin.topics.delete("busy")
         wait_until(lambda: 'topic="busy"' not in metrics_page(node))
 

@@ -19,6 +19,7 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
     key("ottla.balancer.enable", BOOLEAN, "false", MEDIUM, "Whether the controller moves replicas automatically."),
     key("ottla.balancer.interval.ms", LONG, "10000", LOW, "How often the balancer plans moves.", valid=at_least(100)),
     key("ottla.balancer.max.moves", INT, "10", LOW, "Replicas that the balancer copies at a time.", valid=at_least(1)),
+    key("ottla.cluster.id", STRING, None, LOW, "The id of a new cluster, which existing data must have too."),
     key(
         "ottla.http.listeners",
         LIST,

@@ -13,11 +13,9 @@ PLAIN: Final = "PLAIN"
 _USER_OPTION: Final = "user_"
 
 
-def users_of(options: Mapping[str, str]) -> dict[str, str]:
+def users_of(options: Mapping[str, str], prefix: str = _USER_OPTION) -> dict[str, str]:
     """Return the passwords by user name from the options of Kafka's PlainLoginModule: `user_alice="..."`."""
-    return {
-        name.removeprefix(_USER_OPTION): password for name, password in options.items() if name.startswith(_USER_OPTION)
-    }
+    return {name.removeprefix(prefix): password for name, password in options.items() if name.startswith(prefix)}
 
 
 class PlainServer:

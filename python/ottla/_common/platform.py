@@ -1,0 +1,142 @@
+"""Everything that depends on Linux, each with a fallback for macOS and other POSIX systems.
+
+`PLAIN_SYSTEM_CALLS=1` selects the fallbacks on Linux, here and in the extension, so that they can be tested there.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import resource
+import socket
+import struct
+import sys
+import time
+from functools import cache, lru_cache
+from pathlib import Path
+from typing import IO, Final
+
+IS_PLAIN: Final = sys.platform != "linux" or os.environ.get("PLAIN_SYSTEM_CALLS") == "1"
+"""Whether the fallbacks are in use."""
+SHARED_MEMORY: Final = None if IS_PLAIN else Path("/dev/shm")
+"""A directory whose files are kept in memory, if the system has one."""
+CAN_BIND_TWICE: Final = not IS_PLAIN
+"""Whether SO_REUSEADDR lets a server bind an address to which an idle socket is still bound."""
+
+_DESCRIPTORS: Final = "/dev/fd" if IS_PLAIN else "/proc/self/fd"
+_OPEN_FILE_LIMITS: Final = (1 << 20, 245_760, 122_880, 61_440, 24_576, 10_240)
+"""Limits to try if the hard limit is not accepted. macOS reports none, but has one that depends on the host."""
+
+
+def _output(*command: str) -> str:
+    """Return the output of a system utility, or "" if it is missing or fails."""
+    import subprocess
+
+    try:
+        environment = {"PATH": "/usr/sbin:/sbin:/usr/bin:/bin"}
+        return subprocess.run(command, capture_output=True, text=True, env=environment, check=True).stdout.strip()
+    except (OSError, subprocess.CalledProcessError):
+        return ""
+
+
+@cache
+def boot_id() -> str:
+    """Return an id that changes on each boot of the host, or "" if the system provides none. Blocking."""
+    if IS_PLAIN:
+        return _output("sysctl", "-n", "kern.bootsessionuuid") or _output("sysctl", "-n", "kernel.random.boot_id")
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return ""
+
+
+def memory_bytes() -> tuple[int, int] | None:
+    """Return the virtual and the resident memory of this process, or None if the system does not report them."""
+    if not IS_PLAIN:
+        with contextlib.suppress(OSError):
+            virtual, resident = Path("/proc/self/statm").read_text().split()[:2]
+            return int(virtual) * resource.getpagesize(), int(resident) * resource.getpagesize()
+    return None
+
+
+def usable_processors() -> int:
+    """Return the number of processors on which this process may run."""
+    if sys.platform == "linux" and not IS_PLAIN:
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
+
+
+def open_descriptors() -> list[int]:
+    """Return the open file descriptors, including the one that listed them. Empty if the system cannot list them."""
+    try:
+        return [int(name) for name in os.listdir(_DESCRIPTORS)]
+    except OSError:
+        return []
+
+
+def is_file_in(directory: Path, descriptor: int) -> bool:
+    """Return whether a descriptor refers to `directory` or to a file below it. May raise `OSError`.
+
+    This is for a child right after a fork: the fallback lists the directory only once in each process.
+    """
+    if not IS_PLAIN:
+        return Path(os.readlink(f"{_DESCRIPTORS}/{descriptor}")).is_relative_to(directory)
+    found = os.fstat(descriptor)
+    return (found.st_dev, found.st_ino) in _inodes(directory, os.getpid())
+
+
+@lru_cache(maxsize=64)
+def _inodes(directory: Path, _process_id: int) -> set[tuple[int, int]]:
+    inodes = set()
+    for folder, _, names in os.walk(directory):
+        for name in ("", *names):
+            with contextlib.suppress(OSError):  # the parent process keeps deleting files
+                found = os.stat(os.path.join(folder, name))
+                inodes.add((found.st_dev, found.st_ino))
+    return inodes
+
+
+def lock_file(file: IO[bytes]) -> None:
+    """Lock a file until it is closed, or raise `BlockingIOError`.
+
+    The lock must conflict with the extension's, so `PLAIN_SYSTEM_CALLS` changes neither of them.
+    """
+    if sys.platform == "linux":
+        fcntl.fcntl(file, fcntl.F_OFD_SETLK, struct.pack("hhqqi", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
+    else:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def raise_open_file_limit() -> None:
+    """Raise the open file limit as far as the system allows. The soft limit is often low for the sake of select(2)."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for limit in (hard, *(limit for limit in _OPEN_FILE_LIMITS if limit > soft)):
+        with contextlib.suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            return
+
+
+def tcp_timeout_options(timeout_ms: int, *, keepalive: bool) -> list[tuple[int, int]]:
+    """Return the TCP options and values that end a connection to a host that has been silent for `timeout_ms`.
+
+    Args:
+        timeout_ms: The limit for unacknowledged data. The fallback has none: it limits only the keepalive probes.
+        keepalive: Whether the socket has SO_KEEPALIVE, which also covers an idle connection.
+    """
+    values = {} if IS_PLAIN else {"TCP_USER_TIMEOUT": timeout_ms}
+    if keepalive:
+        idle_s = max(1, timeout_ms // 2000)
+        values |= {"TCP_KEEPIDLE": idle_s, "TCP_KEEPALIVE": idle_s, "TCP_KEEPINTVL": 1}  # macOS has the second name
+        if IS_PLAIN:
+            values["TCP_KEEPCNT"] = idle_s
+    return [(getattr(socket, name), value) for name, value in values.items() if hasattr(socket, name)]
+
+
+def wait_stopped(process_id: int) -> None:
+    """Block until a child process has been stopped by a signal or has exited. It is not reaped."""
+    if sys.platform == "linux" and not IS_PLAIN:
+        os.waitid(os.P_PID, process_id, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        return
+    while _output("ps", "-o", "stat=", "-p", str(process_id))[:1] not in ("T", "Z", ""):
+        time.sleep(0.01)

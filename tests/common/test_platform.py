@@ -1,0 +1,69 @@
+"""The Linux calls and their portable fallbacks agree, and nothing else in the package depends on Linux."""
+
+from __future__ import annotations
+
+import os
+import re
+import resource
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from ottla._common import platform
+
+LINUX_ONLY = re.compile(
+    r"""["'](/proc|/sys|/dev/shm)\b|sys\.platform|\b(prctl|F_OFD_\w+|TCP_KEEP\w+|socket\.TCP_USER_TIMEOUT|SIGRT\w+)\b"""
+    r"|\b(os|select|signal)\.(sched_\w+|waitid|eventfd|pidfd\w+|memfd\w+|epoll|fdatasync|posix_f\w+|sigtimedwait)\b"
+)
+PROGRAM = """
+import os, signal, socket, subprocess, sys
+from pathlib import Path
+from ottla._common import platform
+
+directory = Path(sys.argv[1]).resolve()
+with (directory / "inside").open("w") as inside, open(os.devnull) as outside:
+    assert {inside.fileno(), outside.fileno()} <= set(platform.open_descriptors())
+    assert [platform.is_file_in(directory, file.fileno()) for file in (inside, outside)] == [True, False]
+with subprocess.Popen(["sleep", "600"]) as child:
+    child.send_signal(signal.SIGSTOP)
+    platform.wait_stopped(child.pid)
+    child.kill()
+    platform.wait_stopped(child.pid)
+assert child.returncode == -signal.SIGKILL
+with socket.socket() as sock:
+    for option, value in platform.tcp_timeout_options(4000, keepalive=True):
+        sock.setsockopt(socket.IPPROTO_TCP, option, value)
+assert platform.usable_processors() > 0
+print(platform.IS_PLAIN, platform.boot_id())
+"""
+
+
+def test_only_one_module_depends_on_linux() -> None:
+    own = Path(platform.__file__)
+    found = {path: LINUX_ONLY.search(path.read_text()) for path in own.parents[1].rglob("*.py") if path != own}
+    assert not {str(path): match[0] for path, match in found.items() if match}
+
+
+@pytest.mark.parametrize("forced", ["0", "1"])
+def test_both_implementations_work(tmp_path: Path, forced: str) -> None:
+    environment = os.environ | {"PLAIN_SYSTEM_CALLS": forced}
+    output = subprocess.check_output([sys.executable, "-c", PROGRAM, tmp_path], env=environment, text=True, timeout=120)
+    is_plain, *boot_id = output.split()
+    assert is_plain == str(forced == "1" or sys.platform != "linux")
+    assert boot_id in ([platform.boot_id()], []) or not platform.boot_id()  # the fallback needs `sysctl`
+
+
+def test_an_unlimited_hard_limit_that_the_system_rejects_is_approached(monkeypatch: pytest.MonkeyPatch) -> None:
+    limits = [(256, resource.RLIM_INFINITY)]
+
+    def set_limit(_: int, wanted: tuple[int, int]) -> None:
+        if not 0 < wanted[0] <= 61_440:
+            raise ValueError("current limit exceeds maximum limit")
+        limits.append(wanted)
+
+    monkeypatch.setattr(resource, "getrlimit", lambda _: limits[-1])
+    monkeypatch.setattr(resource, "setrlimit", set_limit)
+    platform.raise_open_file_limit()
+    assert limits[1:] == [(61_440, resource.RLIM_INFINITY)]
