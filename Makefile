@@ -11,6 +11,8 @@
 #   make test-wheel   the CLI, client and Streams tests against that wheel, on the newest Python
 #   make compat       other projects' clients; `make connect` real databases and other servers
 #   make soak         the long runs, SOAK_SECONDS each, and all Python tests on each of PYTHONS
+#   make test-portable  all Python tests with the fallbacks for macOS; `make test-upgrade` from PREVIOUS_RELEASE
+#   make test-deploy  the image, the compose files and the chart, as root
 #   make bench        loads on Ottla and on Apache Kafka; `make profile` draws flame graphs
 #   make fuzz         each fuzzer for FUZZ_SECONDS
 #
@@ -50,7 +52,7 @@ unexport VIRTUAL_ENV CONDA_PREFIX
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
 .PHONY: run quick test announce-test test-rust test-simulation simulation test-python check wheel check-wheel test-wheel compat compat-tools \
-  connect connect-light connect-tools connect-demo bench profile soak fuzz coverage hooks fmt clean
+  connect connect-light connect-tools connect-demo bench profile soak test-portable test-upgrade test-deploy fuzz coverage hooks fmt clean
 
 run: $(NATIVE)
 	@$(BIN)/ottla demo --logs-dir examples
@@ -139,7 +141,7 @@ $(DENY_ROOT)/bin/cargo-deny:
 check: $(NATIVE) $(TEST_DEPS) $(CHECK_DEPS) $(DENY_ROOT)/bin/cargo-deny
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
-	$(BIN)/codespell *.md bench docs examples findings python rust scripts tests
+	$(BIN)/codespell *.md bench deploy docs examples findings python rust scripts tests
 	$(BIN)/mypy
 	$(BIN)/python -m mypy.stubtest --ignore-unused-allowlist --allowlist tests/arch/stubtest-allowlist.txt ottla._native
 	$(BIN)/lint-imports
@@ -186,6 +188,16 @@ profile: compat-tools .venv/.group-bench
 soak: $(NATIVE) compat-tools
 	SOAK_SECONDS=$(SOAK_SECONDS) $(BIN)/python -m pytest -m soak -p no:unraisableexception --ignore tests/wheel $(PYTEST_ARGS)
 	$(MAKE) --no-print-directory WHEEL_TESTS="$(OURS)" $(PYTHONS:%=test-wheel-%)
+	$(MAKE) --no-print-directory test-portable
+
+test-portable:
+	PLAIN_SYSTEM_CALLS=1 $(MAKE) --no-print-directory SLOW=1 test-python
+
+test-upgrade: $(NATIVE) compat-tools
+	$(BIN)/python -m pytest $(PYTEST_ARGS) tests/broker/integration/test_upgrade.py
+
+test-deploy: $(NATIVE) $(TEST_DEPS)
+	$(BIN)/python -m pytest $(PYTEST_ARGS) tests/systems/test_deployment.py
 
 # libFuzzer with the coverage that the stable compiler can give. Findings stay in rust/fuzz/artifacts.
 FUZZ_FLAGS := --cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \

@@ -1,12 +1,11 @@
-# Wheels for Linux, one per platform for every Python from 3.11 on, and the source distribution. Each is installed into a
-# fresh environment and must run a broker. This workflow does not publish them.
+# Wheels for Linux and macOS, one per platform for every Python from 3.11 on, and the source distribution. Each is
+# installed into a fresh environment and must run a broker. release.yml calls this workflow, and publishes them.
 name: Wheels
 
 on:
-  push:
-    tags: ["v*"]
+  workflow_call:
   pull_request:
-    paths: [".github/workflows/wheels.yml", "pyproject.toml", "Cargo.toml", "Cargo.lock", "rust/**"]
+    paths: [".github/workflows/wheels.yml", "pyproject.toml", "Cargo.toml", "Cargo.lock", "rust/**", "**/_common/platform.py"]
   workflow_dispatch:
 
 permissions:
@@ -39,6 +38,42 @@ jobs:
       - uses: actions/upload-artifact@v6
         with:
           name: wheel-${{ matrix.libc }}-${{ matrix.machine.target }}
+          path: dist
+          if-no-files-found: error
+
+  macos:
+    name: macOS, ${{ matrix.target }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {target: aarch64, runner: macos-15}
+          - {target: x86_64, runner: macos-15-intel}
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - uses: PyO3/maturin-action@v1
+        with:
+          maturin-version: v1.16.0
+          target: ${{ matrix.target }}
+          args: --release --locked --out dist
+      - name: Install and serve
+        run: sh .github/serves.sh dist/*.whl
+      # The other tests of the broker observe it through /proc, LD_PRELOAD and namespaces.
+      - name: Test the wheel
+        run: |
+          python -m pip install --constraint constraints.txt uv
+          uv pip install --system --group test dist/*.whl
+          ulimit -n 10240
+          python -m pytest -m "not soak and not check and not alone" --numprocesses 3 \
+            tests/common tests/cli tests/client tests/testing tests/broker/container tests/broker/observability
+      - uses: actions/upload-artifact@v6
+        with:
+          name: wheel-macos-${{ matrix.target }}
           path: dist
           if-no-files-found: error
 

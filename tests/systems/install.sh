@@ -51,8 +51,13 @@ for name in "$@"; do
   flock 9
   case $name in
     actionlint) conda actionlint actionlint shellcheck ;;
-    buildah) package buildah buildah crun && package debootstrap debootstrap ;;
+    buildah) package buildah buildah ;;
     compose) conda compose docker-compose ;;
+    debian) # the base of the container image, in place of one from a registry
+      package debootstrap debootstrap
+      [ -e "$tools/debian/.done" ] || { rm -rf "$tools/debian" && debootstrap --variant=minbase trixie "$tools/debian"; }
+      touch "$tools/debian/.done"
+      ;;
     helm) conda helm kubernetes-helm ;;
     iproute2) package ip iproute2 ;;
     kubernetes) conda kubernetes kubernetes-server kubernetes-client etcd ;;

@@ -1,0 +1,93 @@
+"""The image, the compose files, the chart and the workflows, with the real tools that need no container engine."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from ottla._config.properties import parse_properties
+from tests.systems.deploy.image import ROOT, build
+from tests.systems.servers import install
+
+pytestmark = pytest.mark.systems
+CHART = ROOT / "deploy/helm/ottla"
+
+
+def helm(*words: object) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([install("helm") / "bin/helm", *map(str, words)], capture_output=True, text=True, check=False)
+
+
+def render(values: str, *options: str) -> dict[tuple[str, str], Any]:
+    done = helm("template", "ottla", CHART, "--set", values, *options)
+    assert done.returncode == 0, done.stderr
+    return {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(done.stdout) if each}
+
+
+@pytest.fixture(scope="module")
+def image(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if os.geteuid() != 0:
+        pytest.skip("buildah and namespaces need root")
+    return build(tmp_path_factory.mktemp("image"))
+
+
+def test_the_linters_accept_the_chart_the_workflows_and_the_scripts() -> None:
+    assert (done := helm("lint", "--strict", CHART)).returncode == 0, done.stdout
+    programs = install("actionlint") / "bin"
+    workflows = (ROOT / ".github/workflows").glob("*.yml")
+    subprocess.run([programs / "actionlint", "-shellcheck", programs / "shellcheck", *workflows], check=True)
+    subprocess.run([programs / "shellcheck", *(ROOT / "deploy").rglob("*.sh")], check=True)
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ("replicas=1", "set controllers=1"),
+        ("controllers=2", "controllers"),
+        ("replica=5", "replica"),
+        ("external.enabled=true,external.domain=example.org", "set external.insecure=true"),
+        ("external.enabled=true,external.insecure=true", "set external.domain"),
+    ],
+)
+def test_unsafe_or_misspelt_values_are_rejected(values: str, message: str) -> None:
+    done = helm("template", CHART, "--set", values)
+    assert done.returncode != 0
+    assert message in done.stderr
+
+
+def test_a_bucket_and_other_settings_reach_the_brokers() -> None:
+    config = 'config={"log.retention.ms": 604800000, "super.users": "User:ann"}'
+    objects = render("bucket.url=s3://b/p,bucket.existingSecret=aws", "--set-json", config)
+    settings = parse_properties(objects["ConfigMap", "ottla"]["data"]["broker.properties"])
+    expected = {
+        "remote.log.storage.system.enable": "true",
+        "ottla.remote.storage.url": "s3://b/p",
+        "log.retention.ms": "604800000",
+        "super.users": "User:admin;User:node;User:ann",
+    }
+    assert expected.items() <= settings.items()
+    (container,) = objects["StatefulSet", "ottla"]["spec"]["template"]["spec"]["containers"]
+    assert container["envFrom"] == [{"secretRef": {"name": "aws"}}]
+
+
+def test_a_console_without_https_listens_only_on_loopback() -> None:
+    pod = render("console.enabled=true")["StatefulSet", "ottla-console"]["spec"]["template"]["spec"]
+    assert pod["containers"][0]["command"][-2:] == ["--login", "--host=127.0.0.1"]
+
+
+@pytest.mark.parametrize(("version", "has_role"), [("1.34.0", True), ("1.35.0", False)])
+def test_the_zone_needs_a_cluster_role_only_on_older_versions(version: str, has_role: bool) -> None:
+    assert any(kind == "ClusterRole" for kind, _ in render("replicas=3", "--kube-version", version)) is has_role
+
+
+@pytest.mark.parametrize("scenario", ["compose", "kubernetes"])
+def test_the_image_serves(image: Path, tmp_path: Path, scenario: str) -> None:
+    for name in ("iproute2", "helm", scenario):
+        install(name)
+    command = [sys.executable, "-m", f"tests.systems.deploy.{scenario}", image, tmp_path]
+    subprocess.run(command, check=True, timeout=2400)
