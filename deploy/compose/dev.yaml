@@ -10,7 +10,7 @@ services:
     build:
       context: ../..
       dockerfile: deploy/Containerfile
-    hostname: ottla # the HTTP services accept their host's name in the Host header
+    hostname: ottla # the registry and Connect accept their host's name in the Host header
     command: [dev, --host, 0.0.0.0, --insecure, --data-dir, /var/lib/kafka/data]
     environment:
       OTTLA_LISTENERS: PLAINTEXT://:9092,DOCKER://:19092

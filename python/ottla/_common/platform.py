@@ -67,6 +67,17 @@ def usable_processors() -> int:
     return os.cpu_count() or 1
 
 
+def is_mount_point(path: Path) -> bool:
+    """Return whether something is mounted at an absolute path. The fallback misses a bind mount of the same device."""
+    if not IS_PLAIN:
+        with contextlib.suppress(OSError):
+            if os.fsencode(path) in (
+                line.split()[4] for line in Path("/proc/self/mountinfo").read_bytes().splitlines()
+            ):
+                return True
+    return os.path.ismount(path)
+
+
 def open_descriptors() -> list[int]:
     """Return the open file descriptors, including the one that listed them. Empty if the system cannot list them."""
     try:

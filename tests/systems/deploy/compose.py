@@ -135,9 +135,9 @@ def development_stack(engine: Engine) -> None:
         wait_until(lambda: "Ctrl-C" in log.read_text(), log.read_text, timeout_s=300, pause_s=1)
         for servers in ("localhost:9092", "ottla:19092"):
             round_trip(servers)
-        for host in ("localhost", "ottla"):
-            for page in ("8080/", "8081/subjects", "8083/connectors"):
-                assert httpx.get(f"http://{host}:{page}", timeout=60).status_code == 200, (host, page)
+        apis = [f"{host}:{page}" for host in ("localhost", "ottla") for page in ("8081/subjects", "8083/connectors")]
+        for url in ("localhost:8080", *apis):
+            assert httpx.get(f"http://{url}", timeout=60).status_code == 200, url
 
 
 def three_brokers(engine: Engine) -> None:

@@ -83,6 +83,7 @@ service() {
   if [ "$component" = broker ]; then broker; else service; fi
   cat "/etc/ottla/$component.properties"
 } >"$settings"
+unset OTTLA_HTTP_LISTENERS # the image's address, on loopback, would override the file's
 umask 027
 shift
 

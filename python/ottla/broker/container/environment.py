@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from ottla._auth.jaas import SASL_MECHANISMS
+from ottla._common.platform import is_mount_point
 from ottla._config.properties import InvalidProperties, parse_properties
 from ottla.broker.config import BROKER_KEYS, BrokerConfig, InvalidConfig
 from ottla.broker.config.effective import listener_key
@@ -65,7 +66,8 @@ def _direct_settings(variables: Variables, of_file: Mapping[str, str]) -> dict[s
     names.sort(key=lambda name: name.startswith(BITNAMI_PREFIX))
     keys = {name: dotted(name.removeprefix(BITNAMI_PREFIX).removeprefix(PREFIX)) for name in names}
     listeners = _listener_names({**of_file, **{key: variables.values[name] for name, key in keys.items()}})
-    settings, sources = {}, {}
+    settings: dict[str, str] = {}
+    sources: dict[str, str] = {}
     for name, spelled in keys.items():
         key = _with_listener_name(spelled, listeners)
         if BrokerConfig(static={key: ""}).unknown():
@@ -132,6 +134,6 @@ def _with_listener_name(key: str, listeners: Collection[str]) -> str:
 def _data_directory(root: Path) -> Path | None:
     """Return the default data directory that is on a volume; None outside a container."""
     for directory, mount_points in OTHER_VOLUMES.items():
-        if any(os.path.ismount(root / point) for point in mount_points):
+        if any(is_mount_point(root / point) for point in mount_points):
             return root / directory
     return root / VOLUME if os.path.isdir(root / VOLUME) else None

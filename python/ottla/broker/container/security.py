@@ -121,7 +121,8 @@ def _login_key(listener: ListenerSecurity, mechanism: str) -> str:
 
 def _lacking_logins(listener: ListenerSecurity, config: BrokerConfig) -> list[str]:
     """Return the mechanisms that the listener or this node uses on it, and for which no login is configured."""
-    own = [config.string(key)] if (key := listener.node_mechanism_key(config)) in config.static else []
+    key = listener.node_mechanism_key(config)
+    own = [config.string(key)] if key is not None and key in config.static else []
     mechanisms = dict.fromkeys((*listener.mechanisms(config), *own))
     return [name for name in mechanisms if name in _MODULES and not listener.text(config, "sasl.jaas.config", name)]
 
@@ -129,8 +130,9 @@ def _lacking_logins(listener: ListenerSecurity, config: BrokerConfig) -> list[st
 def _jaas_file(variables: Variables, listeners: Sequence[ListenerSecurity], config: BrokerConfig) -> Pairs:
     """Yield the logins in the sections `listener.KafkaServer` and `KafkaServer` of the JVM's JAAS file."""
     options = variables.values.get("KAFKA_OPTS", "")
-    if not (path := file_of_jvm_options(options) or _bitnami_file(variables, "kafka_jaas.conf")):
-        return
+    path = file_of_jvm_options(options) or _bitnami_file(variables, "kafka_jaas.conf")
+    if not path or not any(_lacking_logins(listener, config) for listener in listeners):
+        return  # the images require the option even if no listener needs the file
     text = variables.read(Path(path), "KAFKA_OPTS")
     if len(options.split()) == 1 and file_of_jvm_options(options):
         variables.take("KAFKA_OPTS")
@@ -156,7 +158,8 @@ def _bitnami_users(variables: Variables, listeners: Sequence[ListenerSecurity], 
         if not (users or is_controller or has_node_password) and set(listener.mechanisms(config)) <= set(lacking):
             raise InvalidSetting(_NO_DEFAULT.format("KAFKA_CLIENT_PASSWORDS"))
         for mechanism in lacking:
-            options, accepted = {}, users
+            options: dict[str, str] = {}
+            accepted = users
             if key is not None and config.string(key) == mechanism:
                 user, password = _node_login(variables, key, config, users)
                 options, accepted = {"username": user, "password": password}, users | {user: password}
