@@ -10,7 +10,7 @@ import anyio
 
 from ottla.client import Admin, ConnectionLost
 from ottla.client._network.network import parse_servers
-from ottla.client._network.protocol_detection import detect_protocol
+from ottla.client._network.protocol_detection import EXPECTS_TLS, detect_protocol
 from ottla.client.lowlevel import Network
 from ottla.errors import ErrorCode, KafkaError
 
@@ -59,7 +59,7 @@ async def reach(network: Network, servers: str, *, timeout_ms: int) -> None:
         async def diagnose() -> None:
             await anyio.sleep(GRACE_MS / 2000)
             with anyio.move_on_after(GRACE_MS / 2000):
-                if (diagnosis := await _detect_other_protocol(servers)) is not None:
+                if (diagnosis := await _detect_other_protocol(network, servers)) is not None:
                     found.append(diagnosis)
                     tasks.cancel_scope.cancel()
                 await anyio.sleep_forever()
@@ -79,16 +79,17 @@ async def reach(network: Network, servers: str, *, timeout_ms: int) -> None:
     if not found and lost is not None and TIMEOUT_TEXT in str(lost):
         # Probe again: a server that accepts one connection at a time can respond now that the client's connection is
         # closed.
-        found += filter(None, [await _detect_other_protocol(servers)])
+        found += filter(None, [await _detect_other_protocol(network, servers)])
     if found:
         raise KafkaError(ErrorCode.NETWORK_EXCEPTION, found[0])
     if lost is not None:
         raise KafkaError(lost.code, f"{lost}{_how_to_start(servers, str(lost))}") from lost
 
 
-async def _detect_other_protocol(servers: str) -> str | None:
+async def _detect_other_protocol(network: Network, servers: str) -> str | None:
     for host, port in parse_servers(servers):
-        if (diagnosis := await detect_protocol(host, port)) is not None:
+        diagnosis = await detect_protocol(host, port)
+        if diagnosis is not None and not (diagnosis == EXPECTS_TLS and network.uses_tls):  # then it is only slow
             return f"{host}:{port} {diagnosis}"
     return None
 

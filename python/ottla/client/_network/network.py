@@ -151,6 +151,11 @@ class Network:
         """The address and start time of each connection attempt."""
         watch(self)
 
+    @property
+    def uses_tls(self) -> bool:
+        """Whether the connections are encrypted."""
+        return self._security is not None and self._security.tls is not None
+
     def on_forked(self) -> None:
         """Disable the copy of this object in a forked child. Called automatically."""
         self._is_inherited = True

@@ -11,6 +11,7 @@ HTTP_REQUEST = b"GET / HTTP/1.0\r\n\r\n"
 API_VERSIONS_REQUEST = bytes.fromhex("0000000a 0012 0000 0000002a ffff")
 """Version 0, correlation id 42, no client id."""
 TLS_ALERT, TLS_HANDSHAKE, TLS_MAJOR_VERSION = 21, 22, 3
+EXPECTS_TLS = "expects TLS: set security_protocol or OTTLA_CLIENT_CONFIG, or use a plaintext port"
 
 
 async def detect_protocol(host: str, port: int) -> str | None:
@@ -46,7 +47,7 @@ async def is_plaintext_broker(host: str, port: int) -> bool:
 def describe_peer(response: bytes) -> str:
     """Describe the kind of server whose response starts with these bytes."""
     if response[:1] in (bytes([TLS_ALERT]), bytes([TLS_HANDSHAKE])) and response[1:2] == bytes([TLS_MAJOR_VERSION]):
-        return "expects TLS: set security_protocol or OTTLA_CLIENT_CONFIG, or use a plaintext port"
+        return EXPECTS_TLS
     if response.upper().startswith((b"HTTP/", b"<!DOCTYPE", b"<HTML")):  # HTTP 0.9 has no status line
         return "is a web server (HTTP), not a Kafka broker"
     return f"is not a Kafka broker: it responded with {response[:40]!r}"
