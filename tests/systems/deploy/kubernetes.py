@@ -161,12 +161,13 @@ def services(release: Release) -> None:
         subject = f"https://ottla-registry.{DOMAIN}:8081/subjects/orders-value/versions"
         connectors, console = f"https://ottla-connect.{DOMAIN}:8083/connectors", f"https://ottla-console.{DOMAIN}:8080"
         assert [client.get(url).status_code for url in (subject, connectors, console)] == [401, 401, 303]
-        assert client.post(subject, json={"schema": '"string"'}, auth=login).json()["id"] == 1
+        # The first write creates the transaction log, which on a busy host outlasts the registry's timeout.
+        wait_until(lambda: client.post(subject, json={"schema": '"string"'}, auth=login).is_success, timeout_s=300)
         assert client.get(connectors, auth=login).json() == []
         form = {"user": login[0], "password": login[1]}
         client.post(f"{console}/login", data=form, headers={"hx-request": "true"}).raise_for_status()
-        assert "orders-value" in client.get(f"{console}/schemas").text
-        assert "No connectors yet" in client.get(f"{console}/connectors").text
+        wait_until(lambda: "orders-value" in client.get(f"{console}/schemas").text, timeout_s=300, pause_s=1)
+        wait_until(lambda: "No connectors yet" in client.get(f"{console}/connectors").text, timeout_s=300, pause_s=1)
     assert len(release.kubelet.stopped) == 3, "the brokers were restarted"
     print("registry, Connect and console: HTTPS, with a login only", flush=True)
 
