@@ -63,6 +63,17 @@ for name in "$@"; do
   exec 9>"$tools/$name.lock"
   flock 9
   case $name in
+    actionlint) conda actionlint actionlint shellcheck ;;
+    buildah) package buildah buildah ;;
+    compose) conda compose docker-compose ;;
+    debian) # the base of the container image, in place of one from a registry
+      package debootstrap debootstrap
+      [ -e "$tools/debian/.done" ] || { rm -rf "$tools/debian" && debootstrap --variant=minbase trixie "$tools/debian"; }
+      touch "$tools/debian/.done"
+      ;;
+    helm) conda helm kubernetes-helm ;;
+    iproute2) package ip iproute2 ;;
+    kubernetes) conda kubernetes kubernetes-server kubernetes-client etcd ;;
     franz_login) (cd "$here/$name" && PATH=$tools/../go/bin:$PATH go build -o "$tools/$name" .) ;;
     kerberos)
       package krb5kdc krb5-kdc krb5-admin-server krb5-user libkrb5-dev libsasl2-modules-gssapi-mit

@@ -79,17 +79,10 @@ def unscaled(value: Decimal, scale: int) -> bytes:
     Raises:
         DataError: The value has more decimal places than `scale`.
     """
-    number = value.scaleb(scale, _EXACT)
-    if not number.is_finite() or number != (whole := int(number)):
-        raise DataError(f"{value} has more than {scale} decimal places, the scale of its schema")
-    return signed_bytes(whole)
-
-
-def signed_bytes(number: int) -> bytes:
-    """Encode a number in the fewest bytes of big-endian two's complement."""
-    if number >= 0:
-        return number.to_bytes(number.bit_length() // 8 + 1)
-    return number.to_bytes((~number).bit_length() // 8 + 1, signed=True)
+    try:
+        return types.unscaled(value, scale)
+    except ValueError as error:
+        raise DataError(str(error)) from None
 
 
 def plain_form(schema: Schema) -> tuple[type | tuple[type, ...], Callable[[Any], Any], Callable[[Any], Any]] | None:

@@ -9,7 +9,8 @@ from functools import cache, lru_cache
 from typing import Any, Final
 
 from ottla.connect.connectors.changes.types import EPOCH
-from ottla.connect.convert.logical import days_of, signed_bytes
+from ottla._schemas.types import signed_bytes
+from ottla.connect.convert.logical import days_of
 
 Fixed = tuple[int, Callable[[bytes], Any]]
 """The size of a value in bytes, and its decoder."""

@@ -42,7 +42,8 @@ from ottla.connect.connectors.postgresql.pgoutput import Unavailable
 from ottla.connect.connectors.postgresql.shapes import SHAPES
 from ottla.connect.connectors.postgresql.times import time_type
 from ottla.connect.convert.json_values import encoder
-from ottla.connect.convert.logical import scale_of, signed_bytes
+from ottla._schemas.types import signed_bytes
+from ottla.connect.convert.logical import scale_of
 from ottla.connect.schema import DECIMAL_NAME
 
 SOURCE: Final = source_schema(
