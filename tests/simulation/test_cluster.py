@@ -65,9 +65,30 @@ def test_a_condition_exposes_its_bug(bug: str, condition: str, symptom: str) -> 
     )
 
 
+@pytest.mark.seeds
+@pytest.mark.parametrize("storage", ["tiered", "diskless"])
+def test_a_cluster_on_a_faulty_object_store_loses_nothing(storage: str) -> None:
+    found = simulate(0, "--count", "3", "--storage", storage)
+    assert found.returncode == 0, found.stdout + found.stderr
+
+
+@pytest.mark.seeds
+@pytest.mark.parametrize(
+    "bug",
+    ["no_question", "question_beside_put", "list_before_fence", "manifest_without_if_match", "seal_at_next_number"],
+)
+def test_a_shortcut_in_the_fencing_of_diskless_leaders_loses_records(bug: str) -> None:
+    options = "--storage", "diskless", "--condition", "deposed_leader", "--until-failure"
+    assert re.search("lost committed|logs differ", simulate(0, "--count", "40", "--bug", bug, *options).stdout)
+
+
 @pytest.mark.soak
-@pytest.mark.parametrize("options", [(), ("--harsh",)], ids=["mild", "harsh"])
+@pytest.mark.parametrize(
+    "options",
+    [(), ("--harsh",), ("--storage", "tiered"), ("--storage", "diskless")],
+    ids=["mild", "harsh", "tiered", "diskless"],
+)
 def test_fresh_seeds(options: tuple[str, ...]) -> None:
-    count = int(os.environ.get("SOAK_SECONDS", "300")) // SEED_S // 2
+    count = int(os.environ.get("SOAK_SECONDS", "300")) // SEED_S // 4
     found = simulate(random.randrange(1 << 30), "--count", str(count), *options)
     assert found.returncode == 0, found.stdout + found.stderr

@@ -13,6 +13,7 @@ from ottla._native._messages import *
 from ottla._native._producing import *
 from ottla._native._quorum import *
 from ottla._native._records import *
+from ottla._native._remote import *
 from ottla._native._replication import *
 from ottla._native._simulation import *
 from ottla._native._tls import *
@@ -441,6 +442,12 @@ class Partition:
     @property
     def log_dir(self) -> int:
         """Index into `DataPlane.log_dirs`."""
+    @property
+    def is_remote(self) -> bool:
+        """Whether it is tiered or diskless. Use `storage.reads.through_bucket` for reads that may need a download."""
+    @property
+    def is_held(self) -> bool:
+        """Whether it waits for the bucket before it serves. Its offsets are not valid until then."""
 
     def append_batch(
         self, batch: bytes, *, wall_ms: int, expected: tuple[int, int] | None = None, guard: int | None = None

@@ -22,6 +22,7 @@ from ottla._common.topics import METADATA_PARTITION
 from ottla._native import DataPlane
 from ottla.broker.batching import RequestBatch
 from ottla.broker.config import BrokerConfig, check_broker_config
+from ottla.broker.config.bucket import URL, check_bucket_settings, check_needs_no_bucket
 from ottla.broker.config.endpoints import Endpoint, parse_endpoints
 from ottla.broker.config.protection import check_protection
 from ottla.broker.config.roles import (
@@ -80,6 +81,7 @@ from ottla.broker.transactions.wiring import Transactions
 
 if TYPE_CHECKING:
     from ottla.broker.controller.cluster_node import ClusterNode
+    from ottla.broker.remote.wiring import Remote
     from ottla.broker.security.tls import ListenerTls
 
 log = EventLog("server")
@@ -204,6 +206,12 @@ class BrokerServer:
             disk_threads=disk_threads,
             on_not_opened=self._storage.assignments.on_not_opened,
         )
+        self._remote: Remote | None = None
+        if config.text(URL):
+            from ottla.broker.remote import wiring
+
+            self._remote = wiring.Remote(plane, publisher, cluster_id=dirs.cluster_id, on_log_start=self._on_log_start)
+            self._replication.manager.before_deletion = self._remote.runtime.before_deletion
         leaders = self._replication.leaders
         self._share = Share(handlers, plane, publisher, controller, peers, leaders=leaders, disk_threads=disk_threads)
         self._groups = Groups(
@@ -250,6 +258,8 @@ class BrokerServer:
         configure_replication(self._plane, self._dirs.node_id, published)
         self._security.on_published(published)
         self._storage.assignments.on_published(published)
+        if self._remote is not None:
+            self._remote.runtime.on_published(published)
         self._groups.coordinator.on_published(published)
         self._transactions.on_published(published)
         self._share.on_published(published)
@@ -263,6 +273,8 @@ class BrokerServer:
         self._share.partitions.on_log_start(topic, partition)
 
     def _on_high_watermark(self, topic: str, partition: int, high_watermark: int) -> None:
+        if self._remote is not None:
+            self._remote.runtime.on_moved(topic, partition)
         if topic in self._runtimes:
             self._runtimes[topic].on_partition_moved(partition, high_watermark)
         self._share.partitions.on_high_watermark(topic, partition)
@@ -274,6 +286,8 @@ class BrokerServer:
         plane, publisher, last_registration = self._plane, self._publisher, self._controller.last_registration
         found = plane.log_dirs()
         await in_thread(self._storage.moves.recover)
+        if self._remote is not None:
+            await services.start(self._remote.runtime.run)
         services.start_soon(self._network.run)
         services.start_soon(log_recovery_progress, plane)
         # The coordinators must be running before the first metadata update assigns them partitions.
@@ -283,6 +297,8 @@ class BrokerServer:
         # Replay the whole metadata log before detecting stray partition directories, and rename those directories
         # before any partition is opened.
         await services.start(self._controller.follow, publisher)
+        if self._remote is None:
+            check_needs_no_bucket(publisher.committed_configs)
         had = () if publisher.registration is None else publisher.registration.log_dirs
         added = {str(Path(path)) for path, directory_id in self._dirs.directory_ids.items() if directory_id not in had}
         await in_thread(
@@ -330,6 +346,8 @@ class BrokerServer:
         with trio.move_on_after(LEAVING_S):
             await self._controller.leave(self._metadata.lifecycle)
         await drain_plane(self._plane)
+        if self._remote is not None:
+            await self._remote.runtime.drain()
 
     def disconnect_clients(self) -> None:
         self._network.close()
@@ -345,6 +363,7 @@ class BrokerServer:
             *transaction_families(self._plane, self._publisher.broker_config),
             *self._share.families(),
             *self._metadata.families(),
+            *(() if self._remote is None else self._remote.families()),
         ]
         return 200, _metrics_text(families, self._publisher.broker_config)
 
@@ -370,6 +389,7 @@ class Server:
         self.config = _load_config(settings)
         check_broker_config(self.config)
         check_protection(self.config.static)
+        check_bucket_settings(self.config)
         self.add_partitions: AddPartitions | None = None
         """A test hook that verifies transactional writes in place of the transaction coordinator."""
         self.connections: dict[int, Connection] = {}

@@ -43,6 +43,8 @@ pub enum Outcome {
     },
     /// A follower's high watermark advanced to the value reported by its leader.
     Replicated,
+    /// A tiered or diskless partition has work for the control plane.
+    Remote,
     /// A truncation or a move failed, and the log needs recovery.
     Offline,
 }

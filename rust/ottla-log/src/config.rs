@@ -11,6 +11,28 @@ pub struct CleanupPolicy {
     pub compact: bool,
 }
 
+/// How a topic uses an object store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RemoteConfig {
+    /// `remote.storage.enable`.
+    pub is_tiered: bool,
+    /// `diskless.enable`.
+    pub is_diskless: bool,
+    /// `ottla.remote.keeps.local`, which the broker sets for internal topics: the bucket is only their backup.
+    pub keeps_local: bool,
+    /// `local.retention.ms`; -2 means `retention.ms`.
+    pub local_retention_ms: i64,
+    /// `local.retention.bytes`; -2 means `retention.bytes`.
+    pub local_retention_bytes: i64,
+}
+
+impl RemoteConfig {
+    /// Returns whether the topic is tiered or diskless.
+    pub fn is_enabled(self) -> bool {
+        self.is_tiered || self.is_diskless
+    }
+}
+
 /// The log settings of a topic. Defaults are Kafka's.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LogConfig {
@@ -50,6 +72,8 @@ pub struct LogConfig {
     pub producer_id_expiration_ms: i64,
     /// The broker's `producer.id.expiration.check.interval.ms`.
     pub producer_id_expiration_check_interval_ms: i64,
+    /// The settings of tiered and diskless topics.
+    pub remote: RemoteConfig,
 }
 
 impl Default for LogConfig {
@@ -77,6 +101,13 @@ impl Default for LogConfig {
             min_insync_replicas: 1,
             producer_id_expiration_ms: DAY_MS,
             producer_id_expiration_check_interval_ms: 10 * 60 * 1000,
+            remote: RemoteConfig {
+                is_tiered: false,
+                is_diskless: false,
+                keeps_local: false,
+                local_retention_ms: -2,
+                local_retention_bytes: -2,
+            },
         }
     }
 }
@@ -128,6 +159,11 @@ impl LogConfig {
             "producer.id.expiration.check.interval.ms" => {
                 self.producer_id_expiration_check_interval_ms = parse(key, value, "milliseconds")?;
             }
+            "remote.storage.enable" => self.remote.is_tiered = parse(key, value, "true or false")?,
+            "diskless.enable" => self.remote.is_diskless = parse(key, value, "true or false")?,
+            "ottla.remote.keeps.local" => self.remote.keeps_local = parse(key, value, "true or false")?,
+            "local.retention.ms" => self.remote.local_retention_ms = parse(key, value, "milliseconds")?,
+            "local.retention.bytes" => self.remote.local_retention_bytes = parse(key, value, "a number of bytes")?,
             _ => return Ok(false),
         }
         Ok(true)

@@ -99,6 +99,18 @@ pub enum Error {
         /// The log end offset, or the end of the visible records.
         log_end_offset: i64,
     },
+    /// A follower requested records that are only in the object store.
+    #[error("the requested records of {topic_partition} are only in the object store")]
+    MovedToBucket {
+        /// The partition concerned.
+        topic_partition: TopicPartition,
+    },
+    /// A read needs data from the object store. Its download has been requested, so a retry will succeed.
+    #[error("the requested records of {topic_partition} have not been downloaded yet")]
+    NotCached {
+        /// The partition concerned.
+        topic_partition: TopicPartition,
+    },
     /// The latest offset is unknown until the new leader's epoch is committed.
     #[error("the latest offset of {topic_partition} is not known yet in this leader epoch")]
     OffsetNotAvailable {
@@ -255,6 +267,7 @@ impl Error {
             Self::FencedLeaderEpoch { .. } => 74,
             Self::UnknownLeaderEpoch { .. } => 75,
             Self::OffsetNotAvailable { .. } => 78,
+            Self::MovedToBucket { .. } | Self::NotCached { .. } => 109,
         }
     }
 

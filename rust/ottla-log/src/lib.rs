@@ -30,6 +30,7 @@ pub mod producer_state;
 pub mod readers;
 pub mod real_fs;
 pub mod recovery;
+pub mod remote;
 pub mod repair;
 mod reserve_file;
 pub mod retention;

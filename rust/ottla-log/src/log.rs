@@ -20,6 +20,7 @@ use ottla_record::batch::{BatchHeader, BatchView};
 use ottla_record::control::{MarkerType, TransactionMarker};
 use ottla_record::types::TopicPartition;
 
+use crate::completion::{Completion, Outcome};
 use crate::config::LogConfig;
 use crate::epoch_cache::EpochCache;
 use crate::error::{Error, Result};
@@ -211,6 +212,12 @@ impl Log {
             generation: self.generation,
             work,
         });
+    }
+
+    /// Reports an event of this log to the owner of the directory's completions.
+    pub fn post(&self, outcome: Outcome) {
+        let partition = self.io.partition;
+        self.queue.post_completion(Completion { partition, outcome });
     }
 
     /// Appends a batch whose base offset and leader epoch are already set. Nothing changes on error.
@@ -466,7 +473,8 @@ impl Log {
         self.log_start_offset = offset;
         self.io.cell.log_start_offset.store(offset, Ordering::Relaxed);
         self.producers.on_log_start_offset(offset);
-        if self.epochs.truncate_from_start(offset) {
+        // With an object store this is only the local start, and the epochs before it remain valid.
+        if !self.config.remote.is_enabled() && self.epochs.truncate_from_start(offset) {
             self.write_epochs();
         }
     }

@@ -4,6 +4,7 @@
 //! are kept, because a client has at most five requests in flight. Each change returns undo information, so that an
 //! append whose write fails can be rolled back.
 
+mod portable;
 mod snapshot;
 
 use std::collections::{BTreeMap, HashMap};

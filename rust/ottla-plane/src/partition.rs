@@ -13,6 +13,7 @@ mod lookup;
 mod maintenance;
 mod moving;
 mod read;
+mod remote;
 mod role;
 mod transactions;
 mod types;
@@ -36,6 +37,7 @@ use ottla_log::recovery::RecoveryReport;
 use ottla_log::verification::Verified;
 use ottla_record::types::{Isolation, TopicId, TopicPartition};
 use ottla_record::validate::ValidatedBatch;
+pub use remote::{CachedChunk, InBucket, RemoteStatus, Waiter, Want, find_time_in};
 pub use role::{FollowerFetch, FollowerRole, LeaderRole};
 pub use transactions::ActiveProducer;
 pub use types::{
@@ -107,6 +109,8 @@ struct State {
     /// When idle producers were last checked for expiration, in monotonic ms.
     producers_checked_ms: Option<i64>,
     report: RecoveryReport,
+    /// Set if the partition is tiered or diskless.
+    remote: Option<Box<remote::Remote>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -136,12 +140,13 @@ impl State {
                 .high_watermark
                 .store(replicated.offset, Ordering::Relaxed);
         }
+        self.announce();
     }
 
     /// Returns the last stable offset: the first offset of the oldest open transaction, or else the high watermark. It
     /// is never below the log start offset.
     fn last_stable_offset(&self) -> i64 {
-        let (high_watermark, log_start_offset) = (self.high_watermark.offset, self.log.log_start_offset);
+        let (high_watermark, log_start_offset) = (self.high_watermark.offset, self.log_start_offset());
         self.log
             .producers
             .first_unstable_offset()
@@ -157,7 +162,7 @@ impl State {
             base_offset: batch.first_offset(),
             last_offset: batch.last_offset,
             log_append_time_ms: batch.timestamp,
-            log_start_offset: self.log.log_start_offset,
+            log_start_offset: self.log_start_offset(),
             duplicate: true,
             generation: self.log.generation,
             leader_epoch: self.leader.epoch,
@@ -244,7 +249,7 @@ impl Partition {
     /// Checks that this broker leads in `current_leader_epoch`. An epoch of -1 (unknown) skips the epoch check.
     fn check_leader(&self, state: &State, current_leader_epoch: i32) -> Result<()> {
         self.check_epoch(state, current_leader_epoch)?;
-        if state.leader.is_leader {
+        if state.leader.is_leader && !state.is_held() {
             Ok(())
         } else {
             Err(Error::NotLeader {
@@ -256,7 +261,7 @@ impl Partition {
     /// Like `check_leader`, for requests that a follower also serves.
     fn check_replica(&self, state: &State, current_leader_epoch: i32) -> Result<()> {
         self.check_epoch(state, current_leader_epoch)?;
-        if state.leader.epoch >= 0 {
+        if state.leader.epoch >= 0 && !state.is_held() {
             Ok(())
         } else {
             self.check_leader(state, current_leader_epoch)
@@ -389,7 +394,7 @@ impl Partition {
             base_offset: assigned.base_offset,
             last_offset: assigned.last_offset,
             log_append_time_ms,
-            log_start_offset: state.log.log_start_offset,
+            log_start_offset: state.log_start_offset(),
             duplicate: false,
             generation: state.log.generation,
             leader_epoch,
@@ -412,7 +417,7 @@ impl Partition {
             AppendState::Committed
         } else if state.status != Status::Online {
             AppendState::Failed
-        } else if appended.last_offset < state.log.visible.offset {
+        } else if appended.last_offset < state.log.visible.offset && !state.is_diskless() {
             AppendState::Written
         } else {
             AppendState::Pending
@@ -485,7 +490,7 @@ impl Partition {
     pub fn offsets(&self) -> PartitionOffsets {
         let state = lock(&self.state);
         PartitionOffsets {
-            log_start_offset: state.log.log_start_offset,
+            log_start_offset: state.log_start_offset(),
             high_watermark: state.high_watermark.offset,
             last_stable_offset: state.last_stable_offset(),
             log_end_offset: state.log.next_offset,
@@ -499,6 +504,7 @@ impl Partition {
         let mut state = lock(&self.state);
         let synced_before_visible = state.log.config.flush_messages <= 1;
         state.log.config = Arc::new(config);
+        self.configure_remote(&mut state);
         if synced_before_visible != (state.log.config.flush_messages <= 1) {
             // Without this sync, records appended under the old setting could wait forever to become visible.
             state.log.request_sync();
@@ -513,37 +519,6 @@ impl Partition {
     /// Returns the size of all segments in bytes, including appends that are not written yet. Non-blocking.
     pub fn size_bytes(&self) -> u64 {
         lock(&self.state).log.size_bytes()
-    }
-
-    /// Advances the log start offset to `offset` (-1 for the high watermark) and returns the new value. Files are
-    /// deleted later. Non-blocking.
-    ///
-    /// # Errors
-    /// `OffsetOutOfRange` above the high watermark, `PolicyViolation` for a topic that is only compacted, `NotLeader`.
-    pub fn delete_records(&self, offset: i64) -> Result<i64> {
-        let mut state = lock(&self.state);
-        self.check_online(&state)?;
-        self.check_leader(&state, -1)?;
-        let policy = state.log.config.cleanup_policy;
-        if policy.compact && !policy.delete {
-            return Err(Error::PolicyViolation {
-                topic_partition: self.topic_partition.clone(),
-                reason: "records cannot be deleted from a topic whose cleanup.policy does not include delete",
-            });
-        }
-        let high_watermark = state.high_watermark.offset;
-        let offset = if offset == -1 { high_watermark } else { offset };
-        if !(0..=high_watermark).contains(&offset) {
-            return Err(Error::OffsetOutOfRange {
-                topic_partition: self.topic_partition.clone(),
-                offset,
-                log_start_offset: state.log.log_start_offset,
-                log_end_offset: high_watermark,
-            });
-        }
-        state.log.advance_log_start_offset(offset);
-        state.log.remove_segments_below_start();
-        Ok(state.log.log_start_offset)
     }
 
     /// Queues a sync if `flush.ms` requires one, and expires idle producers. Non-blocking; call about once per second.

@@ -22,6 +22,7 @@ mod quorum;
 mod record_fields;
 mod record_slice;
 mod records;
+mod remote;
 mod replicated;
 mod simulation;
 mod source_record;
@@ -67,6 +68,8 @@ mod _native {
     use crate::record_slice::RecordSlice;
     #[pymodule_export]
     use crate::records::{RecordBatch, build_batch, decode_batches, find_batch};
+    #[pymodule_export]
+    use crate::remote::{RemoteChunk, RemoteCompaction, RemoteLog, RemoteStatus, RemoteUpload};
     #[pymodule_export]
     use crate::replicated::ReplicatedPlane;
     #[pymodule_export]

@@ -29,7 +29,7 @@ type ProducerTuple = (i64, i16, i32, i64, i32, i64);
 #[derive(Debug)]
 pub struct Partition {
     plane: Arc<Plane>,
-    core: Arc<CorePartition>,
+    pub(crate) core: Arc<CorePartition>,
     log_dir: usize,
 }
 
@@ -129,6 +129,16 @@ impl Partition {
     #[getter]
     fn log_dir(&self) -> usize {
         self.log_dir
+    }
+
+    #[getter]
+    fn is_remote(&self) -> bool {
+        self.core.is_remote()
+    }
+
+    #[getter]
+    fn is_held(&self) -> bool {
+        self.core.is_held()
     }
 
     fn __repr__(&self) -> String {

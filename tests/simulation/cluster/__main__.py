@@ -33,6 +33,7 @@ def main() -> NoReturn:
     parser.add_argument("--bug", help="put a known bug back in: a function of bugs.py")
     parser.add_argument("--harsh", action="store_true", help="more loads, more troubles, and more of them on disks")
     parser.add_argument("--condition", help="begin every run with this function of conditions.py")
+    parser.add_argument("--storage", choices=("tiered", "diskless"), help="of all topics, in a faulty object store")
     parser.add_argument("--until-failure", action="store_true")
     options = parser.parse_args()
     if not hasattr(ctypes.CDLL(None), "sim_random"):
@@ -42,11 +43,13 @@ def main() -> NoReturn:
     for seed in range(options.seed, options.seed + (options.count or 1)):
         runs += 1
         if (pid := os.fork()) == 0:
-            _live(seed, options.bug, options.condition, is_harsh=options.harsh, is_verbose=options.count is None)
+            is_verbose = options.count is None
+            _live(seed, options.bug, options.condition, options.storage, is_harsh=options.harsh, is_verbose=is_verbose)
         if status := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
             failures += 1
             more = f" --bug {options.bug}" * bool(options.bug) + " --harsh" * options.harsh
             more += f" --condition {options.condition}" * bool(options.condition)
+            more += f" --storage {options.storage}" * bool(options.storage)
             print(
                 f"FAILED with status {status}; replay it: python -m tests.simulation.cluster {seed}{more}", flush=True
             )
@@ -78,7 +81,9 @@ def _import_all() -> None:
     gc.disable()  # garbage collection would close the descriptors of killed processes at nondeterministic times
 
 
-def _live(seed: int, bug: str | None, condition: str | None, *, is_harsh: bool, is_verbose: bool) -> NoReturn:
+def _live(
+    seed: int, bug: str | None, condition: str | None, storage: str | None, *, is_harsh: bool, is_verbose: bool
+) -> NoReturn:
     import trio
 
     from tests.simulation.cluster import bugs
@@ -93,8 +98,10 @@ def _live(seed: int, bug: str | None, condition: str | None, *, is_harsh: bool, 
     resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX + 1))
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     # With an injected bug, run no random scenario from `conditions`: it could time out before the bug loses any record.
-    condition = condition or ("" if bug else None)
-    world = World(seed, Path("data"), is_harsh=is_harsh, is_verbose=is_verbose, condition=condition, end=end)
+    condition = condition or ("" if bug or storage else None)
+    world = World(
+        seed, Path("data"), is_harsh=is_harsh, is_verbose=is_verbose, condition=condition, storage=storage, end=end
+    )
     if bug:
         getattr(bugs, bug)(world)
     trio.run(world.live, clock=world.loop, instruments=[world.loop])

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import Any
 
 import trio
 
 from ottla._native import ReplicatedPlane
+from ottla._objects.store import ConditionFailed
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.controller.core.partition_control import PartitionControl
 from ottla.broker.groups.runtime import GroupCoordinator
+from ottla.broker.remote.bucket import Bucket
+from ottla.broker.remote.core.layout import fence_key, wal_key
+from ottla.broker.remote.core.wal import encode_object
+from ottla.broker.remote.wal import WriteAheadLog
+from ottla.broker.remote.wal_reader import FencedLog
 from ottla.broker.replication.manager import ReplicaManager
 from ottla.broker.replication.runtime import IsrChanges, Proposal
 from ottla.broker.rpc import dialer
@@ -98,3 +105,73 @@ def unchecked_addresses(_: World) -> None:
 def unconfirmed_leadership(_: World) -> None:
     """A group coordinator returns stable offsets without checking that it still leads."""
     _replace(GroupCoordinator, "check_leadership", lambda *_: None)
+
+
+def no_question(_: World) -> None:
+    """A diskless leader acknowledges what it has stored, without asking for its fence."""
+
+    async def is_fenced_after(_: WriteAheadLog, store: Any) -> bool:
+        await store()
+        return False
+
+    WriteAheadLog._is_fenced_after = is_fenced_after
+
+
+def question_beside_put(_: World) -> None:
+    """A diskless leader asks for its fence concurrently with the PUT."""
+
+    async def is_fenced_after(log: WriteAheadLog, store: Any) -> bool:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(store)
+            return await log._bucket.exists(fence_key(log.name))
+
+    WriteAheadLog._is_fenced_after = is_fenced_after
+
+
+def list_before_fence(_: World) -> None:
+    """A successor lists the write-ahead log before it writes the fence."""
+
+    async def fence_and_list(log: FencedLog) -> Any:
+        objects = await log._bucket.list(f"wal/{log._name}")
+        await log._bucket.put(fence_key(log._name), b"")
+        return objects
+
+    FencedLog.fence_and_list = fence_and_list
+
+
+def manifest_without_if_match(_: World) -> None:
+    """Manifests are overwritten unconditionally."""
+
+    async def replace(bucket: Bucket, key: str, content: bytes, *_: Any) -> str:
+        await bucket.put(key, content)
+        return ""
+
+    Bucket.replace = replace
+
+
+def seal_at_next_number(world: World) -> None:
+    """In place of a fence, a successor creates the write-ahead log's next object, so that its writer cannot."""
+    store, seal, sealed = world.store, encode_object([]), set()
+    assert store is not None
+
+    def put(put: Any, key: str, content: bytes) -> None:
+        if key.startswith("wal/") and store.objects.get(key, (b"",))[0] == seal:
+            sealed.add(key.split("/")[1])
+        else:
+            put(key, content)
+
+    async def is_fenced_after(log: WriteAheadLog, store: Any) -> bool:
+        await store()
+        return log.name in sealed
+
+    async def fence_and_list(log: FencedLog) -> Any:
+        while True:
+            objects = await log._bucket.list(f"wal/{log._name}")
+            number = int(objects[-1].key.rpartition("/")[2]) + 1 if objects else 0
+            with contextlib.suppress(ConditionFailed):
+                store.replace(wal_key(log._name, number), seal, None)
+                return objects
+
+    _replace(store, "put", put)
+    WriteAheadLog._is_fenced_after = is_fenced_after
+    FencedLog.fence_and_list = fence_and_list

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec.structs import fields
 
-from ottla._native import DataPlane, Partition, decode_batches
+from ottla._native import DataPlane, Partition, RemoteLog, decode_batches
 from ottla.broker.controller.cluster_node import ClusterNode
 from ottla.broker.controller.quorum import CommittedBatch
 from ottla.broker.controller.runtime import ControllerRuntime
@@ -57,6 +57,7 @@ class Checks:
         before(ControllerRuntime, "on_claimed", lambda _, epoch: self._on_leader("metadata", 0, epoch))
         before(ClusterNode, "on_committed", lambda _, batches: self._on_metadata(batches))
         before(ReplicaManager, "_set_role", lambda _, *arguments: self._on_role(*arguments))
+        before(ReplicaManager, "_open_one", lambda _, opening: self._on_opening(opening))
 
     def expect(self, holds: bool, broken: str) -> None:
         """As `assert`, but no handler in the server can swallow it."""
@@ -88,11 +89,17 @@ class Checks:
             self._on_leader(topic, index, role.leader_epoch)
         self._replicas[process].setdefault((topic, index), [0])
 
+    def _on_opening(self, opening: Any) -> None:
+        if "diskless.enable" in opening.config:  # a lone replica gets its role as it is opened
+            self._on_role(opening.topic, opening.partition, opening.role)
+
     def on_step(self, process: ServerProcess, plane: DataPlane) -> None:
         for at, compared in list(self._replicas[process].items()):
             partition = plane.partition(*at)
             if partition is None:
                 del self._replicas[process][at]
+            elif partition.is_held:
+                compared[0] = 0
             elif (high_watermark := partition.offsets().high_watermark) > compared[0]:
                 compared[0] = self._compare(process, partition, compared[0], high_watermark)
             elif high_watermark < compared[0]:
@@ -108,6 +115,10 @@ class Checks:
     def _compare(self, process: ServerProcess, partition: Partition, offset: int, high_watermark: int) -> int:
         at, host = (partition.topic, partition.partition), process.host
         offset = max(offset, partition.offsets().log_start_offset)
+        if partition.is_remote:
+            local_start_offset = RemoteLog(partition).status().local_start_offset
+            process.node.world.store.expect_covered(partition.topic_id, partition.partition, local_start_offset)
+            offset = max(offset, local_start_offset)
         while offset < high_watermark:
             try:
                 batches = decode_batches(partition.read_replica(offset))

@@ -14,9 +14,11 @@ from typing import Final
 
 import trio
 
+from ottla._native import build_batch
 from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla._protocol.versions import ApiKey
-from ottla.errors import ErrorCode
+from ottla.broker.clock import wall_ms
+from ottla.errors import ErrorCode, KafkaError
 from tests.simulation.cluster.checks import PASSING_TOPIC
 from tests.simulation.cluster.clients import FILLER, GROUP, At, Client, TransactionEnded
 from tests.simulation.cluster.node import Node
@@ -163,6 +165,30 @@ async def replaced_coordinator(client: Client) -> None:
         repair()
 
 
+async def deposed_leader(client: Client) -> None:
+    """A diskless leader is cut off from the other nodes, but not from its producers or the store, which is slow."""
+    world = client.world
+    assert world.store is not None
+    node = (await _replicas(client, PLAIN))[0]
+    process = node.process
+    assert process is not None
+    ways = [way for other in world.nodes if other is not node for way in permutations((node.host, other.host))]
+    repairs = [world.network.cut(*way) for way in ways]
+    world.store.is_slow = True
+    batch = build_batch([(FILLER.encode(), FILLER.encode(), wall_ms(), ())])
+    for _ in range(70):
+        if process.plane is not None and (partition := process.plane.partition(*PLAIN)) is not None:
+            with contextlib.suppress(KafkaError):
+                partition.append_records(batch, wall_ms())
+            process.step_at_s = 0
+        await trio.sleep(0.1)
+    world.store.is_slow = False
+    for repair in repairs:
+        repair()
+
+
+DISKLESS_CONDITIONS: Final = {"deposed_leader": deposed_leader}
+"""No seed draws these. They need `--storage diskless`."""
 COMPACTS: Final = {"long_absence": True, "failed_follower": False}
 """Whether the run compacts, for conditions that depend on it. Compacting runs roll their first segment early."""
 CONDITIONS: Final[dict[str, Callable[[Client], Awaitable[None]]]] = {

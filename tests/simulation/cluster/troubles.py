@@ -173,7 +173,7 @@ async def end_compaction(client: Client) -> None:
 async def reassign(client: Client) -> None:
     """Reassign the first partition of each topic, and sometimes revert that."""
     world = client.world
-    chosen = tuple(node.node_id for node in world.random.sample(world.brokers, 3))
+    chosen = tuple(node.node_id for node in world.random.sample(world.brokers, world.replication_factor))
     for replicas in world.random.choice(([chosen], [chosen], [chosen, None])):
         wanted = (reassignments.ReassignablePartition(partition_index=0, replicas=replicas),)
         names = (*world.topics, "__consumer_offsets", "__transaction_state", "__share_group_state")

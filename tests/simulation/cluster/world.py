@@ -18,10 +18,10 @@ from ottla._protocol.messages.metadata import MetadataRequest
 from ottla._protocol.versions import ApiKey
 from ottla.broker.observability.event_log import TextFormatter
 from tests.kit.faults.history import History, anomalies
-from tests.simulation.cluster import clients
+from tests.simulation.cluster import clients, store
 from tests.simulation.cluster.checks import PASSING_TOPIC, Checks
 from tests.simulation.cluster.clients import PARTITIONS, At, Client
-from tests.simulation.cluster.conditions import COMPACTS, CONDITIONS
+from tests.simulation.cluster.conditions import COMPACTS, CONDITIONS, DISKLESS_CONDITIONS
 from tests.simulation.cluster.loop import PROCESS, Loop
 from tests.simulation.cluster.network import CONTROLLER_PORT, Network
 from tests.simulation.cluster.node import Node, replace_the_machine
@@ -74,11 +74,13 @@ class World(logging.Handler):
         is_harsh: bool,
         is_verbose: bool,
         condition: str | None,
+        storage: str | None,
         end: Callable[[str | None], NoReturn],
     ) -> None:
         """Set up the run. `end` exits the process and takes the failure, if any.
 
         `condition` overrides the one that the seed draws; "" means none.
+        `storage` makes all topics tiered or diskless.
         """
         super().__init__()
         self.random = Random(seed)
@@ -94,6 +96,9 @@ class World(logging.Handler):
         self.loop = Loop(self.random, self.fail)
         self.network = Network(self.loop, self._on_delivered)
         self.checks = Checks(self.fail, self.tell if is_verbose else None)
+        self.storage = storage
+        self.store = store.SimulatedStore(self, seed) if storage else None
+        self.replication_factor = 1 if storage == "diskless" else 3
         self._end = end
         self._is_harsh = is_harsh
         self._is_verbose = is_verbose
@@ -121,6 +126,12 @@ class World(logging.Handler):
                 "metadata.log.max.record.bytes.between.snapshots": snapshot_bytes,
                 "replica.lag.time.max.ms": lag_ms,
             } | ({"log.flush.interval.messages": "1"} if self.syncs_each_write else {})
+            if storage:
+                cache_bytes = str(self.conditions.choice((1, 1 << 26)))
+                settings |= store.SETTINGS | {
+                    "ottla.topic.storage.default": storage,
+                    "ottla.remote.cache.bytes": cache_bytes,
+                }
             self.nodes.append(Node(self, node_id, SETTINGS | settings | (COMPACTING if self.compacts else {})))
         self.brokers = [node for node in self.nodes if node.is_broker]
         self.hosts = ["client", *(node.host for node in self.nodes)]
@@ -153,7 +164,7 @@ class World(logging.Handler):
     def may_forget(self, node: Node) -> bool:
         """At most one node may lose data. With `min.insync.replicas=2` Kafka guarantees nothing if a second does."""
         self._forgetful = self._forgetful or node
-        return self._forgetful is node
+        return self._forgetful is node or self.storage == "diskless"
 
     def on_death(self, node: Node) -> None:
         self.loop.after(self.random.choice((0.05, 0.3, 1, 3, 5)), node.start)
@@ -194,7 +205,7 @@ class World(logging.Handler):
         self.tell("CONDITION", condition)
         is_over = False
         self._deadline(f"no progress under {condition}", lambda: is_over)
-        await CONDITIONS[condition](client)
+        await (CONDITIONS | DISKLESS_CONDITIONS)[condition](client)
         await self.wait_whole(client)
         is_over = True
 
@@ -206,6 +217,7 @@ class World(logging.Handler):
         # Choosing from a small set makes the same faults repeat.
         faults = random.sample(FAULTS, random.choice((4, 8, len(FAULTS))))
         faults += DISK_FAULTS * self._is_harsh
+        faults += store.STORE_FAULTS * bool(self.storage)
         async with trio.open_nursery() as writers:
             for partition in range(PARTITIONS):
                 writers.start_soon(Client(self, f"writer{partition}").run, clients.write, partition)
@@ -241,7 +253,7 @@ class World(logging.Handler):
         replicas = await self.wait_whole(client, is_idle=True)
         below = self.checks.deleted_below
         deleted = {place: value for place, value in self.history.read if place[2] < below.get(place[:2], 0)}
-        for rank in range(3):
+        for rank in range(self.replication_factor):
             log = dict(deleted)
             for at in itertools.product(self.topics, range(PARTITIONS)):
                 log |= await clients.read_replica(client, at, replicas[at][rank])
@@ -249,6 +261,10 @@ class World(logging.Handler):
             for load in set(LOADS) - set(self.loads):
                 found.pop(f"not {load}", None)
             assert not found, f"anomalies: {found}"
+        until_s = monotonic() + 15
+        while self.store is not None and (garbage := self.store.garbage()):
+            assert monotonic() < until_s, f"garbage remains in the bucket: {garbage[:3]}"
+            await trio.sleep(1)
 
     async def wait_whole(self, client: Client, *, is_idle: bool = False) -> dict[At, tuple[int, ...]]:
         """Return the replicas of all partitions, once all nodes serve with all their directories and are in sync.
@@ -264,7 +280,7 @@ class World(logging.Handler):
         processes = {node.node_id: node.process for node in self.nodes if node.process and node.process.is_ready}
         if any(node.settings["log.dirs"] != ",".join(node.log_dirs) for node in self.nodes):
             return {}
-        if len(processes) == len(self.nodes):
+        if len(processes) == len(self.nodes) and self.storage != "diskless":  # its manifests are checked instead
             self.checks.expect_kept(processes.values())
         replicas = {}
         for topic in metadata.topics:
@@ -274,7 +290,7 @@ class World(logging.Handler):
                     await elect_uncleanly(client, at)  # it was created with one live replica, whose disk was replaced
                 if (
                     len(processes) < len(self.nodes)
-                    or not len(partition.replica_nodes) == len(partition.isr_nodes) == 3
+                    or not len(partition.replica_nodes) == len(partition.isr_nodes) == self.replication_factor
                 ):
                     return {}
                 if (

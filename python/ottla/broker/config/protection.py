@@ -1,4 +1,4 @@
-"""Rejects settings that rely on a protection or on remote storage that Ottla does not provide.
+"""Rejects settings that rely on a protection that Ottla does not provide.
 
 Ignoring them is unsafe: a broker that ignored `authorizer.class.name`, for example, would allow every request.
 """
@@ -16,7 +16,6 @@ _MISSING: Final[Mapping[str, str]] = {
     "client.quota.callback.class": "callbacks for client quotas",
     "create.topic.policy.class.name": "policies",
     "alter.config.policy.class.name": "policies",
-    "remote.log.storage.system.enable": "tiered storage",
 }
 """Keys that must keep their default value, each with the unsupported feature that another value would need."""
 AUTHORIZER: Final = "authorizer.class.name"

@@ -190,7 +190,6 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "Local retention size of a tiered partition; -2 uses retention.bytes.",
             "log.local.retention.bytes",
             valid=at_least(-2),
-            honoured=False,
         ),
         dynamic_key(
             "local.retention.ms",
@@ -199,7 +198,6 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "Local retention time of a tiered partition; -2 uses retention.ms.",
             "log.local.retention.ms",
             valid=at_least(-2),
-            honoured=False,
         ),
         dynamic_key(
             "max.compaction.lag.ms",
@@ -304,21 +302,18 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             BOOLEAN,
             "false",
             "Whether a tiered topic stops copying segments to remote storage.",
-            honoured=False,
         ),
         dynamic_key(
             "remote.log.delete.on.disable",
             BOOLEAN,
             "false",
             "Whether disabling tiered storage for a topic deletes its remote segments.",
-            honoured=False,
         ),
         dynamic_key(
             "remote.storage.enable",
             BOOLEAN,
             "false",
-            "Whether the topic uses tiered storage; true is rejected, because Ottla has no remote storage.",
-            honoured=False,
+            "Whether the topic uses tiered storage: closed segments are copied to the bucket.",
         ),
         dynamic_key(
             "retention.bytes",
@@ -379,17 +374,27 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "unclean.leader.election.enable",
         ),
         dynamic_key(
+            "diskless.enable",
+            BOOLEAN,
+            "false",
+            "Whether the topic has one replica, and records are acknowledged when they are in the bucket.",
+            internal=True,  # Kafka lacks this key, so it is described only where it is set
+        ),
+        dynamic_key(
             "internal.segment.bytes", INT, None, "Segment size without its lower bound, for tests.", internal=True
         ),
     ]
 )
-"""Keys by name, including the internal key."""
+"""Keys by name, including the internal keys."""
 
 DESCRIBED_TOPIC_KEYS: Final = tuple(key for name, key in sorted(TOPIC_KEYS.items()) if not key.internal)
 
 
-def validate_topic_configs(configs: Mapping[str, str], *, effective: Mapping[str, Any] | None = None) -> None:
+def validate_topic_configs(configs: Mapping[str, str], *, effective: Mapping[str, Any] | None = None) -> dict[str, Any]:
     """Validate a topic's overrides, individually and in combination. `effective` provides the other keys' values.
+
+    Returns:
+        The effective values.
 
     Raises:
         InvalidConfig: A key is unknown or a value is invalid.
@@ -400,5 +405,4 @@ def validate_topic_configs(configs: Mapping[str, str], *, effective: Mapping[str
             f"min.compaction.lag.ms ({values['min.compaction.lag.ms']}) must not exceed max.compaction.lag.ms "
             f"({values.get('max.compaction.lag.ms', LONG_MAX)})."
         )
-    if values.get("remote.storage.enable", False):
-        raise InvalidConfig("remote.storage.enable cannot be true: this cluster has no remote storage.")
+    return values

@@ -24,6 +24,7 @@ from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.broker.coordinator.runtime import LostTail
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.storage.reads import through_bucket
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError
 
@@ -68,9 +69,11 @@ class NativePartitionLog:
 
     async def read(self, offset: int, *, bytes_max: int, latest_only: bool) -> Sequence[RecordBatch]:
         read = functools.partial(self._partition.read_records, offset, max_bytes=bytes_max, latest_only=latest_only)
-        return decode_batches(await in_thread(read))
+        return decode_batches(await through_bucket(functools.partial(in_thread, read)))
 
     def offsets(self) -> tuple[int, int, int]:
+        if self._partition.is_held:
+            return 0, 0, 1  # the log is not known yet, so the shard waits as it does for uncommitted records
         found = self._partition.offsets()
         return found.log_start_offset, found.high_watermark, found.log_end_offset
 

@@ -18,6 +18,7 @@ from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import (
     EMPTY_IMAGE,
     BrokerRegistration,
+    ConfigResource,
     MetadataImage,
     PartitionRegistration,
     TopicImage,
@@ -88,6 +89,11 @@ class MetadataPublisher:
     def topic(self, name: str) -> TopicImage | None:
         """Look up a topic in the latest committed metadata, published or not."""
         return self._delta.topic(name)
+
+    @property
+    def committed_configs(self) -> Mapping[ConfigResource, Mapping[str, str]]:
+        """The settings of all resources in the latest committed metadata, published or not."""
+        return self._delta.configs
 
     @property
     def registration(self) -> BrokerRegistration | None:

@@ -28,6 +28,7 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.time_slices import map_in_slices, offload, pause
+from ottla.broker.storage.reads import DOWNLOAD_WAIT_S, through_bucket
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
 
@@ -64,6 +65,7 @@ class OffsetApi:
         counts = await offload(
             lambda: Counter((t.name, p.partition_index) for t in request.topics for p in t.partitions)
         )
+        until_s = trio.current_time() + DOWNLOAD_WAIT_S
         topics: dict[str, list[ListOffsetsPartitionResponse]] = {}
         for topic in request.topics:
             await pause()
@@ -75,7 +77,9 @@ class OffsetApi:
                 if count > 1:
                     responses.append(_failed(wanted, ErrorCode.INVALID_REQUEST))
                 elif count:
-                    responses.append(await self._list_offset(context, topic.name, wanted, request.isolation_level))
+                    responses.append(
+                        await self._list_offset(context, topic.name, wanted, request.isolation_level, until_s)
+                    )
         return ListOffsetsResponse(
             topics=tuple(
                 ListOffsetsTopicResponse(name=name, partitions=tuple(found)) for name, found in topics.items() if found
@@ -83,7 +87,7 @@ class OffsetApi:
         )
 
     async def _list_offset(
-        self, context: RequestContext, topic: str, wanted: ListOffsetsPartition, isolation_level: int
+        self, context: RequestContext, topic: str, wanted: ListOffsetsPartition, isolation_level: int, until_s: float
     ) -> ListOffsetsPartitionResponse:
         if isolation_level not in _ISOLATION_LEVELS:
             return _failed(wanted, ErrorCode.UNKNOWN_SERVER_ERROR)
@@ -94,7 +98,9 @@ class OffsetApi:
             return _failed(wanted, self.metadata.missing_error(topic, wanted.partition_index))
         try:
             threads = self.disk_threads[partition.log_dir]
-            timestamp, offset, leader_epoch = await _look_up(partition, wanted, isolation_level, threads)
+            look_up = partial(_look_up, partition, wanted, isolation_level, threads)
+            wait_s = until_s - trio.current_time()
+            timestamp, offset, leader_epoch = await through_bucket(look_up, wait_s=wait_s)
         except (KafkaError, OSError) as error:
             code = code_of(error)
             if code is ErrorCode.OFFSET_NOT_AVAILABLE and context.version < _OFFSET_NOT_AVAILABLE_FROM_VERSION:

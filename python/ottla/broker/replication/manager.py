@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
@@ -20,8 +20,10 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 from msgspec import Struct, field
 
+from ottla._native import RemoteLog
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import LogConfig, ResourceType
+from ottla.broker.config.bucket import is_diskless, native_settings
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import (
     EMPTY_IMAGE,
@@ -111,6 +113,8 @@ class ReplicaManager:
             on_not_opened: Called with the topic id and index of a replicated partition that failed to open.
             stall_timeout_s: How long a publication waits for a disk that makes no progress.
         """
+        self.before_deletion: Callable[[list[tuple[str, int]]], Awaitable[None]] | None = None
+        """Awaited with the partitions that have moved to other brokers, before their files are deleted."""
         self._metadata = metadata
         self._image = EMPTY_IMAGE
         self._plane = plane
@@ -270,7 +274,10 @@ class ReplicaManager:
         removed = list(delta.removed_topics.values())
         # A recreated topic cannot be served until the old topic of that name is deleted.
         deletions = self._open_partitions_of(topic for topic in removed if topic.name in image.topic_ids)
-        deletions += self._moved_away(image, delta)
+        moved_away = self._moved_away(image, delta)
+        if moved_away and self.before_deletion is not None:
+            await self.before_deletion(moved_away)
+        deletions += moved_away
         self._update_peers(image, delta)
         openings = list(self._to_open(image, delta))
         blocked = [o for o in openings if self._awaited_by(o)]
@@ -301,7 +308,8 @@ class ReplicaManager:
         return [topic for name in names if (topic := image.topic(name)) is not None]
 
     def _log_config(self, image: MetadataImage, topic: str) -> dict[str, str]:
-        of_topic = LogConfig.resolve(image.config(ResourceType.TOPIC, topic), self._metadata.config).texts()
+        overrides, config = image.config(ResourceType.TOPIC, topic), self._metadata.config
+        of_topic = LogConfig.resolve(overrides, config).texts() | native_settings(topic, overrides, config)
         return of_topic | {key: str(self._metadata.config.integer(key)) for key in PRODUCER_KEYS}
 
     def _to_open(self, image: MetadataImage, delta: MetadataDelta) -> Iterator[_Opening]:
@@ -344,6 +352,9 @@ class ReplicaManager:
             return
         epochs = {"leader_epoch": role.leader_epoch, "partition_epoch": role.partition_epoch}
         if isinstance(role, Leader):
+            partition = self._plane.partition(topic, index) if role.is_recovering else None
+            if partition is not None and partition.offsets().leader_epoch < role.leader_epoch:
+                RemoteLog(partition).hold()  # after an unclean election, the bucket may have more than this log
             self._plane.lead(topic, index, **epochs, replicas=role.replicas, isr=role.isr, now_ms=now, wall_ms=wall)
         else:
             self._plane.follow(topic, index, **epochs, leader_id=role.leader_id, now_ms=now, wall_ms=wall)
@@ -426,8 +437,8 @@ class ReplicaManager:
         """Log possible data loss if a partition that should have existed was created empty."""
         if self._inventory.holds(opening.topic, opening.partition, opening.topic_id):
             return
-        if not isinstance(opening.role, Leader):
-            return  # a new replica, which fetches from its leader
+        if not isinstance(opening.role, Leader) or is_diskless(opening.config):
+            return  # a new replica, which fetches from its leader or from the bucket
         at: dict[str, Any] = {"topic": opening.topic, "partition": opening.partition}
         # Every startup bumps the leader epoch. An epoch above 0 means that the partition had a leader before, so its
         # directory should have existed.

@@ -30,6 +30,7 @@ from ottla.broker.share.core.dead_letters import Content, DeadLetter, Source
 from ottla.broker.share.core.records import Run
 from ottla.broker.share.metrics import ShareCounters
 from ottla.broker.share.settings import ShareSettingsTable
+from ottla.broker.storage.reads import through_bucket
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError
 
@@ -129,7 +130,7 @@ class DeadLetters:
         index = source.target(len(topic.partitions))
         contents: dict[int, Content] = {}
         if settings.copies_dead_letters:
-            contents, count = await in_thread(partial(_contents, led.native, runs))
+            contents, count = await through_bucket(partial(in_thread, partial(_contents, led.native, runs)))
             runs = _first(runs, count)
         now = wall_ms()
         letters = [letter for run in runs for letter in source.letters(run, contents, wall_ms=now)]

@@ -23,9 +23,12 @@ from ottla.broker.share.core.sessions import SessionKey, ShareKey, ShareSession,
 from ottla.broker.share.metrics import ShareCounters
 from ottla.broker.share.runtime import LedSharePartition, SharePartitions, WriteOutcome
 from ottla.broker.share.settings import ShareGroupSettings, ShareSettingsTable
+from ottla.broker.storage.reads import through_bucket
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
 
+DOWNLOAD_WAIT_S: Final = 5.0
+"""How long a fetch waits for records in the bucket. Their download continues for the next fetch."""
 READ_BYTES: Final = 1 << 20
 """Read size per partition, unless `min_bytes` is larger. A member acquires only a limited number of records."""
 
@@ -326,10 +329,9 @@ class ShareFetches:
     ) -> tuple[bytes, list[tuple[int, int, int, bool]]]:
         led.is_being_read = True
         try:
-            return await in_thread(
-                partial(led.native.read_batches, offset, max_bytes=bytes_max, committed_only=settings.committed_only),
-                limiter=self._disk_threads[led.native.log_dir],
-            )
+            read = partial(led.native.read_batches, offset, max_bytes=bytes_max, committed_only=settings.committed_only)
+            threads = self._disk_threads[led.native.log_dir]
+            return await through_bucket(partial(in_thread, read, limiter=threads), wait_s=DOWNLOAD_WAIT_S)
         finally:
             led.is_being_read = False
 

@@ -27,6 +27,7 @@ from ottla.broker.share.core.records import RecordState
 from ottla.broker.share.core.sessions import ShareKey
 from ottla.broker.share.settings import EARLIEST, LATEST, ShareGroupSettings
 from ottla.broker.share.truncation import read_state
+from ottla.broker.storage.reads import through_bucket
 from ottla.broker.tasks import start_unless_stopped
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError
@@ -345,7 +346,7 @@ class SharePartitions:
         start = state.start_offset
         is_new = start == NO_OFFSET
         if is_new:
-            start = await in_thread(partial(_first_offset, native, settings.start))
+            start = await through_bucket(partial(in_thread, partial(_first_offset, native, settings.start)))
         kept = [
             PersistedBatch(b.first_offset, b.last_offset, RecordState(b.delivery_state), b.delivery_count)
             for b in state.state_batches

@@ -106,12 +106,12 @@ class LogApi:
     async def _deleted_everywhere(
         self, topic: str, result: DeleteRecordsPartitionResult, deadline_s: float
     ) -> DeleteRecordsPartitionResult:
-        """Wait until the followers have deleted the records, too."""
+        """Wait until the followers and the bucket have deleted the records, too."""
         await pause()
         partition = self.plane.partition(topic, result.partition_index)
         registration = self.metadata.image.partition(topic, result.partition_index)
         is_replicated = registration is not None and len(registration.replicas) > 1
-        if result.error_code is not ErrorCode.NONE or partition is None or not is_replicated:
+        if result.error_code is not ErrorCode.NONE or partition is None or not (is_replicated or partition.is_remote):
             return result
         while (low_watermark := partition.low_watermark()) < result.low_watermark:
             if trio.current_time() >= deadline_s:

@@ -38,6 +38,8 @@ impl Loader<'_> {
         let is_complete = read_epochs.is_some() || next_offset == log_start_offset;
         let mut epochs = read_epochs.unwrap_or_default();
         let read = epochs.clone();
+        let is_remote = self.context.config.remote.is_enabled();
+        let epochs_start_offset = if is_remote { 0 } else { log_start_offset };
         // Batches below the log start offset are also replayed if they are still in a segment file. Otherwise a
         // producer would keep the stale state of an older snapshot.
         let segments: Vec<(Arc<Segment>, u64)> = closed
@@ -65,7 +67,7 @@ impl Loader<'_> {
         let mut aborted = self.replay_batches(&segments, &active, from..next_offset, &mut producers, |header| {
             let (epoch, offset) = (
                 header.partition_leader_epoch(),
-                header.base_offset().max(log_start_offset),
+                header.base_offset().max(epochs_start_offset),
             );
             // The checkpoint is trusted until a batch contradicts it: an epoch may have started before the first
             // replayed batch.
@@ -86,7 +88,7 @@ impl Loader<'_> {
             self.restore_aborted(segment, &rows, rebuild_all, is_active.then_some(&mut active))
                 .map_err(reading)?;
         }
-        epochs.truncate_from_start(log_start_offset);
+        epochs.truncate_from_start(epochs_start_offset);
         if epochs != read || !is_complete {
             let path = self.context.dir.join(epoch_cache::FILE_NAME);
             overwrite(&*files.fs, &path, epochs.encode().as_bytes()).map_err(Error::storage("writing epochs"))?;

@@ -23,6 +23,7 @@ const UNKNOWN_SERVER_ERROR: i16 = -1;
 const OFFSET_OUT_OF_RANGE: i16 = 1;
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const FENCED_LEADER_EPOCH: i16 = 74;
+const OFFSET_MOVED_TO_TIERED_STORAGE: i16 = 109;
 
 /// The result of reading all partitions of a fetch.
 struct FetchRead {
@@ -349,6 +350,9 @@ impl DataPlane {
             Err(code) => refuse(code),
             Ok(_) if is_follower && !entry.partition.is_followed_by(limits.replica_id) => {
                 refuse(NOT_LEADER_OR_FOLLOWER)
+            }
+            Ok(_) if is_follower && entry.partition.sends_to_bucket(follower_fetch(wanted, limits)) => {
+                refuse(OFFSET_MOVED_TO_TIERED_STORAGE)
             }
             Ok(read) if wanted.max_bytes < 0 && wanted.fetch_offset < visible_end(&read, limits.isolation) => {
                 refuse(UNKNOWN_SERVER_ERROR)

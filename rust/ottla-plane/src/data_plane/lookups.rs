@@ -10,6 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
 use ottla_log::cache::lock;
+use ottla_log::error::Error;
 use ottla_log::log_dir::PartitionId;
 use ottla_record::types::Isolation;
 
@@ -20,6 +21,7 @@ use crate::session::pipeline::Slot;
 use crate::session::waiting::{LookedUp, ParkedFetch};
 
 const UNKNOWN_SERVER_ERROR: i16 = -1;
+const KAFKA_STORAGE_ERROR: i16 = 56;
 
 /// A partition of a fetch whose data is not in memory, and the limits for reading it.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +54,7 @@ impl Lookup {
             isolation,
             ..
         } = *self;
-        let read = || {
+        let read_up_to = |bytes_max, min_one| {
             partition.read(
                 wanted.fetch_offset,
                 bytes_max,
@@ -61,6 +63,11 @@ impl Lookup {
                 wanted.current_leader_epoch,
                 wanted.last_fetched_epoch,
             )
+        };
+        let read = || match read_up_to(bytes_max, min_one) {
+            // Respond without records. The client's next fetch waits for the download.
+            Err(Error::NotCached { .. }) => read_up_to(0, false),
+            read => read,
         };
         // A panic triggered by data on disk must fail only this read.
         match catch_unwind(AssertUnwindSafe(read)) {
@@ -114,12 +121,17 @@ impl DataPlane {
                 Vacant(place) => {
                     let (partition, done) = (Arc::clone(&entry.partition), Arc::clone(&self.lookups.done));
                     let dir = Arc::clone(&self.log_dirs[entry.attached.log_dir]);
-                    let readers = Arc::clone(dir.readers());
-                    readers.submit(Box::new(move || {
-                        let found = lookup.run(&partition);
+                    let read = Box::new(move |has_failed| {
+                        let found = if has_failed {
+                            Err(KAFKA_STORAGE_ERROR)
+                        } else {
+                            lookup.run(&partition)
+                        };
                         lock(&done).push((lookup, found));
                         dir.wake();
-                    }));
+                    });
+                    let client_id = self.sessions.get(&session_id).map_or("", |session| &session.client_id);
+                    entry.partition.read_later(lookup.wanted.fetch_offset, client_id, read);
                     place.insert(Vec::new())
                 }
             };

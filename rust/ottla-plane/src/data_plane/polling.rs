@@ -1,6 +1,6 @@
 //! Events that do not come from a client: completed writes, expired deadlines and free space in a write buffer.
 
-use ottla_log::log_dir::PartitionId;
+use ottla_log::log_dir::{Outcome, PartitionId};
 use ottla_record::types::TopicPartition;
 
 use super::{DataPlane, Now, SessionId};
@@ -39,6 +39,9 @@ impl DataPlane {
             let id = completion.partition;
             let Some(entry) = self.table.get(id) else { continue };
             let progress = entry.partition.on_completion(&completion);
+            if completion.outcome == Outcome::Remote {
+                self.moved.insert(id);
+            }
             if progress.went_offline {
                 self.offline.push(id);
             }

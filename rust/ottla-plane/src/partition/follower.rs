@@ -66,7 +66,7 @@ impl Partition {
         let position = FollowerPosition {
             fetch_offset,
             last_fetched_epoch,
-            log_start_offset: state.log.log_start_offset,
+            log_start_offset: state.log.log_start_offset.max(state.log_start_offset()),
             clean_offset: state.log.io.cell.clean_offset().unwrap_or(-1),
         };
         Ok((fetch_offset == state.log.next_offset).then_some(position))
@@ -187,7 +187,7 @@ impl Partition {
         state.leader_compacted_by_all = leader.compacted_by_all;
         state.advance_high_watermark();
         let log_start_offset = leader.log_start_offset.min(state.high_watermark.offset);
-        state.log.advance_log_start_offset(log_start_offset);
+        state.advance_log_start_offset(log_start_offset);
         if state.high_watermark.offset > state.reported_high_watermark {
             // Wake the consumers that fetch from this follower (KIP-392).
             self.dir.queue.post_completion(Completion {

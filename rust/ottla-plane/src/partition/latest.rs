@@ -33,7 +33,10 @@ impl Partition {
         let mut latest = LatestBatches::default();
         let (mut next_offset, mut looked_at_bytes) = (offset, 0);
         while latest.size_bytes < max_bytes && looked_at_bytes < SCANNED_BYTES_MAX {
-            let read = self.read(next_offset, max_bytes, Isolation::ReadUncommitted, true, -1, -1)?;
+            let read = match self.read(next_offset, max_bytes, Isolation::ReadUncommitted, true, -1, -1) {
+                Err(Error::NotCached { .. }) if next_offset > offset => break,
+                read => read?,
+            };
             let bytes = read.to_bytes().map_err(Error::storage("reading records"))?;
             let (bytes, _) = all_to_v2(&bytes, EXPANSION_LIMIT_BYTES);
             let (before, mut position) = (next_offset, 0);

@@ -17,6 +17,7 @@ use ottla_log::walk::Reach;
 use ottla_log::writer::LogIo;
 use ottla_record::types::TopicId;
 
+use super::remote::Remote;
 use super::{Leadership, Partition, PartitionOptions, Replaceable, State, Status};
 
 impl State {
@@ -46,13 +47,16 @@ impl Partition {
         } = options;
         let path: Arc<Path> = dir.path().join(topic_partition.to_string()).into();
         let is_new = !dir.contains(&topic_partition);
-        if is_new {
+        if is_new || config.remote.is_diskless {
             dir.inventory.reset_checkpoints(&topic_partition)?;
         }
         let cell = dir.inventory.cell(&topic_partition);
         let is_internal = topic_partition.topic.starts_with("__");
         let io = LogIo::new(id, is_internal, 0, cell);
         let topic_id = prepare(dir, &path, topic_id, is_new)?;
+        if config.remote.is_diskless && !is_new {
+            repair::remove_all(&dir.files, &path)?; // these files are only a cache, and are never trusted
+        }
         let is_foreign = dir.inventory.is_foreign(&topic_partition);
         let is_suspect = dir.inventory.is_suspect(&topic_partition);
         let context = LoadContext {
@@ -73,7 +77,7 @@ impl Partition {
             wall_ms,
             recoveries: &dir.recoveries,
         };
-        let (parts, report) = if is_new {
+        let (parts, report) = if is_new || config.remote.is_diskless {
             recovery::empty(&context)
         } else {
             load_found(dir, &context, &io).inspect_err(|error| refuse(dir, &context, error))?
@@ -114,6 +118,7 @@ impl Partition {
             reported_high_watermark: high_watermark.offset,
             reported_visible: log.visible.offset,
             high_watermark,
+            remote: Remote::of(&log.config),
             log,
             status: Status::Online,
             truncating_at: None,
@@ -191,10 +196,13 @@ impl Partition {
         self.dir.inventory.record_rejected(&self.topic_partition);
         io.on_truncate();
         io.cell.has_sync_failed.store(false, Ordering::Release);
+        if config.remote.is_diskless {
+            repair::remove_all(&self.dir.files, &self.path)?;
+        }
         repair::rewrite_unsynced(&self.dir.files, &self.path, io.cell.recovery_point())?;
         self.go_online_after(|| {
             let recovered = self.recover(&io, &config, log_start_offset, LastShutdown::PowerFailed, wall_ms)?;
-            if must_be_whole {
+            if must_be_whole && !config.remote.is_diskless {
                 self.check_whole(recovered.0.next_offset)?;
             }
             self.take_recovered(&io, recovered);
@@ -368,6 +376,7 @@ impl Partition {
         state.unreported_failure = true;
         state.record_lost_tail(true);
         state.report = report;
+        state.hold_reloaded();
         let visible = state.log.visible;
         if state.high_watermark.offset >= visible.offset || state.high_watermark.offset < state.log.log_start_offset {
             state.reported_high_watermark = state.reported_high_watermark.min(visible.offset);

@@ -93,13 +93,17 @@ impl Partition {
         isolation: Option<Isolation>,
         current_leader_epoch: i32,
     ) -> Result<ListedOffset> {
-        let plan = {
-            let state = lock(&self.state);
+        let (plan, remote) = {
+            let mut state = lock(&self.state);
             self.check_online(&state)?;
             self.check_leader(&state, current_leader_epoch)?;
             let end_offset = isolation.map_or(state.log.next_offset, |isolation| state.visible_end(isolation));
             let epoch_is_uncertain =
                 isolation.is_some() && state.leader.epoch_start_offset > state.high_watermark.offset;
+            let remote = self.list_remote(&mut state, timestamp)?;
+            if let Some(found) = remote.filter(|_| timestamp < 0 && timestamp != MAX_TIMESTAMP) {
+                return Ok(found);
+            }
             match timestamp {
                 LATEST_TIMESTAMP if epoch_is_uncertain => return Err(self.offset_not_available()),
                 LATEST_TIMESTAMP => {
@@ -110,7 +114,7 @@ impl Partition {
                     });
                 }
                 EARLIEST_TIMESTAMP | EARLIEST_LOCAL_TIMESTAMP => {
-                    let offset = state.log.log_start_offset;
+                    let offset = state.log.log_start_offset.max(state.log_start_offset());
                     let leader_epoch = state.log.epochs.epoch_of(offset).unwrap_or(-1);
                     return Ok(ListedOffset {
                         timestamp: -1,
@@ -119,10 +123,18 @@ impl Partition {
                     });
                 }
                 LATEST_TIERED_TIMESTAMP | EARLIEST_PENDING_UPLOAD_TIMESTAMP => return Ok(NONE),
-                _ => plan(&state, timestamp, end_offset, epoch_is_uncertain),
+                _ => (plan(&state, timestamp, end_offset, epoch_is_uncertain), remote),
             }
         };
-        match self.find_time(timestamp, &plan)? {
+        let found = match remote {
+            Some(older) if timestamp == MAX_TIMESTAMP => {
+                let local = self.find_time(timestamp, &plan)?;
+                local.filter(|local| local.timestamp > older.timestamp).or(remote)
+            }
+            Some(_) => remote,
+            None => self.find_time(timestamp, &plan)?,
+        };
+        match found {
             Some(found) if found.offset < plan.end_offset => Ok(found),
             _ if plan.epoch_is_uncertain => Err(self.offset_not_available()),
             _ => Ok(NONE),
@@ -202,7 +214,7 @@ fn plan(state: &State, timestamp: i64, end_offset: i64, epoch_is_uncertain: bool
         .collect();
     TimePlan {
         segments,
-        log_start_offset: log.log_start_offset,
+        log_start_offset: log.log_start_offset.max(state.log_start_offset()),
         end_offset,
         epoch_is_uncertain,
         index_interval_bytes: log.config.index_interval_bytes,
@@ -308,7 +320,7 @@ impl TimedSegment {
 }
 
 /// Finds the first record in a batch that is at or after both `timestamp` and `from_offset`.
-fn first_at_or_after(
+pub(super) fn first_at_or_after(
     file: &dyn LogFile,
     position: u64,
     size_bytes: usize,

@@ -61,6 +61,37 @@ impl Closed {
 }
 
 impl Partition {
+    /// Advances the log start offset to `offset` (-1 for the high watermark) and returns the new value. Files are
+    /// deleted later. Non-blocking.
+    ///
+    /// # Errors
+    /// `OffsetOutOfRange` above the high watermark, `PolicyViolation` for a topic that is only compacted, `NotLeader`.
+    pub fn delete_records(&self, offset: i64) -> Result<i64> {
+        let mut state = lock(&self.state);
+        self.check_online(&state)?;
+        self.check_leader(&state, -1)?;
+        let policy = state.log.config.cleanup_policy;
+        if policy.compact && !policy.delete {
+            return Err(Error::PolicyViolation {
+                topic_partition: self.topic_partition.clone(),
+                reason: "records cannot be deleted from a topic whose cleanup.policy does not include delete",
+            });
+        }
+        let high_watermark = state.high_watermark.offset;
+        let offset = if offset == -1 { high_watermark } else { offset };
+        if !(0..=high_watermark).contains(&offset) {
+            return Err(Error::OffsetOutOfRange {
+                topic_partition: self.topic_partition.clone(),
+                offset,
+                log_start_offset: state.log.log_start_offset,
+                log_end_offset: high_watermark,
+            });
+        }
+        state.advance_log_start_offset(offset);
+        state.log.remove_segments_below_start();
+        Ok(state.log_start_offset())
+    }
+
     /// Deletes the oldest segments according to `retention.ms`, `retention.bytes` and the log start offset, and returns
     /// their number. Rolls a new segment first if all would be deleted. Blocking; call every
     /// `log.retention.check.interval.ms`.
@@ -70,7 +101,7 @@ impl Partition {
     pub fn delete_old_segments(&self, wall_ms: i64) -> Result<usize> {
         let _maintenance = lock(&self.maintenance);
         self.finish_swap()?;
-        let (closed, (mut active, active_segment), log_start_offset, high_watermark) = {
+        let (closed, (mut active, active_segment), (config, log_start_offset), high_watermark) = {
             let state = lock(&self.state);
             self.check_online(&state)?;
             let log = &state.log;
@@ -82,11 +113,11 @@ impl Partition {
             (
                 Closed::of(&state),
                 (active, Arc::clone(&log.active.segment)),
-                log.log_start_offset,
+                state.local_retention(self.dir.is_full()),
                 state.high_watermark.offset,
             )
         };
-        let config = &closed.config;
+        let config = &*config;
         let expires = config.cleanup_policy.delete && config.retention_ms >= 0;
         // Finding a segment's age may read a file, so stop at the first segment that has not expired.
         let mut may_be_over = expires;
@@ -115,6 +146,9 @@ impl Partition {
         }
         segments.push(active);
         let count = count_deletable(&segments, config, log_start_offset, high_watermark, wall_ms);
+        let expired_offset = segments[..count].last().map_or(0, |segment| segment.end_offset);
+        let deletable_offset = lock(&self.state).deletable_offset(expired_offset);
+        let count = segments[..count].partition_point(|segment| segment.end_offset <= deletable_offset);
         if count == 0 {
             return Ok(0);
         }
@@ -203,6 +237,7 @@ impl Partition {
             let limit = state
                 .last_stable_offset()
                 .min(log.io.cell.recovery_point())
+                .min(state.compactable_offset())
                 .min(active_offset);
             (
                 Closed::of(&state),

@@ -4,6 +4,7 @@
 //! without the lock. A read at the end of the log needs no file access, except for the records themselves.
 
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use ottla_log::cache::lock;
@@ -33,20 +34,20 @@ pub(super) enum Place {
 }
 
 /// A snapshot of the partition state that a read needs.
-struct Plan {
+pub(super) struct Plan {
     segment: Arc<Segment>,
     start: Place,
     size_bytes: u64,
     /// The offset after the last readable record in the segment.
     end_offset: i64,
     /// Number of readable bytes in the segment.
-    bound: u64,
+    pub bound: u64,
     /// The first offset that the reader may not see, if it is in this segment and its file position is unknown.
     limit: Option<i64>,
     /// The position of a batch boundary at or before the point where the read reaches its size limit.
     trim: Option<u64>,
     /// The offset to continue from if the segment has nothing at or above the requested offset.
-    next_base_offset: Option<i64>,
+    pub next_base_offset: Option<i64>,
     /// If the segment's index is not fully written, the number of entries known to be in its file.
     in_file: Option<usize>,
     index_interval_bytes: u32,
@@ -55,7 +56,7 @@ struct Plan {
 }
 
 /// The transaction index entries that may overlap a read, in files and in memory.
-struct AbortedPlan {
+pub(super) struct AbortedPlan {
     segments: Vec<Arc<Segment>>,
     rows: Vec<AbortedTxnRow>,
     /// The end offset of the records visible to the read.
@@ -65,7 +66,7 @@ struct AbortedPlan {
 impl AbortedPlan {
     /// Collects the index sources for transactions that end at or after `offset`. They come from segment `number` and
     /// all later segments, because a transaction's marker may be in any segment after its records.
-    fn from(log: &Log, number: usize, offset: i64, end_offset: i64) -> Self {
+    pub(super) fn from(log: &Log, number: usize, offset: i64, end_offset: i64) -> Self {
         let (mut segments, mut rows) = (Vec::new(), Vec::new());
         let mut in_memory = |segment: &Arc<Segment>, aborted: &IndexTail<AbortedTxnRow>| {
             let kept = aborted.in_memory();
@@ -102,7 +103,13 @@ impl AbortedPlan {
     ///
     /// Transactions that start after that range are omitted. Otherwise a lagging consumer would receive every aborted
     /// transaction up to the end of the log.
-    fn collect(&self, reach: Reach, files: &Files, offset: i64, end_offset: i64) -> io::Result<Vec<AbortedTxn>> {
+    pub(super) fn collect(
+        &self,
+        reach: Reach,
+        files: &Files,
+        offset: i64,
+        end_offset: i64,
+    ) -> io::Result<Vec<AbortedTxn>> {
         let mut found = Vec::new();
         // Collects a row that overlaps the range. Returns `true` once no later row can overlap the range.
         let mut take = |row: &AbortedTxnRow| {
@@ -135,7 +142,9 @@ impl AbortedPlan {
 }
 
 /// The result of planning a read.
-enum Planned {
+pub(super) enum Planned {
+    /// The records are below the local start.
+    Remote(ReadResult),
     Nothing(ReadResult),
     Read(Box<Plan>),
 }
@@ -204,6 +213,13 @@ impl Partition {
             let plan = match planned {
                 Planned::Nothing(result) => return Ok(result),
                 Planned::Read(plan) => *plan,
+                Planned::Remote(head) => match self.read_remote(reach, head, from, (max_bytes, isolation, min_one))? {
+                    ControlFlow::Break(result) => return Ok(result),
+                    ControlFlow::Continue(next) => {
+                        from = next;
+                        continue;
+                    }
+                },
             };
             let (next_base_offset, segment) = (plan.next_base_offset, Arc::clone(&plan.segment));
             match self.execute(reach, plan, from, max_bytes, min_one) {
@@ -253,7 +269,7 @@ impl Partition {
         error
     }
 
-    fn plan(
+    pub(super) fn plan(
         &self,
         state: &State,
         offset: i64,
@@ -263,7 +279,7 @@ impl Partition {
         last_fetched_epoch: i32,
     ) -> Result<Planned> {
         let log = &state.log;
-        let (log_start_offset, log_end_offset) = (log.log_start_offset, log.next_offset);
+        let (log_start_offset, log_end_offset) = (state.log_start_offset(), log.next_offset);
         let last_stable_offset = state.last_stable_offset();
         let mut head = ReadResult {
             slices: Vec::new(),
@@ -281,6 +297,15 @@ impl Partition {
             log_start_offset,
             log_end_offset,
         };
+        // Replicas, the bucket among them, may read all local records.
+        let log_start_offset = match isolation {
+            Isolation::LogEnd => log_start_offset.min(log.log_start_offset),
+            _ => log_start_offset,
+        };
+        if isolation == Isolation::LogEnd && (log_start_offset..log.log_start_offset).contains(&offset) {
+            let topic_partition = self.topic_partition.clone();
+            return Err(Error::MovedToBucket { topic_partition });
+        }
         if last_fetched_epoch >= 0 {
             // With an unknown epoch or an offset below the log start offset, divergence cannot be determined.
             let (epoch, end_offset) = log
@@ -304,6 +329,9 @@ impl Partition {
         let limit = state.visible_end(isolation);
         if from >= limit {
             return Ok(Planned::Nothing(head));
+        }
+        if from < log.log_start_offset {
+            return Ok(Planned::Remote(head));
         }
         let number = log.segment_number(from);
         let end = state.known_end(isolation);
@@ -357,7 +385,7 @@ impl Partition {
     }
 
     /// Executes a read plan. Returns `Ok(Err(..))` if the segment has nothing at or above the offset.
-    fn execute(
+    pub(super) fn execute(
         &self,
         reach: Reach,
         plan: Plan,
@@ -438,20 +466,28 @@ impl Partition {
 
     /// Estimates the bytes that a read from `offset` could return, for `min_bytes`. Non-blocking: never reads files.
     pub fn bytes_available(&self, offset: i64, isolation: Isolation) -> u64 {
-        let state = lock(&self.state);
+        lock(&self.state).bytes_available(offset, isolation)
+    }
+}
+
+impl State {
+    pub(super) fn bytes_available(&self, offset: i64, isolation: Isolation) -> u64 {
+        let (state, log) = (self, &self.log);
         let limit = state.visible_end(isolation);
-        let log = &state.log;
-        if offset >= limit || offset < log.log_start_offset {
+        if offset >= limit || offset < log.log_start_offset.min(state.log_start_offset()) {
             return 0;
         }
+        if offset < log.log_start_offset {
+            return u64::from(u32::MAX); // a read from the bucket does not wait for `min_bytes`
+        }
         let (first, last) = (log.segment_number(offset), log.segment_number(limit));
-        let position_in = |number: usize, offset: i64| match place_of(&state, number, offset) {
+        let position_in = |number: usize, offset: i64| match place_of(state, number, offset) {
             Place::At(position) | Place::From(position) => position,
             // The position is unknown without I/O, so assume the middle of the segment.
             Place::InIndex => log.closed.get(number).map_or(0, |closed| closed.size_bytes / 2),
         };
         let known = state.known_end(isolation);
-        let end = if limit == known.offset && known.segment == segment_base(&state, last) {
+        let end = if limit == known.offset && known.segment == segment_base(state, last) {
             known.position
         } else {
             position_in(last, limit)

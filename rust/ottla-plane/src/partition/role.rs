@@ -75,8 +75,8 @@ impl Partition {
         let mut state = lock(&self.state);
         self.check_role_change(&state, leader_epoch)?;
         state.followers = None;
-        state.log.ends = None;
-        state.begin_leading(leader_epoch);
+        state.forget_ends();
+        state.begin_leading(leader_epoch, true);
         state.leader.leader_id = self.dir.meta().node_id;
         state.advance_high_watermark();
         state.reported_high_watermark = state.high_watermark.offset;
@@ -104,7 +104,7 @@ impl Partition {
         }
         if role.replicas.iter().all(|node_id| *node_id == context.node_id) {
             state.followers = None;
-            state.log.ends = None;
+            state.forget_ends();
         } else {
             let was_leader = state.leader.is_leader;
             let known = state.followers.take().filter(|_| was_leader);
@@ -113,7 +113,7 @@ impl Partition {
             state.followers = Some(followers);
             state.remember_ends();
         }
-        state.begin_leading(role.leader_epoch);
+        state.begin_leading(role.leader_epoch, role.isr.len() == 1);
         state.leader.leader_id = context.node_id;
         state.leader.partition_epoch = role.partition_epoch;
         state.advance_high_watermark();
@@ -145,6 +145,7 @@ impl Partition {
         state.followers = None;
         state.leader_high_watermark = state.high_watermark.offset;
         state.remember_ends();
+        state.hold_follower();
         Ok(true)
     }
 
@@ -197,7 +198,7 @@ impl Partition {
         let state = lock(&self.state);
         let followers = state.followers.iter().flat_map(Followers::alive);
         let starts = followers.map(|follower| follower.log_start_offset);
-        starts.fold(state.log.log_start_offset, i64::min)
+        starts.fold(state.durable_start_offset(), i64::min)
     }
 
     /// Chooses the preferred read replica among `brokers`: the in-sync follower that has `offset` and the highest log
@@ -234,9 +235,9 @@ impl Partition {
         }
         let state = lock(&self.state);
         let is_unverified = state.followers.as_ref()?.is_unverified(fetch.node_id);
-        (is_unverified && fetch.fetch_offset > state.log.log_start_offset).then_some(EpochEndOffset {
+        (is_unverified && fetch.fetch_offset > state.log_start_offset()).then_some(EpochEndOffset {
             leader_epoch: state.leader.epoch,
-            end_offset: state.log.log_start_offset,
+            end_offset: state.log_start_offset(),
         })
     }
 
@@ -353,7 +354,7 @@ impl Partition {
 }
 
 impl State {
-    fn begin_leading(&mut self, leader_epoch: i32) {
+    fn begin_leading(&mut self, leader_epoch: i32, is_alone_in_sync: bool) {
         if self.leader.is_leader && self.leader.epoch == leader_epoch {
             return;
         }
@@ -366,10 +367,18 @@ impl State {
         self.leader.epoch = leader_epoch;
         self.leader.epoch_start_offset = self.log.next_offset;
         self.log.begin_epoch(leader_epoch);
+        self.hold_new_leader(is_alone_in_sync);
+    }
+
+    /// Stops tracking batch end positions, unless the high watermark waits for the bucket.
+    fn forget_ends(&mut self) {
+        if !self.is_diskless() {
+            self.log.ends = None;
+        }
     }
 
     /// Starts tracking batch end positions, because with replication the high watermark can be below the log end.
-    fn remember_ends(&mut self) {
+    pub(super) fn remember_ends(&mut self) {
         let visible = self.log.visible;
         self.log.ends.get_or_insert_with(|| [visible].into());
     }
@@ -386,7 +395,7 @@ impl State {
 
     /// Returns the offset to which the high watermark may advance, or `None` if it must not move.
     pub(super) fn replicated_offset(&self) -> Option<i64> {
-        let visible = self.log.visible.offset;
+        let visible = self.log.visible.offset.min(self.stored_offset());
         match &self.followers {
             Some(followers) => followers.replicated_offset(visible, self.log.config.min_insync_replicas),
             None if self.leader.is_leader => Some(visible),

@@ -185,7 +185,7 @@ pub const EARLIEST_TIMESTAMP: i64 = -2;
 pub const MAX_TIMESTAMP: i64 = -3;
 /// `ListOffsets`: the first offset held locally (KIP-405).
 pub const EARLIEST_LOCAL_TIMESTAMP: i64 = -4;
-/// `ListOffsets`: the last offset in tiered storage (KIP-1005). Always -1, because Ottla has no tiered storage.
+/// `ListOffsets`: the last offset in tiered storage (KIP-1005).
 pub const LATEST_TIERED_TIMESTAMP: i64 = -5;
 /// `ListOffsets`: the first offset not yet in tiered storage (KIP-1023).
 pub const EARLIEST_PENDING_UPLOAD_TIMESTAMP: i64 = -6;

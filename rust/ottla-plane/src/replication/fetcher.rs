@@ -13,6 +13,7 @@ use crate::partition::{EpochEndOffset, FollowerPosition, LeaderOffsets, Partitio
 use crate::session::fetch::FetchPartition;
 
 const OFFSET_OUT_OF_RANGE: i16 = 1;
+const OFFSET_MOVED_TO_TIERED_STORAGE: i16 = 109;
 /// Errors that require a new fetch session: `FETCH_SESSION_ID_NOT_FOUND`, `INVALID_FETCH_SESSION_EPOCH`,
 /// `FETCH_SESSION_TOPIC_ID_ERROR`.
 const SESSION_ERRORS: [i16; 3] = [70, 71, 106];
@@ -435,6 +436,10 @@ fn apply_response(
                 return Err(PartitionError);
             };
             return result.map(|()| None).map_err(|error| warn(&error));
+        }
+        OFFSET_MOVED_TO_TIERED_STORAGE => {
+            partition.request_restart_from_bucket();
+            return Err(PartitionError);
         }
         _ => return Err(PartitionError),
     }

@@ -258,7 +258,7 @@ LOG_KEYS: Final[tuple[ConfigKey, ...]] = (
         mode=CLUSTER_WIDE,
     ),
     internal("log.initial.task.delay.ms", LONG, "30000", valid=at_least(0)),
-    unused(
+    key(
         "log.local.retention.bytes",
         LONG,
         "-2",
@@ -267,7 +267,7 @@ LOG_KEYS: Final[tuple[ConfigKey, ...]] = (
         valid=at_least(-2),
         mode=CLUSTER_WIDE,
     ),
-    unused(
+    key(
         "log.local.retention.ms",
         LONG,
         "-2",

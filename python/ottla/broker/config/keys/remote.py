@@ -1,4 +1,4 @@
-"""Remote (tiered) storage, which Ottla does not have."""
+"""Kafka's keys for tiered storage. Most configure its plugins and thread pools, which Ottla does not have."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ REMOTE_KEYS: Final[tuple[ConfigKey, ...]] = (
         valid=at_least(1),
         mode=CLUSTER_WIDE,
     ),
-    unused(
+    key(
         "remote.log.manager.task.interval.ms",
         LONG,
         "30000",

@@ -33,6 +33,7 @@ from ottla.broker.config import (
     topic_setting,
     validate_topic_configs,
 )
+from ottla.broker.config.bucket import check_storage_change, check_topic_storage, with_default_storage
 from ottla.broker.config.dead_letters import dead_letter_fault
 from ottla.broker.config.effective import listener_key
 from ottla.broker.config.group import (
@@ -101,6 +102,7 @@ class ConfigurationControl:
             if value is None:
                 raise Rejected(ErrorCode.INVALID_CONFIG, f"{name} has no value.")
             configs[name] = value
+        configs = with_default_storage(configs, self._config)
         if configs:
             self._check_topic_configs(configs)
         return configs
@@ -272,6 +274,7 @@ class ConfigurationControl:
         try:
             if resource.type == ResourceType.TOPIC:
                 self._check_topic_configs(configs)
+                check_storage_change(self._metadata.config(*resource), configs)
             elif resource.type == ResourceType.GROUP:
                 check_group_bounds(parse_configs(GROUP_KEYS, configs, what="group"), self.effective_config())
                 if DEAD_LETTER_TOPIC in changed:
@@ -303,7 +306,7 @@ class ConfigurationControl:
         if self._defaults is None or self._defaults[0] != config:
             self._defaults = config, {key.name: topic_setting(key, {}, config)[0] for key in DESCRIBED_TOPIC_KEYS}
         try:
-            validate_topic_configs(configs, effective=self._defaults[1])
+            check_topic_storage(validate_topic_configs(configs, effective=self._defaults[1]), config)
         except InvalidConfig as wrong:
             raise Rejected(ErrorCode.INVALID_CONFIG, str(wrong)) from wrong
 

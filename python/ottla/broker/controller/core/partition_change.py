@@ -22,6 +22,7 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
+from ottla.broker.controller.core.diskless import move_diskless
 from ottla.broker.metadata.core.image import PartitionRegistration
 from ottla.broker.metadata.core.records import DIRECTORY_FULL, NO_LEADER, NO_LEADER_CHANGE, PartitionChangeRecord
 
@@ -52,12 +53,14 @@ class ChangeContext(Struct, frozen=True, kw_only=True):
         min_isr: The topic's min.insync.replicas, capped at its number of replicas.
         has_elr: Whether eligible leader replicas are enabled.
         directory_for_new_replica: The log directory for a new replica on a broker.
+        diskless_on: For a diskless partition, the live brokers, any of which can lead it.
     """
 
     can_lead: Callable[[int], bool]
     min_isr: int
     has_elr: bool
     directory_for_new_replica: Callable[[int], uuid.UUID]
+    diskless_on: tuple[int, ...] | None = None
 
 
 class Target(Struct, frozen=True, kw_only=True):
@@ -90,6 +93,16 @@ def change_partition(
     """Return the record that moves a partition to `target` and elects a leader if possible, or None for no change."""
     isr = partition.isr if target.isr is None else target.isr
     replicas = partition.replicas if target.replicas is None else target.replicas
+    if context.diskless_on is not None:
+        return move_diskless(
+            topic_id,
+            partition_id,
+            partition,
+            wanted=replicas[0],
+            live=context.diskless_on,
+            bumps_epoch=target.bumps_epoch,
+            directory_of=context.directory_for_new_replica,
+        )
     adding = partition.adding_replicas if target.adding_replicas is None else target.adding_replicas
     removing = partition.removing_replicas if target.removing_replicas is None else target.removing_replicas
     if adding or removing:

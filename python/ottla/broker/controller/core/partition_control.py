@@ -17,6 +17,7 @@ from ottla._protocol.messages.elect_leaders import (
     ReplicaElectionResult,
 )
 from ottla.broker.config import TOPIC_KEYS, topic_setting
+from ottla.broker.config.bucket import is_diskless
 from ottla.broker.controller.core.cluster_control import ClusterControl
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
 from ottla.broker.controller.core.partition_change import ChangeContext, Election, Target, change_partition, without
@@ -49,6 +50,7 @@ class _Rules(Struct, frozen=True, kw_only=True):
     min_isr: int
     election: Election
     has_elr: bool
+    is_diskless: bool
 
 
 class PartitionControl:
@@ -79,6 +81,7 @@ class PartitionControl:
             min_isr=min(min_isr, len(topic.partitions[0].replicas)),
             election=Election.UNCLEAN if is_unclean else Election.ONLINE,
             has_elr=self._metadata.features.get(ELR_VERSION_FEATURE, 0) > 0,
+            is_diskless=is_diskless(overrides),
         )
 
     def _live_brokers(self, *, joining: int | None = None, leaving: int | None = None) -> dict[int, BrokerRegistration]:
@@ -105,6 +108,7 @@ class PartitionControl:
             min_isr=rules.min_isr,
             has_elr=rules.has_elr,
             directory_for_new_replica=self._cluster.directory_for_new_replica,
+            diskless_on=tuple(sorted(live)) if rules.is_diskless else None,
         )
 
     def _partitions(self) -> Iterator[tuple[TopicImage, int, PartitionRegistration]]:
@@ -113,14 +117,21 @@ class PartitionControl:
                 yield topic, index, partition
 
     def _changes(
-        self, target_of: TargetOf, *, joining: int | None = None, leaving: int | None = None
+        self,
+        target_of: TargetOf,
+        *,
+        diskless: TargetOf | None = None,
+        joining: int | None = None,
+        leaving: int | None = None,
     ) -> list[PartitionChangeRecord]:
+        """Return the changes of all partitions. `diskless` replaces `target_of` for diskless topics."""
         changes = []
         live = self._live_brokers(joining=joining, leaving=leaving)
         for topic in self._metadata.topics.values():
             rules = None
+            of_topic = diskless if diskless and is_diskless(self._metadata.config(2, topic.name)) else target_of
             for index, partition in topic.partitions.items():
-                target = target_of(partition)
+                target = of_topic(partition)
                 if target is None:
                     continue
                 rules = rules or self._rules(topic)
@@ -157,7 +168,10 @@ class PartitionControl:
             has_all = was_clean and partition.directory_of(broker_id) != DIRECTORY_FAILED
             return Target(isr=without(partition.isr, (broker_id,)), crashed=None if has_all else broker_id)
 
-        return self._changes(target_of, leaving=broker_id)
+        def diskless(partition: PartitionRegistration) -> Target | None:
+            return Target() if partition.leader == broker_id else None
+
+        return self._changes(target_of, diskless=diskless, leaving=broker_id)
 
     def on_broker_returned(self, broker_id: int) -> list[PartitionChangeRecord]:
         """Elect an unfenced broker for its leaderless partitions, and bump the leader epoch where it still leads."""
@@ -167,7 +181,10 @@ class PartitionControl:
                 return None
             return Target(bumps_epoch=partition.leader == broker_id)
 
-        return self._changes(target_of, joining=broker_id)
+        def diskless(partition: PartitionRegistration) -> Target | None:
+            return Target(bumps_epoch=True) if partition.leader in (NO_LEADER, broker_id) else None
+
+        return self._changes(target_of, diskless=diskless, joining=broker_id)
 
     def on_directories_offline(
         self, broker_id: int, directories: Collection[uuid.UUID | None]
@@ -191,7 +208,8 @@ class PartitionControl:
         topic, index = self._metadata.topics[assignment.topic_id], assignment.partition_id
         before = topic.partitions[index]
         after = before.merge(assignment)
-        if (directory := after.directory_of(broker_id)) in _OFFLINE and len(after.replicas) > 1:
+        has_others = len(after.replicas) > 1 or is_diskless(self._metadata.config(2, topic.name))
+        if (directory := after.directory_of(broker_id)) in _OFFLINE and has_others:
             crashed = broker_id if directory == DIRECTORY_LOST else None
             target = Target(isr=without(after.isr, (broker_id,)), crashed=crashed)
         elif DIRECTORY_FULL in after.directories or (

@@ -81,6 +81,10 @@ class ReassignmentControl:
         if replicas is None:
             return self._cancel(topic, index, partition)
         check_replicas(replicas, brokers=self._metadata.brokers)
+        live = self._partitions.change_context(topic, partition).diskless_on
+        if live is not None and (len(replicas) > 1 or replicas[0] not in live):
+            text = f"{name}-{index} is diskless: assign it exactly one broker, which must be live."
+            raise Rejected(ErrorCode.INVALID_REPLICA_ASSIGNMENT, text)
         factor = len(without(partition.replicas, partition.removing_replicas))
         if not may_change_factor and len(replicas) != factor:
             raise Rejected(

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ottla._common.topics import METADATA_TOPIC, check_topic_name, collision_key
 from ottla._protocol.messages.create_partitions import (
@@ -31,6 +32,7 @@ from ottla._protocol.messages.delete_topics import (
     DeleteTopicState,
 )
 from ottla.broker.config import BrokerConfig
+from ottla.broker.config.bucket import is_diskless
 from ottla.broker.controller.core.cluster_control import ClusterControl
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
 from ottla.broker.controller.core.placement import check_replicas, place_replicas
@@ -118,6 +120,11 @@ class ReplicationControl:
                 f"{topic.name} differs from an existing topic only in '.' and '_', which metrics do not tell apart.",
             )
         configs = self._configuration.new_topic_configs((config.name, config.value) for config in topic.configs)
+        if is_diskless(configs):
+            if any(len(entry.broker_ids) > 1 for entry in topic.assignments):
+                raise Rejected(ErrorCode.INVALID_REPLICA_ASSIGNMENT, "A diskless partition has exactly one replica.")
+            if topic.replication_factor > 1 or (topic.replication_factor == -1 and not topic.assignments):
+                topic = replace(topic, replication_factor=1)  # the bucket gives the durability that was asked for
         assignment = self._assignment(topic)
         topic_id = random_topic_id(self._random)
         records: list[MetadataRecord] = [TopicRecord(name=topic.name, topic_id=topic_id)]

@@ -1,0 +1,108 @@
+"""The keys of a bucket, and the encoding of everything in it but record batches.
+
+```
+cluster.json                                          the cluster that owns the bucket, and its generation
+metadata/<generation>-<offset>.checkpoint             snapshots of the cluster metadata
+topics/<topic id>/<partition>/manifest                the only object of a partition that changes, by If-Match
+topics/<topic id>/<partition>/<offset>-<claim>-<random>.log    batches as on disk, then a footer
+topics/<topic id>/<partition>/page-<claim>-<random>   old rows of the manifest
+wal/<node>-<random>/<number>                          new batches of all diskless partitions of one broker
+fences/<node>-<random>                                empty: that write-ahead log is closed for ever
+deleted/<topic id>                                    empty: the topic was deleted
+```
+"""
+
+from __future__ import annotations
+
+import uuid
+import zlib
+from typing import Final, TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from ottla.broker.metadata.core.image import ConfigResource, MetadataImage
+
+T = TypeVar("T")
+
+FORMAT: Final = 1
+CLUSTER_KEY: Final = "cluster.json"
+MANIFEST: Final = "manifest"
+GENERATION: Final = ConfigResource(100, "bucket")
+"""The metadata resource in which a restored cluster has its `generation`. No request can name this type."""
+
+
+class Cluster(Struct, frozen=True, kw_only=True):
+    """The content of `cluster.json`. Each restore raises `generation`, which fences the cluster that came before."""
+
+    format: int = FORMAT
+    cluster_id: str
+    generation: int = 0
+
+
+class _Sealed(Struct):
+    crc32: int
+    body: msgspec.Raw
+
+
+def seal(value: object) -> bytes:
+    """Encode a value as JSON with a checksum."""
+    body = msgspec.json.encode(value)
+    return msgspec.json.encode(_Sealed(zlib.crc32(body), msgspec.Raw(body)))
+
+
+def unseal(kind: type[T], content: bytes | memoryview) -> T:
+    """Decode the result of `seal`. Raises `ValueError` if it is corrupt."""
+    try:
+        sealed = msgspec.json.decode(content, type=_Sealed)
+        if zlib.crc32(sealed.body) != sealed.crc32:
+            raise ValueError("its checksum is wrong")
+        return msgspec.json.decode(sealed.body, type=kind)
+    except msgspec.DecodeError as error:
+        raise ValueError(str(error)) from None
+
+
+def generation_of(image: MetadataImage) -> int:
+    return int(image.config(*GENERATION).get("generation", "0"))
+
+
+def topic_folder(topic_id: uuid.UUID) -> str:
+    return f"topics/{topic_id.hex}"
+
+
+def partition_folder(topic_id: uuid.UUID, index: int) -> str:
+    return f"{topic_folder(topic_id)}/{index}"
+
+
+def partition_of_manifest(key: str) -> tuple[uuid.UUID, int] | None:
+    """Return the topic id and partition index if the key is that of a manifest."""
+    match key.split("/"):
+        case ["topics", topic_id, index, "manifest"]:
+            return uuid.UUID(topic_id), int(index)
+    return None
+
+
+def claim_of(name: str) -> int | None:
+    """Return the claim under which an object or a page was written, or None for any other name."""
+    parts = name.split("-")
+    return int(parts[1]) if len(parts) == 3 and parts[1].isdecimal() else None
+
+
+def wal_key(wal: str, number: int) -> str:
+    return f"wal/{wal}/{number:020}"
+
+
+def fence_key(wal: str) -> str:
+    return f"fences/{wal}"
+
+
+def node_of(wal: str) -> int:
+    return int(wal.partition("-")[0])
+
+
+def tombstone_key(topic_id: uuid.UUID) -> str:
+    return f"deleted/{topic_id.hex}"
+
+
+def snapshot_key(generation: int, offset: int) -> str:
+    return f"metadata/{generation:010}-{offset:020}.checkpoint"

@@ -1,0 +1,148 @@
+"""Work on the bucket that belongs to no partition: metadata snapshots, deleted topics and closed write-ahead logs.
+
+The live broker with the lowest id writes the snapshots and deletes topics. Both are idempotent, so it does no harm if
+two brokers believe that they are that one.
+"""
+
+from __future__ import annotations
+
+import math
+import uuid
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import trio
+
+from ottla._objects.store import ObjectMissing
+from ottla.broker.clock import wall_ms
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.runtime import MetadataPublisher, Published
+from ottla.broker.remote.bucket import Bucket, concurrently
+from ottla.broker.remote.core import layout
+from ottla.broker.remote.core.manifest import Manifest
+from ottla.broker.remote.core.snapshot import decode_snapshot, encode_snapshot, restorable_state
+from ottla.broker.remote.wal_reader import READS_MAX, FencedLog, read_object
+from ottla.broker.threads import in_thread
+
+SNAPSHOT_PAUSE_S: Final = 1.0
+HISTORY_MS: Final = 7 * 24 * 3600 * 1000
+"""How long replaced snapshots, and the marks of deleted topics, are kept."""
+PRUNE_S: Final = 3600.0
+SWEEP_PAUSE_S: Final = 1.0
+"""The minimum time between two sweeps."""
+
+
+class Janitor:
+    def __init__(self, bucket: Bucket, metadata: MetadataPublisher, *, delete_delay_ms: int) -> None:
+        self.own_wal: str | None = None
+        self._bucket, self._metadata = bucket, metadata
+        self._delay_s = max(delete_delay_ms / 1000, SWEEP_PAUSE_S)
+        self._delay_ms = delete_delay_ms
+        self._published = trio.Event()
+        self._saving = trio.Lock()
+        self._saved_state: object = None
+        self._removed: dict[uuid.UUID, None] = {}
+        """The topics whose deletion this broker has seen, and not marked yet."""
+        self._pruned_s = -math.inf
+        self._wals: dict[str, None] = {}
+        self._emptied: set[str] = set()
+        self._has_garbage = trio.Event()
+
+    def on_published(self, published: Published) -> None:
+        self._removed |= dict.fromkeys(published.delta.removed_topics)
+        self._published.set()
+
+    def collect_later(self, wal: str) -> None:
+        """Delete a closed write-ahead log once no manifest names it."""
+        self._wals[wal] = None
+        self._has_garbage.set()
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._sweep)
+            while True:
+                self._published = trio.Event()
+                await self.save_metadata()
+                await trio.sleep(SNAPSHOT_PAUSE_S)
+                await self._published.wait()
+
+    def _is_in_charge(self, image: MetadataImage) -> bool:
+        live = [broker_id for broker_id, broker in image.brokers.items() if broker.is_live]
+        return min(live, default=None) == self._metadata.node_id
+
+    async def save_metadata(self) -> None:
+        """Mark deleted topics and write a snapshot, if this broker is in charge and anything has changed."""
+        async with self._saving:
+            image, removed = self._metadata.image, self._removed
+            if not self._is_in_charge(image):
+                self._saved_state, self._removed = None, {}
+                return
+            state, key = restorable_state(image), layout.snapshot_key(layout.generation_of(image), image.offset)
+            if state == self._saved_state and not removed:
+                return
+            self._removed = {}
+            if self._saved_state is None:
+                # Take over. A topic counts as deleted only if an earlier snapshot has it, never if it is just unknown.
+                self._has_garbage.set()
+                if earlier := [found.key for found in await self._bucket.list("metadata") if found.key <= key]:
+                    with suppress(ObjectMissing):
+                        before = await self._bucket.get(earlier[-1], decode_snapshot)
+                        removed |= {topic_id: None for topic_id in before.topics if topic_id not in image.topics}
+            for topic_id in removed:
+                await self._bucket.put(layout.tombstone_key(topic_id), b"")
+                self._has_garbage.set()
+            await self._bucket.put(key, await in_thread(partial(encode_snapshot, image, wall_ms())))
+            self._saved_state = state
+            if trio.current_time() >= self._pruned_s + PRUNE_S:
+                self._pruned_s = trio.current_time()
+                old = [s.key for s in await self._bucket.list("metadata") if s.modified_ms < wall_ms() - HISTORY_MS]
+                await self._bucket.delete(old[:-1])
+
+    async def _sweep(self) -> None:
+        await trio.sleep(self._delay_s)
+        # Earlier runs may have left logs behind: this node's own, and those that it fenced.
+        if wals := dict.fromkeys(found.key.split("/")[1] for found in await self._bucket.list("wal")):
+            fences = {found.key for found in await self._bucket.list("fences")}
+            for wal in wals:
+                if layout.fence_key(wal) in fences or layout.node_of(wal) == self._metadata.node_id:
+                    self._wals[wal] = None
+        while True:
+            self._has_garbage = trio.Event()
+            for wal in list(self._wals):
+                if wal == self.own_wal or await self._collect(wal):
+                    del self._wals[wal]
+            if await self._delete_topics() and not self._wals:
+                await self._has_garbage.wait()
+            await trio.sleep(self._delay_s)
+
+    async def _collect(self, wal: str) -> bool:
+        """Delete a log's objects unless a manifest still needs them. Return whether they are gone."""
+        objects = await FencedLog(self._bucket, wal).fence_and_list()
+        directories = await concurrently(partial(read_object, self._bucket, ()), objects, READS_MAX)
+        for at in dict.fromkeys((e.topic_id, e.partition) for entries, _ in directories for e in entries):
+            key = f"{layout.partition_folder(*at)}/{layout.MANIFEST}"
+            with suppress(ObjectMissing):
+                if (await self._bucket.get(key, partial(layout.unseal, Manifest))).wal == wal:
+                    return False
+        await self._bucket.delete(found.key for found in objects)
+        return True
+
+    async def _delete_topics(self) -> bool:
+        """Delete the objects of topics that were marked long enough ago. Return whether none is left."""
+        if not self._is_in_charge(self._metadata.image):
+            return True
+        is_done = True
+        for mark in await self._bucket.list("deleted"):
+            topic_id, age_ms = uuid.UUID(mark.key.rpartition("/")[2]), wall_ms() - mark.modified_ms
+            if age_ms < self._delay_ms:
+                is_done = False
+            elif mark.key not in self._emptied and topic_id not in self._metadata.image.topics:
+                keys = [found.key for found in await self._bucket.list(layout.topic_folder(topic_id))]
+                await self._bucket.delete(filter(layout.partition_of_manifest, keys))  # before what they name
+                await self._bucket.delete(key for key in keys if not layout.partition_of_manifest(key))
+                self._emptied.add(mark.key)
+            elif mark.key in self._emptied and age_ms > HISTORY_MS:
+                await self._bucket.delete([mark.key])
+                self._emptied.remove(mark.key)
+        return is_done

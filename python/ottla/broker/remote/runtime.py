@@ -1,0 +1,186 @@
+"""Opens the bucket, and keeps one `Replica` for each tiered or diskless partition on this broker."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+import trio
+
+from ottla._common.backoff import backoff
+from ottla._native import DataPlane
+from ottla._objects.probe import probe
+from ottla._objects.store import ConditionFailed, ObjectMissing, Store, StoreError, StoreRejected
+from ottla.broker.config import InvalidConfig, ResourceType
+from ottla.broker.config.bucket import URL, is_backed_up
+from ottla.broker.metadata.runtime import Published
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.remote.bucket import RETRY_MAX_S, concurrently
+from ottla.broker.remote.context import Context
+from ottla.broker.remote.core.layout import CLUSTER_KEY, FORMAT, Cluster, generation_of
+from ottla.broker.remote.replica import Replica
+from ottla.broker.tasks import start_unless_stopped
+
+log = EventLog("bucket")
+
+STARTUP_WAIT_S: Final = 15.0
+"""How long startup waits for an unavailable store. The broker then serves the partitions that do not need it."""
+SHUTDOWN_WAIT_S: Final = 5.0
+FREEZE_WAIT_S: Final = 2.0
+
+
+def read_cluster(store: Store) -> tuple[Cluster, str]:
+    """Return the content and tag of `cluster.json`. Blocking. Raises `StoreError` or `ObjectMissing`."""
+    fetched = store.get(CLUSTER_KEY)
+    try:
+        cluster = msgspec.json.decode(fetched.content, type=Cluster)
+    except msgspec.DecodeError as error:
+        raise StoreError(f"{store.url}/{CLUSTER_KEY} is corrupt: {error}") from None
+    if cluster.format != FORMAT:
+        raise StoreRejected(f"{store.url} has format {cluster.format}: use a later release of Ottla", "NotImplemented")
+    return cluster, fetched.tag
+
+
+def _test_and_claim(store: Store, cluster_id: str) -> Cluster:
+    """Test the store, and return its owner, which is this cluster if it had none. Blocking."""
+    probe(store)
+    with suppress(ObjectMissing):
+        return read_cluster(store)[0]
+    with suppress(ConditionFailed):
+        store.replace(CLUSTER_KEY, msgspec.json.encode(Cluster(cluster_id=cluster_id)), None)
+    return read_cluster(store)[0]
+
+
+class RemoteRuntime:
+    def __init__(self, plane: DataPlane, context: Context, cluster_id: str) -> None:
+        self.replicas: dict[tuple[str, int], Replica] = {}
+        self._plane, self._context, self._cluster_id = plane, context, cluster_id
+        self._running: dict[Replica, None] = {}
+        self._registered = trio.Event()
+        self._is_draining = False
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Serve until cancelled. The task counts as started when the store has responded, or after a timeout.
+
+        Raises:
+            InvalidConfig: The store rejects this broker, fails its test, or belongs to another cluster.
+        """
+        context, answered = self._context, trio.Event()
+
+        async def report_started() -> None:
+            with trio.move_on_after(STARTUP_WAIT_S):
+                await answered.wait()
+            task_status.started()
+
+        async with trio.open_nursery() as context.nursery:
+            context.nursery.start_soon(report_started)
+            cluster = await self._open()
+            answered.set()
+            await self._registered.wait()
+            if cluster.generation != (generation := generation_of(context.metadata.image)):
+                raise InvalidConfig(
+                    f"{URL}: {context.bucket.store.url} has generation {cluster.generation}, and this cluster has "
+                    f"{generation}. Another cluster was restored from it, and has replaced this one."
+                )
+            context.generation = generation
+            context.is_open.set()
+            log.info("bucket_opened", url=context.bucket.store.url, generation=generation)
+            context.nursery.start_soon(context.cache.run)
+            await context.janitor.run()
+
+    async def _open(self) -> Cluster:
+        bucket, delays_s = self._context.bucket, backoff(0.2, RETRY_MAX_S)
+        while True:
+            try:
+                cluster = await bucket.send("probe", "", partial(_test_and_claim, bucket.store, self._cluster_id))
+            except StoreRejected as error:
+                raise InvalidConfig(f"{URL}: {error}. Check the URL, the bucket and the credentials.") from None
+            except StoreError as error:
+                log.error("bucket_unavailable", setting=URL, reason=str(error))
+                await trio.sleep(next(delays_s))
+                continue
+            if cluster.cluster_id == self._cluster_id:
+                return cluster
+            raise InvalidConfig(
+                f"{URL}: {bucket.store.url} belongs to cluster {cluster.cluster_id}, not to {self._cluster_id}. Use "
+                "another prefix, or rebuild that cluster with `ottla restore`."
+            )
+
+    def on_published(self, published: Published) -> None:
+        self._context.janitor.on_published(published)
+        is_first = published.is_registered and not self._registered.is_set()
+        if is_first:
+            self._registered.set()
+        if self._registered.is_set() and not self._is_draining:
+            everything = [*self._plane.partitions(), *self.replicas] if is_first or published.is_retry else ()
+            for at in dict.fromkeys((*everything, *_changed(published))):
+                self._update(published, *at)
+
+    def _update(self, published: Published, topic: str, index: int) -> None:
+        partition, registration = self._plane.partition(topic, index), published.image.partition(topic, index)
+        topic_id, node_id = published.image.topic_ids.get(topic), self._context.metadata.node_id
+        if partition is not None and (topic_id != uuid.UUID(bytes=partition.topic_id) or not partition.is_remote):
+            partition = None
+        if registration is None or node_id not in registration.replicas:
+            partition = None
+        replica = self.replicas.get((topic, index))
+        if replica is not None and (partition is None or not replica.remote.is_of(partition)):
+            self.replicas.pop((topic, index)).stop()
+            replica = None
+        if partition is None or registration is None:
+            return
+        if replica is None:
+            replica = self.replicas[topic, index] = Replica(self._context, partition)
+            self._running[replica] = None
+            start_unless_stopped(self._context.nursery, self._run_replica, replica)
+        replica.set_role(registration.leader_epoch if registration.leader == node_id else None)
+        replica.wake()
+
+    async def _run_replica(self, replica: Replica) -> None:
+        await replica.run()
+        del self._running[replica]
+
+    def on_moved(self, topic: str, index: int) -> None:
+        if (replica := self.replicas.get((topic, index))) is not None:
+            replica.on_moved()
+
+    async def before_deletion(self, partitions: Iterable[tuple[str, int]]) -> None:
+        """Prepare the release of diskless partitions that have moved away, while their files still exist."""
+        leaving = [replica for at in partitions if (replica := self.replicas.get(at)) and replica.is_diskless]
+        for replica in leaving:
+            replica.set_role(None)
+        with trio.move_on_after(FREEZE_WAIT_S):
+            await concurrently(Replica.freeze, leaving, 4)
+
+    async def drain(self) -> None:
+        """Release the diskless partitions, and bring the backup of the metadata and the internal topics up to date."""
+        self._is_draining = True
+        if not self._context.is_open.is_set():
+            return
+        backed_up = [r for r in self.replicas.values() if is_backed_up(r.topic) and not r.is_diskless]
+        backed_up = [replica for replica in backed_up if replica.leader_epoch is not None and replica.manifest]
+        for replica in backed_up:
+            replica.wants_tail = True
+            replica.wake()
+        diskless = [replica for replica in self._running if replica.is_diskless]
+        for replica in diskless:
+            replica.stop()
+        with trio.move_on_after(SHUTDOWN_WAIT_S):
+            await self._context.janitor.save_metadata()
+            for replica in diskless:
+                await replica.stopped.wait()
+            while any(replica.wants_tail for replica in backed_up):  # noqa: ASYNC110  # once, and briefly
+                await trio.sleep(0.01)
+
+
+def _changed(published: Published) -> Iterator[tuple[str, int]]:
+    image, delta = published.image, published.delta
+    for topic_id, indexes in delta.changed_partitions.items():
+        yield from ((image.topics[topic_id].name, index) for index in sorted(indexes))
+    names = sorted(resource.name for resource in delta.changed_configs if resource.type == ResourceType.TOPIC)
+    for topic in (*delta.removed_topics.values(), *filter(None, map(image.topic, names))):
+        yield from ((topic.name, index) for index in topic.partitions)
