@@ -50,7 +50,7 @@ unexport VIRTUAL_ENV CONDA_PREFIX
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
 .PHONY: run quick test announce-test test-rust test-simulation simulation test-python check wheel check-wheel test-wheel compat compat-tools \
-  connect connect-light connect-tools connect-demo bench profile soak fuzz coverage hooks fmt clean
+  connect connect-light connect-tools connect-demo object-storage-demo bench profile soak fuzz coverage hooks fmt clean
 
 run: $(NATIVE)
 	@$(BIN)/ottla demo --logs-dir examples
@@ -172,6 +172,10 @@ connect: $(NATIVE) $(TEST_DEPS)
 
 connect-demo: $(NATIVE) $(TEST_DEPS)
 	$(BIN)/python -m tests.systems.demo
+
+# Writes to a diskless topic, kills the broker, deletes its disk, and reads every record back.
+object-storage-demo: $(NATIVE)
+	$(BIN)/python examples/object_storage.py
 
 bench: compat-tools .venv/.group-bench
 	$(MAKE) --no-print-directory PROFILE=release .venv/.native-release

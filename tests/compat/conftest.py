@@ -19,6 +19,7 @@ import pytest
 from ottla.testing.broker import BrokerProcess
 from tests.compat import batteries
 from tests.compat.tools import JavaTools
+from tests.kit.buckets import bucket_settings
 
 HERE = Path(__file__).parent
 TOOLS = HERE.parents[1] / ".tools"
@@ -64,6 +65,8 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
     """Save the outcomes, including earlier ones of tests that did not run this time."""
+    if os.environ.get("OTTLA_COMPAT_STORAGE"):
+        return
     if not _found or hasattr(session.config, "workerinput") or os.environ.get("OTTLA_COMPAT_BOOTSTRAP"):
         return
     known = json.loads(RESULTS.read_text()) if RESULTS.exists() else {}
@@ -74,13 +77,22 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     RESULTS.write_text(json.dumps(known, indent=1) + "\n")
 
 
+def _storage_settings(directory: Path) -> dict[str, str]:
+    """Make all topics tiered or diskless, with short segments, if OTTLA_COMPAT_STORAGE says so."""
+    if not (storage := os.environ.get("OTTLA_COMPAT_STORAGE")):
+        return {}
+    more = {"ottla_topic_storage_default": storage, "ottla_remote_delete_delay_ms": "5000"}
+    return bucket_settings(directory / "bucket", log_roll_ms="200", log_local_retention_bytes="1", **more)
+
+
 @pytest.fixture(scope="session")
 def bootstrap(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Yield a broker for this process, or OTTLA_COMPAT_BOOTSTRAP (an Apache Kafka, to validate the tests)."""
     if named := os.environ.get("OTTLA_COMPAT_BOOTSTRAP"):
         yield named
         return
-    with BrokerProcess(tmp_path_factory.mktemp("compat") / "data") as broker:
+    directory = tmp_path_factory.mktemp("compat")
+    with BrokerProcess(directory / "data", settings=_storage_settings(directory)) as broker:
         yield broker.bootstrap_servers
 
 
@@ -89,7 +101,7 @@ def mortal(tmp_path: Path) -> Iterator[BrokerProcess]:
     """A dedicated broker that the test may kill."""
     if os.environ.get("OTTLA_COMPAT_BOOTSTRAP"):
         pytest.skip("the named broker is not ours to kill")
-    with BrokerProcess(tmp_path / "data") as broker:
+    with BrokerProcess(tmp_path / "data", settings=_storage_settings(tmp_path)) as broker:
         yield broker
 
 

@@ -55,6 +55,7 @@ for name in "$@"; do
       package krb5kdc krb5-kdc krb5-admin-server krb5-user libkrb5-dev libsasl2-modules-gssapi-mit
       make --no-print-directory .venv/.group-kerberos
       ;;
+    azurite) [ -e "$tools/azurite/node_modules/.bin/azurite-blob" ] || npm install --silent --prefix "$tools/azurite" azurite@3.37.0 ;;
     collector) go build -C "$here/collector" -o "$tools/collector/collector" . ;;
     logrotate) package logrotate logrotate ;;
     minio) conda minio minio-server=2025.01.20.14.49.07 ;;
@@ -67,6 +68,7 @@ for name in "$@"; do
     prometheus) package prometheus prometheus ;;
     redis) package redis-server redis-server ;;
     rsyslog) package rsyslogd rsyslog ;;
+    seaweedfs) conda seaweedfs seaweedfs=4.18 ;;
     *)
       [ -e "$here/$name/pom.xml" ] || { echo "there is no recipe for $name" >&2; exit 2; }
       jars "$name"

@@ -19,7 +19,7 @@ def probe(store: Store) -> None:
 
     def require(holds: bool, failure: str) -> None:
         if not holds:
-            message = f"{store.url} {failure}: use a store that supports conditional writes and ranges"
+            message = f"{store.url} {failure}, so it would lose or duplicate records"
             raise StoreRejected(message, "NotImplemented")
 
     def write(content: bytes, tag: str | None) -> bool:

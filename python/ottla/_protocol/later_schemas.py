@@ -195,7 +195,32 @@ _MEMBER_EVENT: Final = _make_class(
         "reason": _field("string"),
     },
 )
+_REMOTE_PARTITION: Final = _make_class(
+    "RemotePartition",
+    {
+        "is_diskless": _field("bool"),
+        "is_waiting": _field("bool"),
+        "size_bytes": _field("int64"),
+        "upload_lag_bytes": _field("int64"),
+        "upload_lag_ms": _field("int64"),
+        "read_bytes": _field("int64"),
+        "last_reader": _field("string"),
+        "error": _field("string"),
+    },
+)
+_BUCKET_USE: Final = _make_class(
+    "BucketUse", {"requests": _field("int64"), "failed_requests": _field("int64"), "error": _field("string")}
+)
+_WANTS_REMOTE: Final = {
+    "DescribeLogDirsRequest": _append(include_remote=_custom_field(0, bool, False, kafka_type="bool"))
+}
+_WITH_REMOTE: Final = {
+    "DescribeLogDirsPartition": _append(remote=_custom_field(0, _struct(_REMOTE_PARTITION, is_array=True)[0], ())),
+    "DescribeLogDirsResponse": _append(bucket=_custom_field(0, _struct(_BUCKET_USE, is_array=True)[0], ())),
+}
 _EXTENDED: Final[Mapping[tuple[ApiKey, int, Side], Mapping[str, Change]]] = {
+    **{(ApiKey.DESCRIBE_LOG_DIRS, version, "request"): _WANTS_REMOTE for version in (4, 5)},
+    **{(ApiKey.DESCRIBE_LOG_DIRS, version, "response"): _WITH_REMOTE for version in (4, 5)},
     (ApiKey.DESCRIBE_GROUPS, 6, "request"): {
         "DescribeGroupsRequest": _append(include_member_events=_custom_field(0, bool, False, kafka_type="bool"))
     },

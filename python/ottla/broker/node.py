@@ -212,6 +212,7 @@ class BrokerServer:
 
             self._remote = wiring.Remote(plane, publisher, cluster_id=dirs.cluster_id, on_log_start=self._on_log_start)
             self._replication.manager.before_deletion = self._remote.runtime.before_deletion
+            self._storage.bucket = self._remote
         leaders = self._replication.leaders
         self._share = Share(handlers, plane, publisher, controller, peers, leaders=leaders, disk_threads=disk_threads)
         self._groups = Groups(

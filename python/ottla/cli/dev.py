@@ -134,6 +134,12 @@ def _run_samples(servers: str, stop: threading.Event) -> None:
             print(f"ottla: the sample data has stopped: {error}", file=sys.stderr)
 
 
+def _bucket_options(data_dir: Path) -> list[str]:
+    """Enable tiered and diskless topics. The bucket is in the data directory, unless the environment names one."""
+    url = os.environ.get("OTTLA_REMOTE_STORAGE_URL") or f"file://{data_dir.absolute()}/.bucket"
+    return ["--set", f"ottla.remote.storage.url={url}", "--set", "remote.log.storage.system.enable=true"]
+
+
 def _worker_settings(servers: str, url: str, allowed: Sequence[Path], plugins: Sequence[Path]) -> str:
     topics = "".join(
         f"{name}.storage.topic=connect-{name}\n{name}.storage.replication.factor=1\n"
@@ -186,7 +192,8 @@ def dev(
         try:
             # The console's first page needs only the broker and the console, so start those first.
             data = str(data_dir or directory / "data")
-            parts.start("broker", "serve", "--host", "127.0.0.1", "--port", ports[0], "--data-dir", data)
+            address = "--host", "127.0.0.1", "--port", ports[0]
+            parts.start("broker", "serve", *address, "--data-dir", data, *_bucket_options(Path(data)))
             options = {"connect worker": f"--connect={worker}", "schema registry": f"--registry={registry}"}
             services = [option for name, option in options.items() if name not in parts.missing]
             parts.start("console", "console", "-b", servers, "--port", ports[1], *services)

@@ -40,6 +40,7 @@ COMMANDS: Final = {
     "registry": "Run a schema registry with Confluent's API.",
     "streams": "Show, compare and reset Streams applications.",
     "dump": "Print the contents of segments, indexes and internal topics, without a server.",
+    "restore": "Rebuild a cluster from its bucket, as it is now or as it was at a time.",
     "check": "Verify a data directory offline, and report the location of any corruption.",
 }
 COMPLETION_VARIABLE: Final = "_OTTLA_COMPLETE"

@@ -10,7 +10,7 @@ from typing import Final, Literal
 from ottla._common.member_events import MemberChange
 from ottla._common.topic_partition import TopicPartition
 from ottla._protocol.messages.describe_groups import MemberEvent
-from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsResult
+from ottla._protocol.messages.describe_log_dirs import BucketUse, DescribeLogDirsResult, RemotePartition
 from ottla.client import (
     Broker,
     GroupDescription,
@@ -52,6 +52,8 @@ class TopicState:
     """Counted by offset, so transaction markers and compacted records count too."""
     size: int | None = None
     """The total size of all replicas, in bytes."""
+    remote_size: int | None = None
+    """The size in the bucket, in bytes. None if the topic is neither tiered nor diskless."""
     written_ms: int | None = None
     """The time of the last write: 0 if the topic is empty, None if not yet known."""
     rate: Series = field(default_factory=Series)
@@ -202,6 +204,10 @@ class ClusterSnapshot:
     log_dirs: dict[int, Sequence[DescribeLogDirsResult]] = field(default_factory=dict)
     sizes: dict[tuple[TopicPartition, int], int] = field(default_factory=dict)
     """Bytes by partition and broker."""
+    remote: dict[tuple[TopicPartition, int], RemotePartition] = field(default_factory=dict)
+    """The tiered and diskless replicas, by partition and broker."""
+    buckets: dict[int, BucketUse] = field(default_factory=dict)
+    """Each broker's requests to the object store."""
     reassignments: dict[TopicPartition, Reassignment] = field(default_factory=dict)
     topics: dict[str, TopicState] = field(default_factory=dict)
     degraded: dict[str, list[int]] = field(default_factory=dict)

@@ -342,25 +342,31 @@ class Watcher:
         is_known = all(topic.size is not None for topic in snapshot.topics.values())
         if self._rounds % SLOW_EVERY and is_known and not snapshot.reassignments:
             return
-        log_dirs = {}
+        log_dirs, buckets = {}, {}
+        # Only Ottla knows the tagged field. Other brokers skip it.
+        request = DescribeLogDirsRequest(topics=None, include_remote=True)
         for broker_id in sorted(snapshot.brokers.keys() - snapshot.unresponsive.keys()):
-            response = await self._network.send(
-                broker_id, ApiKey.DESCRIBE_LOG_DIRS, DescribeLogDirsRequest(topics=None)
-            )
+            response = await self._network.send(broker_id, ApiKey.DESCRIBE_LOG_DIRS, request)
             if response.error_code is not ErrorCode.NONE:
                 raise KafkaError(response.error_code)
             log_dirs[broker_id] = response.results
-        snapshot.log_dirs = log_dirs
-        snapshot.sizes = {
-            (TopicPartition(topic.name, partition.partition_index), broker_id): partition.partition_size
+            buckets.update((broker_id, bucket) for bucket in response.bucket)
+        snapshot.log_dirs, snapshot.buckets = log_dirs, buckets
+        replicas = {
+            (TopicPartition(topic.name, partition.partition_index), broker_id): partition
             for broker_id, directories in log_dirs.items()
             for directory in directories
             for topic in directory.topics
             for partition in topic.partitions
             if not partition.is_future_key
         }
+        snapshot.sizes = {key: replica.partition_size for key, replica in replicas.items()}
+        snapshot.remote = {key: remote for key, replica in replicas.items() for remote in replica.remote}
         totals: Counter[str] = Counter()
+        in_bucket: Counter[str] = Counter()
+        for (partition, _), remote in snapshot.remote.items():
+            in_bucket[partition.topic] += remote.size_bytes
         for (partition, _), count in snapshot.sizes.items():
             totals[partition.topic] += count
         for name, state in snapshot.topics.items():
-            state.size = totals[name]
+            state.size, state.remote_size = totals[name], in_bucket.get(name)

@@ -60,13 +60,14 @@ def recover_quorum(directory: Path, *, execute: bool) -> ControllerState:
         _, epoch, _, _, end_offset, *_ = quorum.status()
         if execute:
             quorum.force_sole_voter()
-            _settle(quorum, writer)
+            settle(quorum, writer)
             quorum.propose_voters([(node_id, directory_id, endpoints.get(node_id, []))], wall_ms())
-            _settle(quorum, writer)
+            settle(quorum, writer)
         writer.close()
     return ControllerState(node_id=node_id, voters=tuple(endpoints), epoch=epoch, log_end_offset=end_offset)
 
 
-def _settle(quorum: Quorum, writer: QuorumLog) -> None:
+def settle(quorum: Quorum, writer: QuorumLog) -> None:
+    """Run the quorum's disk jobs until it has none. Blocking."""
     while (job := quorum.take_work()[2]) is not None:
         quorum.on_persisted(writer.run(job))

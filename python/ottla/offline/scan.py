@@ -1,4 +1,4 @@
-"""A topic as a lazily read table, from brokers or directly from a data directory."""
+"""A topic as a lazily read table, from brokers, or directly from a data directory or a bucket."""
 
 from __future__ import annotations
 
@@ -94,10 +94,14 @@ class Scan:
                 does not match `schema`.
             OSError: The source is a path without partition directories, or a file cannot be read.
         """
-        directories = _partition_directories(Path(self._source))
-        if not directories and (isinstance(self._source, Path) or os.sep in self._source):
+        if isinstance(self._source, str) and "://" in self._source:
+            chunks = self._from_bucket(self._source)
+        elif directories := _partition_directories(Path(self._source)):
+            chunks = self._from_directories(directories)
+        elif isinstance(self._source, Path) or os.sep in self._source:
             raise FileNotFoundError(errno.ENOENT, "no partition directory has this name", str(self._source))
-        chunks = self._from_directories(directories) if directories else self._from_brokers(str(self._source))
+        else:
+            chunks = self._from_brokers(self._source)
         for records in chunks:
             if records:
                 yield record_batch(records, self._value_schema)
@@ -143,6 +147,17 @@ class Scan:
                         moved_s = time.monotonic()
                     elif time.monotonic() - moved_s > settings.get("request_timeout_ms", 30_000) / 1000:
                         raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{at}: no broker returned offset {position}")
+
+    # Reading from a bucket
+
+    def _from_bucket(self, url: str) -> Iterator[RecordSlice]:
+        from ottla.offline.bucket_scan import scan_bucket
+
+        def bounds(index: int) -> tuple[int | datetime | None, int | datetime | None]:
+            first, last = (b.get(index) if isinstance(b, Mapping) else b for b in (self._from, self._to))
+            return first, last
+
+        return scan_bucket(url, self._partitions, bounds, read_committed=self._read_committed)
 
     # Reading from a data directory
 
@@ -211,7 +226,7 @@ def _partition_directories(path: Path) -> dict[TopicPartition, Path]:
     """
     if (path / META_PROPERTIES).exists():
         topics = {entry.name.rpartition("-")[0] for entry in path.iterdir() if entry.is_dir()}
-        topics = {topic for topic in topics if not topic.startswith("__")}
+        topics = {topic for topic in topics if topic and not topic.startswith("__")}
         if len(topics) != 1:
             raise ValueError(
                 f"{path} has {len(topics)} topics: scan one of {', '.join(sorted(topics))} as {path}/TOPIC"
@@ -316,7 +331,8 @@ def scan(
 
     Args:
         source: A topic name, to read from brokers. Or a path, to read files without a broker: `data/orders-0` is one
-            partition, and `data/orders` the whole topic.
+            partition, and `data/orders` the whole topic. Or a bucket's URL and a tiered or diskless topic, such as
+            `s3://bucket/prefix/orders`, which also needs no broker.
         from_: The inclusive start: an offset, a `datetime`, or offsets by partition. Defaults to the log start.
         to: The exclusive end, in the same forms. Defaults to the end of each partition at the time of reading.
         partitions: The indexes of the partitions to read. Defaults to all.

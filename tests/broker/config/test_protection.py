@@ -16,7 +16,6 @@ from ottla.broker.config.protection import STANDARD_AUTHORIZER, check_protection
         ("super.users", "User:admin", "an authorizer"),
         ("client.quota.callback.class", "com.example.Quotas", "client quotas"),
         ("create.topic.policy.class.name", "com.example.Policy", "policies"),
-        ("remote.log.storage.system.enable", "true", "tiered storage"),
     ],
 )
 def test_an_unsupported_security_setting_fails_startup(key: str, value: str, missing: str) -> None:

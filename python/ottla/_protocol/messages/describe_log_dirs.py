@@ -17,6 +17,18 @@ class DescribableLogDirTopic(Struct, frozen=True, kw_only=True):
 
 class DescribeLogDirsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[DescribableLogDirTopic, ...] | None = ()
+    include_remote: Annotated[bool, Wire(tag=20000, since=4)] = False
+
+
+class RemotePartition(Struct, frozen=True, kw_only=True):
+    is_diskless: bool = False
+    is_waiting: bool = False
+    size_bytes: Int64 = 0
+    upload_lag_bytes: Int64 = 0
+    upload_lag_ms: Int64 = 0
+    read_bytes: Int64 = 0
+    last_reader: str = ""
+    error: str = ""
 
 
 class DescribeLogDirsPartition(Struct, frozen=True, kw_only=True):
@@ -24,6 +36,7 @@ class DescribeLogDirsPartition(Struct, frozen=True, kw_only=True):
     partition_size: Int64 = 0
     offset_lag: Int64 = 0
     is_future_key: bool = False
+    remote: Annotated[tuple[RemotePartition, ...], Wire(tag=20000, since=4)] = ()
 
 
 class DescribeLogDirsTopic(Struct, frozen=True, kw_only=True):
@@ -40,10 +53,17 @@ class DescribeLogDirsResult(Struct, frozen=True, kw_only=True):
     is_cordoned: Annotated[bool, Wire(since=5)] = False
 
 
+class BucketUse(Struct, frozen=True, kw_only=True):
+    requests: Int64 = 0
+    failed_requests: Int64 = 0
+    error: str = ""
+
+
 class DescribeLogDirsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: Millis32 = 0
     error_code: Annotated[ErrorCode, Wire(since=3)] = ErrorCode.NONE
     results: tuple[DescribeLogDirsResult, ...] = ()
+    bucket: Annotated[tuple[BucketUse, ...], Wire(tag=20000, since=4)] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 2

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -21,12 +23,31 @@ V = TypeVar("V")
 
 RETRY_S: Final = 0.05
 RETRY_MAX_S: Final = 5.0
+HUNG_S: Final = 10.0
 THREADS: Final = 32
 """Concurrent requests. The write-ahead log and downloads for readers have separate limits, and never wait for these."""
 
 
 class Conflict(Exception):
     """Another writer has replaced an object that is written conditionally."""
+
+
+@dataclass(slots=True)
+class Usage:
+    """Counters since startup, by operation."""
+
+    requests: Counter[str] = field(default_factory=Counter)
+    failures: Counter[str] = field(default_factory=Counter)
+    moved_bytes: Counter[str] = field(default_factory=Counter)
+    error: str = ""
+    """Why a request keeps failing, until any request succeeds."""
+    in_flight: dict[object, float] = field(default_factory=dict)
+    """When each pending request was made, oldest first."""
+
+    def trouble(self) -> str:
+        """Return what is wrong with the store, or ""."""
+        waited_s = trio.current_time() - next(iter(self.in_flight.values()), math.inf)
+        return self.error or (f"A request has had no response for {waited_s:.0f} s." if waited_s > HUNG_S else "")
 
 
 class Bucket:
@@ -39,10 +60,7 @@ class Bucket:
         self.store = store
         self._threads = trio.CapacityLimiter(threads)
         self._attempts = attempts
-        self.requests: Counter[str] = Counter() if like is None else like.requests
-        """Attempts, by operation."""
-        self.failures: Counter[str] = Counter() if like is None else like.failures
-        self.moved_bytes: Counter[str] = Counter() if like is None else like.moved_bytes
+        self.usage: Usage = Usage() if like is None else like.usage
 
     async def send(self, operation: str, key: str, request: Callable[[], T]) -> T:
         """Make one attempt. If the caller is cancelled, the request may still take effect."""
@@ -60,18 +78,24 @@ class Bucket:
                 error = StoreError(f"cannot {operation} {self.store.url}/{key}: the bucket does not exist")
             except StoreError as failed:
                 error = failed
-            self.failures[operation] += 1
+            self.usage.failures[operation] += 1
             failures += 1
             if failures == self._attempts:
                 raise error
+            self.usage.error = str(error) if failures > 1 else self.usage.error
             delay_s = next(delays_s)
             log.warning("bucket_request_failed", reason=str(error), attempt=failures, retry_s=round(delay_s, 2))
             await trio.sleep(delay_s)
 
     async def _once(self, operation: str, key: str, request: Callable[[], T], size_bytes: int = 0) -> T:
-        self.requests[operation] += 1
-        result = await self.send(operation, key, request)
-        self.moved_bytes[operation] += size_bytes
+        self.usage.requests[operation] += 1
+        self.usage.in_flight[request] = trio.current_time()
+        try:
+            result = await self.send(operation, key, request)
+        finally:
+            del self.usage.in_flight[request]
+        self.usage.moved_bytes[operation] += size_bytes
+        self.usage.error = ""
         return result
 
     async def get_tagged(
@@ -93,7 +117,7 @@ class Bucket:
                 raise StoreError(f"{self.store.url}/{key} is corrupt: {error}") from None
 
         value, tag, size_bytes = await self._retry("get", key, partial(self._once, "get", key, request))
-        self.moved_bytes["get"] += size_bytes
+        self.usage.moved_bytes["get"] += size_bytes
         return value, tag
 
     async def get(self, key: str, decode: Callable[[memoryview], T], span: tuple[int, int] | None = None) -> T:

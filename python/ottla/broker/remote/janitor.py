@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import math
 import uuid
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
 import trio
 
-from ottla._objects.store import ObjectMissing
+from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
+from ottla.broker.observability.event_log import EventLog
 from ottla.broker.remote.bucket import Bucket, concurrently
 from ottla.broker.remote.core import layout
 from ottla.broker.remote.core.manifest import Manifest
@@ -25,7 +27,9 @@ from ottla.broker.remote.core.snapshot import decode_snapshot, encode_snapshot, 
 from ottla.broker.remote.wal_reader import READS_MAX, FencedLog, read_object
 from ottla.broker.threads import in_thread
 
-SNAPSHOT_PAUSE_S: Final = 1.0
+log = EventLog("bucket")
+
+SNAPSHOT_PAUSE_S: Final = 0.5
 HISTORY_MS: Final = 7 * 24 * 3600 * 1000
 """How long replaced snapshots, and the marks of deleted topics, are kept."""
 PRUNE_S: Final = 3600.0
@@ -60,12 +64,24 @@ class Janitor:
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._sweep)
-            while True:
-                self._published = trio.Event()
-                await self.save_metadata()
-                await trio.sleep(SNAPSHOT_PAUSE_S)
-                await self._published.wait()
+            nursery.start_soon(self._keep_trying, self._sweep)
+            await self._keep_trying(self._save_changes)
+
+    async def _keep_trying(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run a task again after an error, such as an object that Ottla has not written."""
+        while True:
+            try:
+                await work()
+            except (OSError, ValueError) as error:
+                log.error("bucket_upkeep_failed", url=self._bucket.store.url, reason=str(error))
+                await trio.sleep(self._delay_s)
+
+    async def _save_changes(self) -> None:
+        while True:
+            self._published = trio.Event()
+            await self.save_metadata()
+            await trio.sleep(SNAPSHOT_PAUSE_S)
+            await self._published.wait()
 
     def _is_in_charge(self, image: MetadataImage) -> bool:
         live = [broker_id for broker_id, broker in image.brokers.items() if broker.is_live]
@@ -86,8 +102,10 @@ class Janitor:
                 # Take over. A topic counts as deleted only if an earlier snapshot has it, never if it is just unknown.
                 self._has_garbage.set()
                 if earlier := [found.key for found in await self._bucket.list("metadata") if found.key <= key]:
-                    with suppress(ObjectMissing):
-                        before = await self._bucket.get(earlier[-1], decode_snapshot)
+                    with suppress(StoreError):  # a corrupt snapshot must not keep the next from being written
+                        before = await Bucket(self._bucket.store, attempts=5, like=self._bucket).get(
+                            earlier[-1], decode_snapshot
+                        )
                         removed |= {topic_id: None for topic_id in before.topics if topic_id not in image.topics}
             for topic_id in removed:
                 await self._bucket.put(layout.tombstone_key(topic_id), b"")
@@ -138,6 +156,9 @@ class Janitor:
             if age_ms < self._delay_ms:
                 is_done = False
             elif mark.key not in self._emptied and topic_id not in self._metadata.image.topics:
+                cluster = await self._bucket.get(layout.CLUSTER_KEY, layout.decode_cluster)
+                if cluster.generation != layout.generation_of(self._metadata.image):
+                    return True  # a restored cluster owns the bucket, and may still have this topic
                 keys = [found.key for found in await self._bucket.list(layout.topic_folder(topic_id))]
                 await self._bucket.delete(filter(layout.partition_of_manifest, keys))  # before what they name
                 await self._bucket.delete(key for key in keys if not layout.partition_of_manifest(key))

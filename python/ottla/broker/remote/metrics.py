@@ -34,7 +34,7 @@ def remote_families(context: Context, replicas: Iterable[Replica]) -> list[Famil
                 remote.add(replica.folder.manifest.size_bytes, labels)
                 lag_bytes.add(status.pending_bytes, labels)
                 lag.add(lag_s(replica), labels)
-    bucket, cache = context.bucket, context.cache
+    bucket, cache = context.bucket.usage, context.cache
     requests = Family("ottla_remote_requests_total", "counter", "Requests to the object store.")
     failures = Family("ottla_remote_request_failures_total", "counter", "Requests that failed, or read corrupt bytes.")
     moved = Family(

@@ -84,7 +84,8 @@ class Replica:
         self._nursery: trio.Nursery | None = None
         self._membership: tuple[WriteAheadLog, Member] | None = None
         self._freezing = trio.Lock()
-        self._frozen: tuple[RemoteUpload, int] | None = None
+        self._frozen: tuple[Manifest, RemoteUpload, int] | None = None
+        """A manifest, the records that continue it, and the high watermark at which they end."""
         self._is_frozen = False
         self.wants_tail = False
         """Whether to upload all committed records now, and not only closed segments."""
@@ -322,7 +323,7 @@ class Replica:
         member = Member(self.remote, self.folder.topic_id, self.index, manifest.claim, self._on_wal_changed)
         # Until the partition serves, releasing it uploads nothing.
         self._membership, self._is_frozen = (wal, member), True
-        self._frozen = RemoteUpload.of_chunks([], 0, b""), manifest.end_offset
+        self._frozen = manifest, RemoteUpload.of_chunks([], 0, b""), manifest.end_offset
         member.term = await self._restart(manifest, epoch)
         self._adopt(manifest)
         if wal.is_closed:
@@ -352,7 +353,7 @@ class Replica:
             if high_watermark is not None:
                 upload = partial(self.remote.upload, manifest.end_offset, high_watermark, manifest.producers)
                 with suppress(KafkaError, OSError):
-                    self._frozen = await in_thread(upload), high_watermark
+                    self._frozen = manifest, await in_thread(upload), high_watermark
 
     async def _release(self) -> None:
         """Upload a diskless partition's acknowledged records, and write a manifest that names no write-ahead log.
@@ -364,10 +365,10 @@ class Replica:
         await self.freeze()
         (wal, member), frozen, is_released = self._membership, self._frozen, self._current_overrides() is None
         self._membership = self._frozen = None
-        if frozen is not None and not is_released:
+        if frozen is not None and frozen[0] is self.folder.manifest and not is_released:
             with trio.move_on_after(RELEASE_S), suppress(Conflict, KafkaError, OSError):
-                manifest = await self.folder.append(self.folder.manifest, frozen[0], self._context.upload_slots)
-                if manifest.end_offset == frozen[1]:
+                manifest = await self.folder.append(frozen[0], frozen[1], self._context.upload_slots)
+                if manifest.end_offset == frozen[2]:
                     await self.folder.write(replace(manifest, wal=None))
                     is_released = True
         if is_released:
@@ -380,13 +381,14 @@ class Replica:
             self.pending_since_s = None
         elif self.pending_since_s is None:
             self.pending_since_s = trio.current_time()
-        if self._membership is not None:
-            return self._membership[1].must_upload
-        age_s_max = policy.tail_age_ms_max(config) / 1000
-        if is_backed_up(self.topic):
+        age_s_max = math.inf if self.is_diskless else policy.tail_age_ms_max(config) / 1000
+        # Records with old timestamps expire as they arrive. The interval keeps each batch from becoming an object.
+        if status.expired_offset > self.folder.manifest.end_offset or (
+            is_backed_up(self.topic) and not self.is_diskless
+        ):
             age_s_max = min(age_s_max, self._context.interval_s)
         is_old = self.pending_since_s is not None and trio.current_time() >= self.pending_since_s + age_s_max
-        return self.wants_tail or is_old
+        return self.wants_tail or is_old or (self._membership is not None and self._membership[1].must_upload)
 
     async def _maintain(self) -> bool:
         """Do one round of uploads, retention, compaction and deletion. Return whether the manifest has changed."""
@@ -401,12 +403,12 @@ class Replica:
                 await in_thread(self._partition.flush)  # after a power failure, this log must not end before the bucket
             upload = await in_thread(partial(self.remote.upload, manifest.end_offset, target, manifest.producers))
             manifest = await folder.append(manifest, upload, context.upload_slots, OBJECTS_PER_WRITE)
+        if manifest is not before:
+            # The bytes that were just uploaded must not count twice, so only DeleteRecords applies in this round.
+            manifest = manifest.starting_at(min(status.log_start_offset, manifest.end_offset), wall_ms())
         else:
             manifest = manifest.starting_at(policy.retained_from(manifest, status, config, wall_ms()), wall_ms())
             manifest = await self._compacted(manifest, config) if manifest is before else manifest
-        if manifest is not before and manifest.end_offset > before.end_offset:
-            # The bytes that were just uploaded must not count twice, so only DeleteRecords applies in this round.
-            manifest = manifest.starting_at(min(status.log_start_offset, manifest.end_offset), wall_ms())
         due = {name for name, since_ms in before.garbage if wall_ms() - since_ms >= context.delete_delay_ms}
         if due:
             await context.bucket.delete(map(folder.key, sorted(due)))

@@ -8,7 +8,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-import msgspec
 import trio
 
 from ottla._common.backoff import backoff
@@ -21,7 +20,7 @@ from ottla.broker.metadata.runtime import Published
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.remote.bucket import RETRY_MAX_S, concurrently
 from ottla.broker.remote.context import Context
-from ottla.broker.remote.core.layout import CLUSTER_KEY, FORMAT, Cluster, generation_of
+from ottla.broker.remote.core.layout import CLUSTER_KEY, FORMAT, Cluster, decode_cluster, generation_of, seal
 from ottla.broker.remote.replica import Replica
 from ottla.broker.tasks import start_unless_stopped
 
@@ -37,11 +36,11 @@ def read_cluster(store: Store) -> tuple[Cluster, str]:
     """Return the content and tag of `cluster.json`. Blocking. Raises `StoreError` or `ObjectMissing`."""
     fetched = store.get(CLUSTER_KEY)
     try:
-        cluster = msgspec.json.decode(fetched.content, type=Cluster)
-    except msgspec.DecodeError as error:
+        cluster = decode_cluster(fetched.content)
+    except ValueError as error:
         raise StoreError(f"{store.url}/{CLUSTER_KEY} is corrupt: {error}") from None
     if cluster.format != FORMAT:
-        raise StoreRejected(f"{store.url} has format {cluster.format}: use a later release of Ottla", "NotImplemented")
+        raise StoreRejected(f"{store.url} has format {cluster.format}, which needs a later release", "Format")
     return cluster, fetched.tag
 
 
@@ -51,7 +50,7 @@ def _test_and_claim(store: Store, cluster_id: str) -> Cluster:
     with suppress(ObjectMissing):
         return read_cluster(store)[0]
     with suppress(ConditionFailed):
-        store.replace(CLUSTER_KEY, msgspec.json.encode(Cluster(cluster_id=cluster_id)), None)
+        store.replace(CLUSTER_KEY, seal(Cluster(cluster_id=cluster_id)), None)
     return read_cluster(store)[0]
 
 
@@ -98,9 +97,13 @@ class RemoteRuntime:
             try:
                 cluster = await bucket.send("probe", "", partial(_test_and_claim, bucket.store, self._cluster_id))
             except StoreRejected as error:
-                raise InvalidConfig(f"{URL}: {error}. Check the URL, the bucket and the credentials.") from None
+                remedy = "Check the URL, the bucket, and the credentials in the environment."
+                if error.code == "NotImplemented":
+                    remedy = "Use a store that supports conditional writes and ranges."
+                raise InvalidConfig(f"{URL}: {error}. {remedy}") from None
             except StoreError as error:
                 log.error("bucket_unavailable", setting=URL, reason=str(error))
+                bucket.usage.error = str(error)
                 await trio.sleep(next(delays_s))
                 continue
             if cluster.cluster_id == self._cluster_id:

@@ -7,13 +7,15 @@ from collections.abc import Callable
 from ottla._common.extras import MissingExtra
 from ottla._native import DataPlane
 from ottla._objects.opening import open_store
+from ottla._protocol.messages.describe_log_dirs import BucketUse, RemotePartition
 from ottla.broker.config import InvalidConfig
 from ottla.broker.config.bucket import URL
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.observability.metrics import Family
 from ottla.broker.remote.context import Context
-from ottla.broker.remote.metrics import remote_families
+from ottla.broker.remote.metrics import lag_s, remote_families
 from ottla.broker.remote.runtime import RemoteRuntime
+from ottla.errors import KafkaError
 
 
 class Remote:
@@ -32,6 +34,28 @@ class Remote:
             raise InvalidConfig(f"{URL}: {error}") from None
         self._context = Context(store, metadata, on_log_start)
         self.runtime = RemoteRuntime(plane, self._context, cluster_id)
+
+    def describe_partition(self, topic: str, index: int) -> tuple[RemotePartition, ...]:
+        try:
+            replica = self.runtime.replicas[topic, index]
+            status, leads = replica.remote.status(), replica.leader_epoch is not None
+        except (KeyError, KafkaError):
+            return ()
+        described = RemotePartition(
+            is_diskless=replica.is_diskless,
+            is_waiting=leads and status.is_held,
+            size_bytes=replica.folder.manifest.size_bytes * leads,
+            upload_lag_bytes=status.pending_bytes * leads,
+            upload_lag_ms=round(lag_s(replica) * 1000) * leads,
+            read_bytes=replica.reader.downloaded_bytes,
+            last_reader=replica.reader.last_client_id,
+            error=replica.last_error or replica.reader.last_error or "",
+        )
+        return (described,)
+
+    def describe_bucket(self) -> BucketUse:
+        usage = self._context.bucket.usage
+        return BucketUse(requests=usage.requests.total(), failed_requests=usage.failures.total(), error=usage.trouble())
 
     def families(self) -> list[Family]:
         return remote_families(self._context, self.runtime.replicas.values())

@@ -28,7 +28,7 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.time_slices import map_in_slices, offload, pause
-from ottla.broker.storage.reads import DOWNLOAD_WAIT_S, through_bucket
+from ottla.broker.storage.reads import through_bucket
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
 
@@ -53,6 +53,8 @@ _FROM_VERSION: Final = {
 """The first API version that supports each special timestamp."""
 _OFFSET_NOT_AVAILABLE_FROM_VERSION: Final = 5
 _ISOLATION_LEVELS: Final = (0, 1)
+DOWNLOAD_WAIT_S: Final = 3.0
+"""How long a request waits for the bucket. After the retriable error, the search continues for the next request."""
 
 
 @dataclass(slots=True)

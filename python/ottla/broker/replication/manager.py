@@ -23,7 +23,7 @@ from msgspec import Struct, field
 from ottla._native import RemoteLog
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import LogConfig, ResourceType
-from ottla.broker.config.bucket import is_diskless, native_settings
+from ottla.broker.config.bucket import is_in_bucket, native_settings
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import (
     EMPTY_IMAGE,
@@ -437,7 +437,7 @@ class ReplicaManager:
         """Log possible data loss if a partition that should have existed was created empty."""
         if self._inventory.holds(opening.topic, opening.partition, opening.topic_id):
             return
-        if not isinstance(opening.role, Leader) or is_diskless(opening.config):
+        if not isinstance(opening.role, Leader) or is_in_bucket(opening.config):
             return  # a new replica, which fetches from its leader or from the bucket
         at: dict[str, Any] = {"topic": opening.topic, "partition": opening.partition}
         # Every startup bumps the leader epoch. An epoch above 0 means that the partition had a leader before, so its

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 from msgspec.structs import replace
@@ -29,11 +29,13 @@ from ottla._protocol.messages.delete_records import (
     DeleteRecordsTopicResult,
 )
 from ottla._protocol.messages.describe_log_dirs import (
+    BucketUse,
     DescribeLogDirsPartition,
     DescribeLogDirsRequest,
     DescribeLogDirsResponse,
     DescribeLogDirsResult,
     DescribeLogDirsTopic,
+    RemotePartition,
 )
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
@@ -48,6 +50,15 @@ FOLLOWERS_CHECK_S: Final = 0.02
 """Polling interval for the followers' log start offsets, which they report in their fetches."""
 
 
+class BucketReport(Protocol):
+    """The source of Ottla's additions to DescribeLogDirs."""
+
+    def describe_partition(self, topic: str, index: int) -> tuple[RemotePartition, ...]:
+        """Return one entry if the partition is tiered or diskless, and otherwise none."""
+
+    def describe_bucket(self) -> BucketUse: ...
+
+
 @dataclass(slots=True)
 class LogApi:
     metadata: MetadataPublisher
@@ -60,6 +71,7 @@ class LogApi:
     space_threads: Sequence[trio.CapacityLimiter]
     """One thread per log directory for free-space queries, so that they do not queue behind disk reads."""
     on_log_start: Callable[[str, int], None]
+    bucket: BucketReport | None = None
 
     async def handle_delete_records(
         self, context: RequestContext, request: DeleteRecordsRequest
@@ -146,6 +158,7 @@ class LogApi:
             for topic in request.topics:  # merge the entries of each topic, and drop duplicate partitions
                 await pause()
                 wanted.setdefault(topic.topic, {}).update(dict.fromkeys(topic.partitions))
+        bucket = self.bucket if request.include_remote else None
         found: dict[str, dict[str, list[DescribeLogDirsPartition]]] = {log_dir: {} for log_dir in self.log_dirs}
         for name, indexes in wanted.items():
             for index in indexes:
@@ -153,7 +166,8 @@ class LogApi:
                 partition = self.plane.partition(name, index)
                 if partition is not None:
                     size = DescribeLogDirsPartition(partition_index=index, partition_size=partition.size_bytes())
-                    found[self.log_dirs[partition.log_dir]].setdefault(name, []).append(size)
+                    remote = () if bucket is None else bucket.describe_partition(name, index)
+                    found[self.log_dirs[partition.log_dir]].setdefault(name, []).append(replace(size, remote=remote))
                     future = self.log_moves.futures.get((name, index))
                     if future is not None and future.log_dir != partition.log_dir:
                         # Files are copied as bytes, so the lag in records is an estimate.
@@ -172,7 +186,7 @@ class LogApi:
                 nursery.start_soon(describe, log_dir, threads)
         results = [described[log_dir] for log_dir in self.log_dirs]
         results += map(_offline, self.offline_log_dirs)
-        return DescribeLogDirsResponse(results=tuple(results))
+        return DescribeLogDirsResponse(results=tuple(results), bucket=(bucket.describe_bucket(),) if bucket else ())
 
     async def handle_alter_replica_log_dirs(
         self, context: RequestContext, request: AlterReplicaLogDirsRequest

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -17,6 +17,9 @@ from ottla.broker.storage.directories import DirectoryAssignments
 from ottla.broker.storage.log_moves import LogMoves
 from ottla.broker.storage.runtime import MaintenanceSettings, maintain_logs
 from ottla.broker.storage.strays import StrayCounts
+
+if TYPE_CHECKING:
+    from ottla.broker.storage.api import BucketReport
 
 DISK_THREADS: Final = 4
 """Threads per log directory for disk reads that Python starts."""
@@ -39,6 +42,7 @@ class Storage:
             on_log_start: Called with topic and partition when records were deleted from the start of a log.
         """
         self._plane, self._metadata, self._on_log_start = plane, metadata, on_log_start
+        self.bucket: BucketReport | None = None
         log_dirs = tuple(dirs.directory_ids)
         self.disk_threads = [trio.CapacityLimiter(DISK_THREADS) for _ in log_dirs]
         """By log directory, so that a stalled disk blocks only its own readers."""
@@ -64,6 +68,7 @@ class Storage:
                 self.disk_threads,
                 space_threads,
                 on_log_start,
+                self.bucket,
             )
 
     def start_maintenance(self, services: trio.Nursery, on_log_recovered: Callable[[str, int, int], None]) -> None:

@@ -20,7 +20,7 @@ from ottla.streams.runtime.disk import FILE_NAME
 from ottla.streams.runtime.layout import TaskId
 
 if TYPE_CHECKING:
-    from obstore.store import ObjectStore
+    from ottla._objects.cloud import CloudStore
 
 logger = logging.getLogger("ottla.streams")
 SUFFIX: Final = ".snapshot"
@@ -37,18 +37,14 @@ class Snapshots:
         """
         self._interval_s = interval_ms / 1000
         self._root = f"{location.removesuffix('/')}/{application_id}".removeprefix("file://")
-        self._store: ObjectStore | None = None
+        self._store: CloudStore | None = None
         if "://" in self._root:
             with needs_extra("snapshots", "a URL in state.snapshot.dir"):
-                from obstore.exceptions import BaseError
-                from obstore.store import from_url
+                from ottla._objects.cloud import CloudStore
             try:
-                # The timeout covers a whole download. Plain HTTP is used only if the endpoint's URL starts with
-                # http://.
-                self._store = from_url(self._root, client_options={"timeout": "10m", "allow_http": True})
-            except BaseError as error:
-                reason = str(error).partition("\n")[0]
-                raise ValueError(f"state.snapshot.dir must be a directory or an object store URL: {reason}") from error
+                self._store = CloudStore(self._root, timeout_s=600, options={})  # the timeout covers a whole download
+            except ValueError as error:
+                raise ValueError(f"state.snapshot.dir must be a directory or an object store URL: {error}") from error
         self._started_s = time.monotonic()
         self._taken_s: dict[TaskId, float] = {}
         self._copying: dict[TaskId, Future[None]] = {}
@@ -65,7 +61,7 @@ class Snapshots:
             if self._store is None:
                 shutil.copyfile(f"{self._root}/{task}.db", partial)
             else:
-                chunks = self._store.get(f"{task}.db")
+                chunks = self._store.native.get(f"{task}.db")
                 with partial.open("wb") as file:
                     file.writelines(chunks)
             with closing(sqlite3.connect(partial)) as copy:
@@ -104,7 +100,7 @@ class Snapshots:
     def _put(self, source: Path, name: str) -> None:
         """Publish a snapshot atomically, so that no reader sees a partial file."""
         if self._store is not None:
-            self._store.put(name, source)
+            self._store.native.put(name, source)  # streamed, in parts
             return
         partial = Path(self._root, f"{name}.{uuid.uuid4()}")
         partial.parent.mkdir(parents=True, exist_ok=True)

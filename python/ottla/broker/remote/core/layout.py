@@ -62,6 +62,11 @@ def unseal(kind: type[T], content: bytes | memoryview) -> T:
         raise ValueError(str(error)) from None
 
 
+def decode_cluster(content: memoryview) -> Cluster:
+    """Decode `cluster.json`. Raises `ValueError` if it is corrupt."""
+    return unseal(Cluster, content)
+
+
 def generation_of(image: MetadataImage) -> int:
     return int(image.config(*GENERATION).get("generation", "0"))
 

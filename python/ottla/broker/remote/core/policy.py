@@ -36,7 +36,7 @@ def upload_target(manifest: Manifest, local: LocalState, *, is_diskless: bool, w
         return local.high_watermark
     if local.log_start_offset > manifest.end_offset:
         return local.high_watermark  # the new start may be inside a batch
-    return min(max(local.closed_offset, local.expired_offset), local.high_watermark)
+    return min(local.closed_offset, local.high_watermark)
 
 
 def tail_age_ms_max(config: LogConfig) -> int:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
-from obstore import exceptions
-from obstore.store import S3Store
-
+from ottla._objects.cloud import CloudStore
+from ottla._objects.probe import probe
+from ottla._objects.store import ConditionFailed, ObjectMissing, StoreError, StoreRejected
 from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, Setting
 from ottla.connect.connectors.files.config import EXTRACTOR, NULL_VALUES, FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
@@ -20,7 +20,7 @@ _REMEDIES: Final = {
     "SignatureDoesNotMatch": "check aws.secret.access.key",
     "AccessDenied": "let aws.access.key.id list the bucket, and get, put and delete objects below topics.dir",
     "AuthorizationHeaderMalformed": "check s3.region",
-    "NotImplemented": "use a store.url that supports conditional writes (If-None-Match) and copying",
+    "NotImplemented": "use a store.url that supports conditional writes, ranges and copying",
     "QuotaExceeded": "raise the quota of s3.bucket.name, or delete objects",
     "StorageFull": "free space in the store of s3.bucket.name",
 }
@@ -46,56 +46,55 @@ class ConfluentS3Config(S3Config):
 
 
 @contextmanager
-def _explained(*ignored: type[Exception]) -> Iterator[None]:
+def _explained(*ignored: type[StoreError]) -> Iterator[None]:
     try:
         yield
-    except (exceptions.BaseError, FileNotFoundError) as error:
-        for code, remedy in _REMEDIES.items():
-            if f"{code}</Code>" in str(error):
-                raise ConnectError(f"S3 responded with {code}: {remedy}") from error
+    except StoreRejected as error:
+        raise ConnectError(f"{error}: {_REMEDIES.get(error.code, 'check the credentials')}") from error
+    except StoreError as error:
         if not isinstance(error, ignored):
-            reason = str(error).partition("Debug source")[0].rstrip()
-            raise RetriableError(f"S3 (store.url, s3.region) cannot be used now: {reason}") from error
+            raise RetriableError(f"S3 (store.url, s3.region) cannot be used now: {error}") from error
 
 
 class Bucket:
     """A `Store` on an S3 bucket."""
 
     def __init__(self, config: S3Config) -> None:
-        options: dict[str, Any] = {
-            "prefix": config.topics_dir.strip("/"),
+        """Connect, and test the conditional writes that keep two tasks from committing the same records."""
+        options = {
             "region": config.s3_region,
             "endpoint": config.store_url,
             "access_key_id": config.aws_access_key_id,
             "secret_access_key": config.aws_secret_access_key and config.aws_secret_access_key.reveal(),
-            "client_options": {"allow_http": True, "timeout": "120s"},
-            "retry_config": {"max_retries": 2},
         }
-        self._store = S3Store(config.s3_bucket_name, **{name: value for name, value in options.items() if value})
+        url = f"s3://{config.s3_bucket_name}/{config.topics_dir.strip('/')}".rstrip("/")
+        self._store = CloudStore(url, timeout_s=120, options={name: value for name, value in options.items() if value})
+        with _explained():
+            probe(self._store)
 
     def names(self, directory: str) -> list[str]:
-        with _explained():
-            return [found["path"].rpartition("/")[2] for found in self._store.list_with_delimiter(directory)["objects"]]
+        with _explained(), self._store.explained("list", directory):
+            listed = self._store.native.list_with_delimiter(directory)
+            return [found["path"].rpartition("/")[2] for found in listed["objects"]]
 
     def read(self, path: str) -> bytes:
         with _explained():
-            return bytes(self._store.get(path).bytes())
+            return bytes(self._store.get(path).content)
 
     def write(self, path: str, content: bytes) -> None:
         with _explained():
-            # A task killed during a multipart upload would leave parts behind, which S3 charges for.
-            self._store.put(path, content, use_multipart=False)
+            self._store.put(path, content)
 
     def create(self, path: str, content: bytes) -> None:
-        with _explained(exceptions.AlreadyExistsError):
-            self._store.put(path, content, mode="create")
+        with _explained(ConditionFailed):
+            self._store.replace(path, content, None)
 
     def move(self, source: str, target: str) -> None:
-        with _explained(FileNotFoundError):
-            self._store.rename(source, target)
+        with _explained(ObjectMissing), self._store.explained("move", source):
+            self._store.native.rename(source, target)
 
     def delete(self, path: str) -> None:
-        with _explained(FileNotFoundError):
+        with _explained():
             self._store.delete(path)
 
 

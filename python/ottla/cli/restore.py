@@ -1,0 +1,59 @@
+"""`ottla restore URL`."""
+
+from __future__ import annotations
+
+import logging
+import shlex
+from dataclasses import asdict
+from datetime import datetime
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from ottla.cli.options import AsJson
+from ottla.cli.output import print_json
+
+app = typer.Typer(add_completion=False)
+
+
+def _unix_ms(text: str) -> int:
+    try:
+        return int(text) if text.isdecimal() else round(datetime.fromisoformat(text).timestamp() * 1000)
+    except ValueError:
+        raise typer.BadParameter(f"--at {text!r}: use a time such as 2027-01-31T09:30:00Z, or Unix ms") from None
+
+
+@app.command()
+def restore(
+    url: Annotated[str, typer.Argument(help="The old cluster's ottla.remote.storage.url.")],
+    data_dir: Annotated[Path, typer.Option("--data-dir", "-d", help="The new node's data directory, empty or absent.")],
+    at: Annotated[
+        str | None,
+        typer.Option(metavar="TIME", help="Copy the state at this time (ISO 8601 or Unix ms) into a new cluster."),
+    ] = None,
+    node_id: Annotated[int, typer.Option(min=0, help="The new node's id.")] = 1,
+    as_json: AsJson = False,
+) -> None:
+    """Rebuild a cluster from its bucket, as one node: topics, settings, ACLs, users, group offsets and schemas.
+
+    Without --at, the new node takes the bucket over, and the old cluster can no longer write to it. With --at, the
+    records are copied to the data directory, and the bucket is left as it is.
+
+    Example: ottla restore s3://backups/prod --data-dir ./data
+    """
+    from ottla.offline.restore import restore as restore_cluster
+
+    logging.getLogger("ottla.broker").addHandler(logging.NullHandler())
+    restored = restore_cluster(url, data_dir, node_id=node_id, at_ms=None if at is None else _unix_ms(at))
+    if as_json:
+        print_json(asdict(restored))
+        return
+    print(f"Restored cluster {restored.cluster_id} into {data_dir}. Topics: {len(restored.topics)}.")
+    if restored.empty_topics:
+        print(f"Neither tiered nor diskless, and therefore empty: {', '.join(restored.empty_topics)}.")
+    if restored.lowered_offsets or restored.aborted_transactions:
+        print(f"Group offsets lowered to the ends of their logs: {restored.lowered_offsets}.")
+        print(f"Transactions aborted because no coordinator knows them: {restored.aborted_transactions}.")
+    bucket = ["--set", f"ottla.remote.storage.url={url}", "--set", "remote.log.storage.system.enable=true"]
+    print(f"Start it: {shlex.join(['ottla', 'serve', '--data-dir', str(data_dir), *(bucket if at is None else ())])}")

@@ -1,0 +1,165 @@
+"""Reading a cluster's bucket without a broker: its metadata, and the records of its partitions."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Collection, Iterator
+from typing import Final, NamedTuple
+
+import trio
+
+from ottla._native import RemoteChunk, RemoteUpload
+from ottla._objects.opening import open_store
+from ottla._objects.store import Listed, ObjectMissing, StoreError
+from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage
+from ottla.broker.remote.bucket import Bucket, concurrently
+from ottla.broker.remote.core import layout
+from ottla.broker.remote.core.manifest import Aborted, Chunk, Row
+from ottla.broker.remote.core.snapshot import decode_snapshot
+from ottla.broker.remote.core.wal import continuation
+from ottla.broker.remote.folder import OBJECT_BYTES, Folder
+from ottla.broker.remote.runtime import read_cluster
+from ottla.broker.remote.wal_reader import read_log
+
+ATTEMPTS: Final = 6
+
+
+class NoCluster(StoreError):
+    """The URL is not that of a cluster's bucket."""
+
+
+def open_bucket(url: str) -> tuple[Bucket, layout.Cluster, str]:
+    """Return the bucket with the content and tag of its `cluster.json`. Blocking. Raises `StoreError`."""
+    try:
+        store = open_store(url)
+    except ValueError as error:
+        raise NoCluster(str(error)) from None
+    try:
+        return Bucket(store, attempts=ATTEMPTS), *read_cluster(store)
+    except ObjectMissing:
+        raise NoCluster(f"{store.url} has no {layout.CLUSTER_KEY}: use a cluster's ottla.remote.storage.url") from None
+
+
+async def read_snapshot(bucket: Bucket, at_ms: int | None = None) -> tuple[MetadataImage, int]:
+    """Return the newest metadata, or the newest that was written by `at_ms`, with its time. It may be empty."""
+    found = await bucket.list("metadata")
+    if at_ms is not None and found and all(each.modified_ms > at_ms for each in found):
+        raise StoreError(f"{bucket.store.url} has no metadata from before that time: choose a later one")
+    found = [each for each in found if at_ms is None or each.modified_ms <= at_ms]
+    return (await bucket.get(found[-1].key, decode_snapshot), found[-1].modified_ms) if found else (EMPTY_IMAGE, -1)
+
+
+async def read_folders(bucket: Bucket, until_ms: int | None = None) -> tuple[list[tuple[Folder, int]], set[uuid.UUID]]:
+    """Return each partition with its manifest and that manifest's time, and the ids of the deleted topics.
+
+    Partitions of topics that were deleted by `until_ms`, or at any time, are omitted.
+    """
+    marks = [mark for mark in await bucket.list("deleted") if until_ms is None or mark.modified_ms <= until_ms]
+    deleted = {uuid.UUID(mark.key.rpartition("/")[2]) for mark in marks}
+
+    async def read(found: tuple[tuple[uuid.UUID, int], Listed]) -> tuple[Folder, int]:
+        folder = Folder(bucket, *found[0])
+        await folder.read()
+        return folder, found[1].modified_ms
+
+    listed = ((layout.partition_of_manifest(each.key), each) for each in await bucket.list("topics"))
+    return await concurrently(read, [(at, each) for at, each in listed if at and at[0] not in deleted], 16), deleted
+
+
+class Part(NamedTuple):
+    """A chunk of a partition: in an object, or already in memory."""
+
+    chunk: Chunk
+    source: tuple[Row, int] | memoryview
+
+
+class StoredPartition:
+    """All that the bucket has of one partition, including its entries in a write-ahead log."""
+
+    def __init__(self, folder: Folder) -> None:
+        self.folder = folder
+        self.open_from: int | None = None
+        """The first offset of the oldest open transaction."""
+        self.tail: list[Part] = []
+        self._tail_aborted: list[Aborted] = []
+
+    @classmethod
+    async def read(cls, folder: Folder) -> StoredPartition:
+        """Read the manifest and the write-ahead log, without disturbing a leader that is still writing."""
+        self, bucket, manifest = cls(folder), folder.bucket, await folder.read()
+        while manifest.wal is not None:
+            claim = folder.topic_id, folder.index, manifest.claim
+            pieces = (await read_log(bucket, await bucket.list(f"wal/{manifest.wal}"), {claim}))[claim]
+            # A leader trims the log only after it has written the manifest.
+            before, manifest = manifest, await folder.read()
+            if (manifest.wal, manifest.claim) == (before.wal, before.claim):
+                chunks = continuation(pieces, manifest.end_offset, f"{bucket.store.url}/wal/{manifest.wal}")
+                upload = RemoteUpload.of_chunks(chunks, manifest.end_offset, manifest.producers)
+                await trio.to_thread.run_sync(self._index_tail, upload)
+                return self
+        self.open_from = manifest.open_from
+        return self
+
+    def _index_tail(self, upload: RemoteUpload) -> None:
+        while (made := upload.next_object(OBJECT_BYTES)) is not None:
+            content, position = memoryview(made[0]), 0
+            for chunk in map(Chunk._make, made[1]):
+                self.tail.append(Part(chunk, content[position : chunk.end_position]))
+                position = chunk.end_position
+            self._tail_aborted += made[2]
+        self.open_from = upload.producers()[1]
+
+    def rows_from(self, offset: int) -> Iterator[Row | None]:
+        """Yield the rows from the one that has `offset`, and then None, which stands for the write-ahead log."""
+        manifest = self.folder.manifest
+        yield from (*manifest.rows[manifest.row_number(offset) :], None)
+
+    async def parts(self, row: Row | None) -> list[Part]:
+        if row is None:
+            return self.tail
+        footer = await self.folder.footer(self.folder.bucket, row)
+        return [Part(chunk, (row, number)) for number, chunk in enumerate(footer.chunks)]
+
+    async def batches(self, part: Part, from_offset: int) -> bytes:
+        """Return a part's batches from the one that has `from_offset`."""
+        if isinstance(part.source, memoryview):
+            return RemoteChunk(part.source, part.chunk.crc).batches(from_offset)
+        folder, (row, number) = self.folder, part.source
+        footer = await folder.footer(folder.bucket, row)
+        return (await folder.chunk(folder.bucket, row, footer, number)).batches(from_offset)
+
+    async def aborted(self, from_offset: int, end_offset: int) -> list[tuple[int, int]]:
+        """Return (producer id, first offset) of the aborted transactions that overlap these offsets, in order."""
+        found = await self.folder.aborted(self.folder.bucket, self.folder.manifest, from_offset, end_offset)
+        found += [txn for txn in self._tail_aborted if txn[1] < end_offset and txn[2] >= from_offset]
+        return [(txn[0], txn[1]) for txn in sorted(found, key=lambda txn: txn[1])]
+
+
+def locate_topic(source: str) -> tuple[Bucket, str | None]:
+    """Split `URL/TOPIC` into a bucket and a topic. The topic is None if `source` is the bucket itself. Blocking."""
+    try:
+        return open_bucket(source)[0], None
+    except NoCluster:
+        url, _, topic = source.rstrip("/").rpartition("/")
+        return open_bucket(url)[0], topic
+
+
+async def find_topic(bucket: Bucket, name: str | None, chosen: Collection[int] | None) -> tuple[str, list[Folder]]:
+    """Return a topic's name and the folders of its partitions. Without a name, the bucket must have only one topic.
+
+    Raises:
+        ValueError: The bucket has no such topic, or several and `name` is None.
+    """
+    topic = (await read_snapshot(bucket))[0].topic(name or "")
+    folders = [] if topic is None else [Folder(bucket, topic.topic_id, index) for index in sorted(topic.partitions)]
+    if not folders or not (await folders[0].read()).counter:
+        everything = [folder for folder, _ in sorted((await read_folders(bucket))[0], key=lambda found: found[1])]
+        ids = {folder.manifest.topic: folder.topic_id for folder in everything}
+        names = sorted(each for each in ids if not each.startswith("_"))
+        name = names[0] if name is None and len(names) == 1 else name
+        if name not in ids:
+            raise ValueError(
+                f"scan one of the bucket's topics as {bucket.store.url}/TOPIC: {', '.join(names) or 'none'}"
+            )
+        folders = sorted((each for each in everything if each.topic_id == ids[name]), key=lambda each: each.index)
+    return name or "", [folder for folder in folders if chosen is None or folder.index in chosen]

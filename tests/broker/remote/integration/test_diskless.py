@@ -1,0 +1,121 @@
+"""Diskless topics, restores and scans on a `file://` bucket. The simulation covers faults."""
+
+from __future__ import annotations
+
+import time
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+import ottla
+from ottla.client import LATEST, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
+from ottla.client.sync import Producer
+from ottla.errors import KafkaError
+from ottla.offline.restore import restore
+from ottla.testing.embedded import BrokerFailed
+from tests.kit.buckets import DISKLESS, TIERED, bucket_settings, consume, listed, numbered, produce, wait_offloaded
+from tests.kit.commands import Ottla
+from tests.kit.commands import ottla as command  # noqa: F401
+from tests.kit.waiting import wait_until
+
+ORDERS = TopicPartition("orders", 0)
+
+
+def test_a_partition_moves_and_survives_its_broker(tmp_path: Path) -> None:
+    with ottla.embedded(brokers=3, settings=bucket_settings(tmp_path)) as cluster:
+        admin, servers = cluster.admin, cluster.bootstrap_servers
+        admin.topics.create([NewTopic(name="orders", replication_factor=3, configs=DISKLESS)])
+        produce(servers, "orders", numbered(5))
+        (first,) = admin.topics.describe("orders")[0].partitions[0].replicas
+        assert admin.replicas.reassign({ORDERS: [1, 2]})
+        with pytest.raises(KafkaError, match="cannot be changed"):
+            admin.configs.alter(ResourceType.TOPIC, "orders", {"diskless.enable": "false"})
+        admin.replicas.reassign({ORDERS: [first % 3 + 1]})
+        wait_until(lambda: admin.topics.describe("orders")[0].partitions[0].leader_id == first % 3 + 1)
+        produce(servers, "orders", numbered(5, 5))
+        cluster.leader("orders").kill()
+        produce(servers, "orders", numbered(5, 10))
+        assert consume(servers, "orders", 15) == numbered(15)
+
+
+def test_a_cluster_is_restored_from_the_bucket_alone(tmp_path: Path, command: Ottla) -> None:  # noqa: F811
+    settings = bucket_settings(tmp_path / "bucket", ottla_topic_storage_default="diskless")
+    url = settings["ottla.remote.storage.url"]
+    with ottla.embedded(tmp_path / "old", settings=settings) as old:
+        servers = old.bootstrap_servers
+        old.admin.access.set_password("alice", "a password")
+        wait_until(lambda: any(b for b in (tmp_path / "bucket").glob("metadata/*.checkpoint")))
+        old.create_topic("orders", configs={"retention.ms": "-1"})
+        with Producer(servers, transactional_id="writer") as producer:
+            with pytest.raises(ZeroDivisionError), producer.transaction():  # noqa: PT012
+                producer.send("orders", b"aborted")
+                producer.flush()
+                raise ZeroDivisionError
+            with producer.transaction():
+                producer.send("orders", b"committed")
+        produce(servers, "orders", numbered(3))
+        old.admin.groups.set_offsets("readers", {ORDERS: OffsetAndMetadata(offset=4)})
+        expected = [b"committed", *numbered(3)]
+        assert ottla.scan(f"{url}/orders").to_arrow()["value"].to_pylist() == expected
+        old.stop()
+        old.start()
+        produce(old.bootstrap_servers, "orders", numbered(2, 3))
+
+        assert command("restore", url, "--data-dir", tmp_path / "new", "--json").json["empty_topics"] == []
+        with Producer(old.bootstrap_servers, delivery_timeout_ms=500, request_timeout_ms=400) as producer:
+            with pytest.raises(KafkaError):  # noqa: PT012
+                producer.send("orders", b"too late")
+                producer.flush()
+    with ottla.embedded(tmp_path / "new", settings=settings) as new:
+        produce(new.bootstrap_servers, "orders", numbered(1, 5))
+        assert [record.value for record in new.records("orders", read_committed=True)] == [b"committed", *numbered(6)]
+        assert new.admin.offsets.committed("readers", None)[ORDERS].offset == 4
+        assert list(new.admin.access.users()) == ["alice"]
+        assert new.admin.configs.describe(ResourceType.TOPIC, "orders", keys=["retention.ms"])[0].value == "-1"
+    with pytest.raises(BrokerFailed, match="restored"), ottla.embedded(tmp_path / "old", settings=settings):
+        pytest.fail("the old cluster has started")
+    with pytest.raises(BrokerFailed, match="has records in a bucket"), ottla.embedded(tmp_path / "new"):
+        pytest.fail("the broker has started without its bucket")
+
+
+def test_a_restore_repairs_what_refers_to_a_lost_tail(tmp_path: Path) -> None:
+    settings = bucket_settings(tmp_path / "bucket")
+    with ottla.embedded(settings=settings) as old:
+        old.create_topic("local")
+        old.create_topic("orders", configs=TIERED)
+        with Producer(old.bootstrap_servers, transactional_id="cut") as producer, producer.transaction():
+            for value in numbered(5):
+                producer.send("orders", value)
+                producer.flush()
+        wait_offloaded(old.admin, "orders", 3)
+        old.admin.groups.set_offsets("readers", {ORDERS: OffsetAndMetadata(offset=6)})
+    restored = restore(settings["ottla.remote.storage.url"], tmp_path / "new")
+    assert (restored.empty_topics, restored.lowered_offsets, restored.aborted_transactions) == (["local"], 1, 1)
+    with ottla.embedded(tmp_path / "new", settings=settings) as new:
+        assert new.admin.offsets.committed("readers", None)[ORDERS].offset == 3
+        assert (len(new.records("orders")), new.records("orders", read_committed=True)) == (3, [])
+    with pytest.raises(FileExistsError):
+        restore(settings["ottla.remote.storage.url"], tmp_path / "new")
+
+
+def test_a_restore_as_of_a_time_leaves_the_bucket_as_it_is(tmp_path: Path) -> None:
+    bucket = tmp_path / "bucket"
+    with ottla.embedded(settings=bucket_settings(bucket)) as old:
+        old.create_topic("orders", configs=DISKLESS | {"internal.segment.bytes": "1000"})
+        produce(old.bootstrap_servers, "orders", numbered(8))
+        old.admin.topics.delete_records({ORDERS: 1})
+        wait_until(lambda: list(bucket.glob("metadata/*.checkpoint")))
+        at_ms = time.time_ns() // 1_000_000
+        wait_until(lambda: time.time() * 1000 > at_ms + 20)
+        produce(old.bootstrap_servers, "orders", numbered(5, 8))
+        produce(old.bootstrap_servers, old.create_topic("later", configs=DISKLESS), numbered(1))
+        old.kill()
+    before = {path: path.read_bytes() for path in bucket.rglob("*") if path.is_file()}
+    later = ottla.scan(f"file://{bucket}/orders", from_=datetime.fromtimestamp(at_ms / 1000 + 0.01, UTC), to=12)
+    assert later.to_arrow()["offset"].to_pylist() == [8, 9, 10, 11]
+    assert restore(f"file://{bucket}", tmp_path / "new", at_ms=at_ms).topics == ["orders"]
+    with ottla.embedded(tmp_path / "new") as new:
+        assert listed(new.admin, "orders", LATEST) == 8
+        assert [record.value for record in new.records("orders")] == numbered(7, 1)
+    assert {path: path.read_bytes() for path in bucket.rglob("*") if path.is_file()} == before
