@@ -214,7 +214,7 @@ class Bench:
         settings = dict(line.split("=") for line in TIERING.splitlines())
         settings["ottla.remote.storage.url"] = f"s3://lake/{self._fresh().name}"
         found = {}
-        with LocalCluster(self._fresh(), brokers=2, controllers=1, settings=settings) as cluster:
+        with LocalCluster(self.directory, brokers=2, controllers=1, settings=settings) as cluster:
             servers = cluster.bootstrap_servers
             with Admin(servers) as admin, Producer(servers, linger_ms=0) as producer:
 

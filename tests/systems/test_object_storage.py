@@ -69,7 +69,7 @@ def test_frozen_leaders_and_deleted_disks_lose_nothing(location: str, tmp_path: 
     settings |= {"ottla.remote.delete.delay.ms": "5000", "log.roll.ms": "5000", "broker.session.timeout.ms": "4000"}
     settings |= dict.fromkeys(("offsets.topic.num.partitions", "transaction.state.log.num.partitions"), "3")
     settings["share.coordinator.state.topic.num.partitions"] = "3"
-    with LocalCluster(tmp_path / "nodes", brokers=3, controllers=1, settings=settings) as cluster:
+    with LocalCluster(tmp_path, brokers=3, controllers=1, settings=settings) as cluster:
         servers = cluster.bootstrap_servers
         with Admin(servers) as admin:
             admin.topics.create([NewTopic(name=topic, partitions=PARTITIONS) for topic in TOPICS])

@@ -328,12 +328,11 @@ async def _repair(settings: Mapping[str, str], restored: Restored) -> None:
 async def _repair_once(admin: Admin, restored: Restored) -> None:
     views = await admin.topics.list_topics(internal=True)
     partitions = [TopicPartition(view.name, index) for view in views for index in view.partitions]
-    # Read the ends before markers are added, and thereby wait until every partition serves.
-    ends = {at: end.offset for at, end in (await admin.offsets.list_offsets(dict.fromkeys(partitions, LATEST))).items()}
     for producer in await admin.transactions.find_hanging(partitions, now_ms=2**62, older_than_ms=0):
         if producer in await admin.transactions.producers(producer.partition):  # else its coordinator has just ended it
             await admin.transactions.abort(producer)
             restored.aborted_transactions += 1
+    ends = {at: end.offset for at, end in (await admin.offsets.list_offsets(dict.fromkeys(partitions, LATEST))).items()}
     for group in await admin.groups.list_groups():
         if group.kind.lower() == "share":
             continue  # a share partition truncates its own state

@@ -69,7 +69,14 @@ class NativePartitionLog:
 
     async def read(self, offset: int, *, bytes_max: int, latest_only: bool) -> Sequence[RecordBatch]:
         read = functools.partial(self._partition.read_records, offset, max_bytes=bytes_max, latest_only=latest_only)
-        return decode_batches(await through_bucket(functools.partial(in_thread, read)))
+        try:
+            return decode_batches(await through_bucket(functools.partial(in_thread, read)))
+        except KafkaError as error:
+            # A log in a bucket starts at 0 until its manifest has been read.
+            start_offset, high_watermark, _ = self.offsets()
+            if error.code is not ErrorCode.OFFSET_OUT_OF_RANGE or not offset < start_offset < high_watermark:
+                raise
+        return await self.read(start_offset, bytes_max=bytes_max, latest_only=latest_only)
 
     def offsets(self) -> tuple[int, int, int]:
         if self._partition.is_held:

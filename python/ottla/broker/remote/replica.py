@@ -237,7 +237,8 @@ class Replica:
             if status.closed_offset != closed_offset:
                 closed_offset, pause_s, poll_s = status.closed_offset, interval_s, self._adopted_s + interval_s
             is_compacted = "compact" in self._config.cleanup_policy
-            awaits_compaction = is_compacted and status.local_start_offset < closed_offset > manifest.clean_offset
+            is_dirty = is_compacted and max(status.local_start_offset, manifest.clean_offset) < closed_offset
+            awaits_compaction = is_dirty and pause_s < POLL_FACTOR_MAX * interval_s  # else, until the next segment
             awaits_upload = max(status.expired_offset, status.log_start_offset) > manifest.end_offset
             is_due = (awaits_compaction or awaits_upload) and trio.current_time() >= poll_s
             if not (self._must_read or status.must_restart or is_due):
@@ -383,9 +384,7 @@ class Replica:
             self.pending_since_s = trio.current_time()
         age_s_max = math.inf if self.is_diskless else policy.tail_age_ms_max(config) / 1000
         # Records with old timestamps expire as they arrive. The interval keeps each batch from becoming an object.
-        if status.expired_offset > self.folder.manifest.end_offset or (
-            is_backed_up(self.topic) and not self.is_diskless
-        ):
+        if status.expired_offset > status.closed_offset or (is_backed_up(self.topic) and not self.is_diskless):
             age_s_max = min(age_s_max, self._context.interval_s)
         is_old = self.pending_since_s is not None and trio.current_time() >= self.pending_since_s + age_s_max
         return self.wants_tail or is_old or (self._membership is not None and self._membership[1].must_upload)

@@ -297,11 +297,7 @@ impl Partition {
             log_start_offset,
             log_end_offset,
         };
-        // Replicas, the bucket among them, may read all local records.
-        let log_start_offset = match isolation {
-            Isolation::LogEnd => log_start_offset.min(log.log_start_offset),
-            _ => log_start_offset,
-        };
+        let log_start_offset = state.first_readable_offset(isolation);
         if isolation == Isolation::LogEnd && (log_start_offset..log.log_start_offset).contains(&offset) {
             let topic_partition = self.topic_partition.clone();
             return Err(Error::MovedToBucket { topic_partition });

@@ -113,6 +113,14 @@ impl State {
         }
     }
 
+    /// Like `log_start_offset`, but replicas, the bucket among them, may read all local records.
+    pub(super) fn first_readable_offset(&self, isolation: Isolation) -> i64 {
+        match isolation {
+            Isolation::LogEnd => self.log_start_offset().min(self.log.log_start_offset),
+            _ => self.log_start_offset(),
+        }
+    }
+
     /// Returns the log start offset that is known to survive the loss of this broker's disk.
     pub(super) fn durable_start_offset(&self) -> i64 {
         match &self.remote {

@@ -33,7 +33,7 @@ from ottla.broker.config import (
     topic_setting,
     validate_topic_configs,
 )
-from ottla.broker.config.bucket import check_storage_change, check_topic_storage, with_default_storage
+from ottla.broker.config.bucket import DISKLESS, check_storage_change, check_topic_storage, with_default_storage
 from ottla.broker.config.dead_letters import dead_letter_fault
 from ottla.broker.config.effective import listener_key
 from ottla.broker.config.group import (
@@ -163,6 +163,8 @@ class ConfigurationControl:
                 _check_values(changes)
                 self._check_resource(resource, count=counts[resource.type, resource.name])
                 named = {config.name for config in wanted.configs}
+                # The kind of storage may come from the cluster's default, which the client does not know to repeat.
+                named |= {DISKLESS, *with_default_storage({}, self._config)}
                 unnamed = [name for name in self._metadata.config(*resource) if name not in named]
                 changes += [(name, Operation.DELETE, None) for name in unnamed]
                 records += self._altered(resource, changes, records_left=RECORDS_MAX - len(records))

@@ -1,0 +1,70 @@
+"""The stores behind `ottla._objects`, and the test that rejects one without conditional writes."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from ottla._objects.cloud import CloudStore
+from ottla._objects.directory import DirectoryStore
+from ottla._objects.opening import open_store
+from ottla._objects.probe import probe
+from ottla._objects.store import ConditionFailed, ObjectMissing, Store, StoreError, StoreRejected
+
+
+@pytest.fixture(params=["directory", "obstore"])
+def store(request: pytest.FixtureRequest, tmp_path: Path) -> Store:
+    if request.param == "directory":
+        return open_store(f"file://{tmp_path}/bucket")
+    return CloudStore("memory:///", timeout_s=1, options={})
+
+
+def test_objects_are_written_listed_and_deleted(store: Store) -> None:
+    probe(store)
+    for key in ("a/2", "a/b/1", "ab"):
+        store.put(key, key.encode())
+    assert [(found.key, found.size_bytes) for found in store.list("a")] == [("a/2", 3), ("a/b/1", 5)]
+    store.delete("a/2")
+    store.delete("a/2")
+    assert [found.key for found in store.list("")] == ["a/b/1", "ab"]
+    with pytest.raises(ObjectMissing, match="a/2"):
+        store.get("a/2")
+
+
+def test_one_of_several_conditional_writes_wins(store: Store) -> None:
+    tag = store.replace("m", b"first", None)
+
+    def write(number: int) -> bool:
+        with suppress(ConditionFailed):
+            return bool(store.replace("m", b"%d" % number, tag))
+        return False
+
+    with ThreadPoolExecutor(4) as pool:
+        won = list(pool.map(write, range(4)))
+    assert won.count(True) == 1
+    assert store.get("m").content == b"%d" % won.index(True)
+
+
+@pytest.mark.parametrize("ignored", ["If-None-Match", "If-Match"])
+def test_a_store_that_ignores_a_condition_is_rejected(tmp_path: Path, ignored: str) -> None:
+    class Careless(DirectoryStore):
+        def replace(self, key: str, content: bytes | memoryview, tag: str | None) -> str:
+            if (tag is None) != (ignored == "If-None-Match"):
+                return super().replace(key, content, tag)
+            self.put(key, content)
+            return self.get(key).tag
+
+    with pytest.raises(StoreRejected, match=f"ignores {ignored}"):
+        probe(Careless(tmp_path))
+    assert not list(tmp_path.iterdir())
+
+
+def test_keys_and_urls_are_checked(tmp_path: Path) -> None:
+    with pytest.raises(StoreError, match="not a key below"):
+        DirectoryStore(tmp_path).get("../other")
+    with pytest.raises(ValueError, match="no credentials") as raised:
+        open_store("s3://user:secret@bucket/prefix")
+    assert "secret" not in str(raised.value)
