@@ -121,6 +121,7 @@ class FakePartition:
     """A native partition, led in epoch 3. It holds the given records, or else an empty batch for each offset."""
 
     log_dir = 0
+    is_held = False
 
     def __init__(self, *records: CoordinatorRecord, high_watermark: int | None = None, topic_id: bytes = b"") -> None:
         self.topic_id = topic_id

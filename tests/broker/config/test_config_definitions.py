@@ -33,7 +33,8 @@ UNCHECKED: Final = {"controller.quorum.bootstrap.servers", "controller.quorum.vo
 
 @pytest.mark.parametrize("kind", OURS)
 def test_the_keys_match_kafka(kind: str) -> None:
-    assert {name for name in OURS[kind] if not name.startswith("ottla.")} == set(KAFKAS[kind])
+    own = {name for name in OURS[kind] if name.startswith("ottla.") or name == "diskless.enable"}  # as in KIP-1163
+    assert OURS[kind].keys() - own == set(KAFKAS[kind])
 
 
 @pytest.mark.parametrize(("kind", "name"), [(kind, name) for kind in OURS for name in KAFKAS[kind]])

@@ -28,6 +28,7 @@ def test_a_partition_moves_and_survives_its_broker(tmp_path: Path) -> None:
         admin.topics.create([NewTopic(name="orders", replication_factor=3, configs=DISKLESS)])
         produce(servers, "orders", numbered(5))
         (first,) = admin.topics.describe("orders")[0].partitions[0].replicas
+        assert admin.configs.describe(ResourceType.TOPIC, "orders", keys=["diskless.enable"])[0].value == "true"
         assert admin.replicas.reassign({ORDERS: [1, 2]})
         with pytest.raises(KafkaError, match="cannot be changed"):
             admin.configs.alter(ResourceType.TOPIC, "orders", {"diskless.enable": "false"})

@@ -34,6 +34,7 @@ from ottla.broker.config import (
     DESCRIBED_TOPIC_KEYS,
     GROUP_KEYS,
     SETTABLE_BROKER_KEYS,
+    TOPIC_KEYS,
     BrokerConfig,
     ConfigKey,
     ConfigSource,
@@ -42,6 +43,7 @@ from ottla.broker.config import (
     UpdateMode,
     topic_setting,
 )
+from ottla.broker.config.bucket import DISKLESS
 from ottla.broker.controller.core.result import Rejected
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.errors import ErrorCode, KafkaError
@@ -215,7 +217,7 @@ class ConfigDescriber(Struct, frozen=True, kw_only=True):
 
     def _topic_entries(self, overrides: Mapping[str, str]) -> Iterator[_Entry]:
         config = self.config
-        for key in DESCRIBED_TOPIC_KEYS:
+        for key in (*DESCRIBED_TOPIC_KEYS, *([TOPIC_KEYS[DISKLESS]] if DISKLESS in overrides else ())):
             value, _ = topic_setting(key, overrides, config)
             settings = []
             if key.name in overrides:
