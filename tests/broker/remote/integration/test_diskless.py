@@ -9,17 +9,36 @@ from pathlib import Path
 import pytest
 
 import ottla
+from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage
+from ottla.broker.remote.core.snapshot import decode_snapshot
 from ottla.client import LATEST, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
-from ottla.client.sync import Producer
+from ottla.client.sync import Admin, Producer
 from ottla.errors import KafkaError
 from ottla.offline.restore import restore
+from ottla.testing.broker import BrokerProcess
 from ottla.testing.embedded import BrokerFailed
-from tests.kit.buckets import DISKLESS, TIERED, bucket_settings, consume, listed, numbered, produce, wait_offloaded
+from tests.kit.buckets import (
+    DISKLESS,
+    PENDING_UPLOAD,
+    TIERED,
+    bucket_settings,
+    consume,
+    listed,
+    numbered,
+    produce,
+    wait_offloaded,
+)
 from tests.kit.commands import Ottla
 from tests.kit.commands import ottla as command  # noqa: F401
 from tests.kit.waiting import wait_until
 
 ORDERS = TopicPartition("orders", 0)
+COORDINATED = "__consumer_offsets", "__transaction_state"
+
+
+def newest_snapshot(bucket: Path) -> MetadataImage:
+    path = max(bucket.glob("metadata/*.checkpoint"), default=None)
+    return EMPTY_IMAGE if path is None else decode_snapshot(path.read_bytes())
 
 
 def test_a_partition_moves_and_survives_its_broker(tmp_path: Path) -> None:
@@ -46,7 +65,7 @@ def test_a_cluster_is_restored_from_the_bucket_alone(tmp_path: Path, command: Ot
     with ottla.embedded(tmp_path / "old", settings=settings) as old:
         servers = old.bootstrap_servers
         old.admin.access.set_password("alice", "a password")
-        wait_until(lambda: any(b for b in (tmp_path / "bucket").glob("metadata/*.checkpoint")))
+        wait_until(lambda: any(newest_snapshot(tmp_path / "bucket").held.values()))
         old.create_topic("orders", configs={"retention.ms": "-1"})
         with Producer(servers, transactional_id="writer") as producer:
             with pytest.raises(ZeroDivisionError), producer.transaction():  # noqa: PT012
@@ -91,6 +110,9 @@ def test_a_restore_repairs_what_refers_to_a_lost_tail(tmp_path: Path) -> None:
                 producer.flush()
         wait_offloaded(old.admin, "orders", 3)
         old.admin.groups.set_offsets("readers", {ORDERS: OffsetAndMetadata(offset=6)})
+        wait_until(lambda: old.admin.transactions.describe("cut").state == "CompleteCommit")
+        wait_until(lambda: all(listed(old.admin, topic, PENDING_UPLOAD) == -1 for topic in COORDINATED))
+        wait_until(lambda: "local" in newest_snapshot(tmp_path / "bucket").topic_ids)
     restored = restore(settings["ottla.remote.storage.url"], tmp_path / "new")
     assert (restored.empty_topics, restored.lowered_offsets, restored.aborted_transactions) == (["local"], 1, 1)
     with ottla.embedded(tmp_path / "new", settings=settings) as new:
@@ -102,15 +124,19 @@ def test_a_restore_repairs_what_refers_to_a_lost_tail(tmp_path: Path) -> None:
 
 def test_a_restore_as_of_a_time_leaves_the_bucket_as_it_is(tmp_path: Path) -> None:
     bucket = tmp_path / "bucket"
-    with ottla.embedded(settings=bucket_settings(bucket)) as old:
-        old.create_topic("orders", configs=DISKLESS | {"internal.segment.bytes": "1000"})
+    with (
+        BrokerProcess(tmp_path / "old", settings=bucket_settings(bucket)) as old,
+        Admin(old.bootstrap_servers) as admin,
+    ):
+        admin.topics.create([NewTopic(name="orders", configs=DISKLESS | {"internal.segment.bytes": "1000"})])
         produce(old.bootstrap_servers, "orders", numbered(8))
-        old.admin.topics.delete_records({ORDERS: 1})
-        wait_until(lambda: list(bucket.glob("metadata/*.checkpoint")))
+        admin.topics.delete_records({ORDERS: 1})
+        wait_until(lambda: "orders" in newest_snapshot(bucket).topic_ids)
         at_ms = time.time_ns() // 1_000_000
         wait_until(lambda: time.time() * 1000 > at_ms + 20)
         produce(old.bootstrap_servers, "orders", numbered(5, 8))
-        produce(old.bootstrap_servers, old.create_topic("later", configs=DISKLESS), numbered(1))
+        admin.topics.create([NewTopic(name="later", configs=DISKLESS)])
+        produce(old.bootstrap_servers, "later", numbered(1))
         old.kill()
     before = {path: path.read_bytes() for path in bucket.rglob("*") if path.is_file()}
     later = ottla.scan(f"file://{bucket}/orders", from_=datetime.fromtimestamp(at_ms / 1000 + 0.01, UTC), to=12)
