@@ -33,6 +33,7 @@ from ottla.broker.config import (
     topic_setting,
     validate_topic_configs,
 )
+from ottla.broker.config.bucket import DISKLESS, check_storage_change, check_topic_storage, with_default_storage
 from ottla.broker.config.dead_letters import dead_letter_fault
 from ottla.broker.config.effective import listener_key
 from ottla.broker.config.group import (
@@ -101,6 +102,7 @@ class ConfigurationControl:
             if value is None:
                 raise Rejected(ErrorCode.INVALID_CONFIG, f"{name} has no value.")
             configs[name] = value
+        configs = with_default_storage(configs, self._config)
         if configs:
             self._check_topic_configs(configs)
         return configs
@@ -161,6 +163,8 @@ class ConfigurationControl:
                 _check_values(changes)
                 self._check_resource(resource, count=counts[resource.type, resource.name])
                 named = {config.name for config in wanted.configs}
+                # The kind of storage may come from the cluster's default, which the client does not know to repeat.
+                named |= {DISKLESS, *with_default_storage({}, self._config)}
                 unnamed = [name for name in self._metadata.config(*resource) if name not in named]
                 changes += [(name, Operation.DELETE, None) for name in unnamed]
                 records += self._altered(resource, changes, records_left=RECORDS_MAX - len(records))
@@ -272,6 +276,7 @@ class ConfigurationControl:
         try:
             if resource.type == ResourceType.TOPIC:
                 self._check_topic_configs(configs)
+                check_storage_change(self._metadata.config(*resource), configs)
             elif resource.type == ResourceType.GROUP:
                 check_group_bounds(parse_configs(GROUP_KEYS, configs, what="group"), self.effective_config())
                 if DEAD_LETTER_TOPIC in changed:
@@ -303,7 +308,7 @@ class ConfigurationControl:
         if self._defaults is None or self._defaults[0] != config:
             self._defaults = config, {key.name: topic_setting(key, {}, config)[0] for key in DESCRIBED_TOPIC_KEYS}
         try:
-            validate_topic_configs(configs, effective=self._defaults[1])
+            check_topic_storage(validate_topic_configs(configs, effective=self._defaults[1]), config)
         except InvalidConfig as wrong:
             raise Rejected(ErrorCode.INVALID_CONFIG, str(wrong)) from wrong
 
