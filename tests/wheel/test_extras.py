@@ -70,7 +70,7 @@ EXTRAS = {
     "prometheus": connector("PrometheusSink", "monitoring.prometheus"),
     "redis": connector("RedisStreamSourceConnector", "redis"),
     "registry": Extra("registry", "ottla registry --port 0 -b {servers}", "/subjects"),
-    "s3": connector("S3Sink", "files.s3"),
+    "s3": Extra("connect.connectors.files.s3 _objects.cloud", connector("S3Sink", "").command),
     "snapshots": Extra(
         "streams.runtime.snapshots",
         python("from ottla.streams.runtime.snapshots import Snapshots; Snapshots('memory:///', 'a', interval_ms=1)"),
