@@ -56,6 +56,11 @@ for name in "$@"; do
       make --no-print-directory .venv/.group-kerberos
       ;;
     collector) go build -C "$here/collector" -o "$tools/collector/collector" . ;;
+    duckdb) # PyPI has the Iceberg extension only for this version. DuckDB verifies its signature.
+      [ -e "$tools/duckdb/.done" ] || .venv/bin/uv pip install -q --python .venv/bin/python --target "$tools/duckdb" \
+        --no-deps duckdb==1.5.5 duckdb-extension-{avro,iceberg}==1.5.5
+      touch "$tools/duckdb/.done"
+      ;;
     logrotate) package logrotate logrotate ;;
     minio) conda minio minio-server=2025.01.20.14.49.07 ;;
     mariadb) package mariadbd mariadb-server ;;
@@ -67,6 +72,7 @@ for name in "$@"; do
     prometheus) package prometheus prometheus ;;
     redis) package redis-server redis-server ;;
     rsyslog) package rsyslogd rsyslog ;;
+    seaweedfs) conda seaweedfs seaweedfs=4.18 ;;
     *)
       [ -e "$here/$name/pom.xml" ] || { echo "there is no recipe for $name" >&2; exit 2; }
       jars "$name"

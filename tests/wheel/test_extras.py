@@ -45,12 +45,13 @@ EXTRAS = {
     "cassandra": connector("CassandraSource", "cassandra"),
     "connect": Extra(
         "connect.runtime connect.convert connect.schema_converters connect.connectors.monitoring.otlp "
-        "_schemas.protobuf_imports _schemas.protobuf_types",
+        "connect.auto_converter _schemas.protobuf_imports _schemas.protobuf_types",
         "ottla connect run lines.yaml --port 0 -b {servers}",
         "/connector-plugins",
     ),
     "console": Extra("console", "ottla console --port 0 -b {servers}", "/"),
     "hdfs": connector("HdfsSink", "files.hdfs"),
+    "iceberg": Extra("connect.connectors.iceberg", "ottla tables sync t --location table --until-end -b {servers}"),
     "kerberos": Extra(
         "_auth.kerberos",
         python(

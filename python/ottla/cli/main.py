@@ -33,6 +33,7 @@ COMMANDS: Final = {
     "quotas": "List, set and remove client quotas.",
     "cluster": "Show, rebalance and maintain brokers and controllers.",
     "connect": "Run and manage connectors: Kafka Connect without a JVM.",
+    "tables": "Keep an Apache Iceberg table equal to a topic.",
     "migrate": "Copy topics, records and group offsets from another Kafka cluster.",
     "console": "Show a cluster in the browser.",
     "top": "Show throughput, lag and health live in the terminal.",

@@ -9,6 +9,7 @@ Applications need only `ottla.client`. This module adds:
   `MalformedSubscription` cover the embedded consumer protocol.
 - Records: `partition_for` is the default partitioner, and `known_timestamp` maps "no timestamp" to `None`.
   `discard_cancelled_errors` clears the errors that a producer keeps after cancelled waits.
+  `record_batch` converts the result of `Consumer.poll_raw` to Arrow.
 - Threads: `submit` starts work on the client thread, where `Tasks` owns background tasks. `block` runs a client's
   coroutine in a thread without an event loop. `Event` can be set from any thread.
 - Settings: `ADMIN`, `CONSUMER` and `PRODUCER` are the `Table`s of the Kafka properties that each client accepts.
@@ -24,12 +25,13 @@ __all__ = [
     "ADMIN", "Assignor", "CONSUMER", "ClassicMember", "Event", "FETCH_VERSION_MAX", "MalformedSubscription",
     "MemberState", "MemberSubscription", "Membership", "Network", "Outcome", "PRODUCER", "Subscriptions", "Table",
     "Tasks", "block", "discard_cancelled_errors", "decode_subscription", "fetch", "known_timestamp", "list_offsets",
-    "now_ms", "partition_for", "records_of",
+    "now_ms", "partition_for", "record_batch", "records_of",
     "submit",
 ]  # fmt: skip
 
 if TYPE_CHECKING:
     from ottla.client._configuration import ADMIN, CONSUMER, PRODUCER, Table
+    from ottla.client._consumer.arrow import record_batch
     from ottla.client._consumer.core.assignors import Assignor, Subscriptions
     from ottla.client._consumer.core.consumer_protocol import (
         MalformedSubscription,
@@ -50,6 +52,7 @@ else:
         globals(),
         {
             "ottla.client._configuration": "ADMIN CONSUMER PRODUCER Table",
+            "ottla.client._consumer.arrow": "record_batch",
             "ottla.client._consumer.core.assignors": "Assignor Subscriptions",
             "ottla.client._consumer.core.consumer_protocol": (
                 "MalformedSubscription MemberSubscription decode_subscription"

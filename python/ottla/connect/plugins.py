@@ -30,7 +30,7 @@ _ORDER: Final[tuple[Kind, ...]] = (
 )
 KAFKA: Final = "org.apache.kafka.connect."
 _EXTRAS: Final = {
-    **{name: name for name in ("cassandra", "mongodb", "mysql", "oracle", "postgresql", "redis")},
+    **{name: name for name in ("cassandra", "iceberg", "mongodb", "mysql", "oracle", "postgresql", "redis")},
     "files.s3": "s3",
     "monitoring.prometheus": "prometheus",
     "otlp_source": "opentelemetry",
@@ -95,6 +95,7 @@ def _converters() -> Iterator[Plugin]:
     for name, package in (("Avro", "avro"), ("Protobuf", "protobuf"), ("JsonSchema", "json")):
         place = f"ottla.connect.schema_converters:{name}Converter"
         yield Plugin("converter", f"io.confluent.connect.{package}.{name}Converter", place)
+    yield Plugin("converter", "ottla.AutoConverter", "ottla.connect.auto_converter:AutoConverter")
 
 
 _TRANSFORMS: Final = {
@@ -162,6 +163,7 @@ _CONNECTORS: Final[Sequence[tuple[Kind, str, str, tuple[str, ...]]]] = (
     ),
     ("sink", "ottla.S3Sink", "files.s3:S3Sink", ()),
     ("sink", "io.confluent.connect.s3.S3SinkConnector", "files.s3:ConfluentS3Sink", ()),
+    ("sink", "ottla.IcebergSink", "iceberg:IcebergSink", ()),
     ("sink", "ottla.PrometheusSink", "monitoring.prometheus:PrometheusSink", ()),
     ("sink", "ottla.OpenTelemetrySink", "monitoring.otlp:OpenTelemetrySink", ()),
     ("source", KAFKA + "mirror.MirrorSourceConnector", "mirror.connectors:MirrorSource", ()),

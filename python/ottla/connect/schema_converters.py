@@ -25,7 +25,7 @@ Read = Callable[[bytes], tuple[Schema | None, Any]]
 T = TypeVar("T")
 
 
-def _check_urls(urls: tuple[str, ...]) -> str | None:
+def check_urls(urls: tuple[str, ...]) -> str | None:
     is_http = all(url.lower().startswith(("http://", "https://")) for url in urls)
     return None if is_http else "each URL must begin with http:// or https://"
 
@@ -34,7 +34,7 @@ def _check_urls(urls: tuple[str, ...]) -> str | None:
 class RegistryConfig:
     """The registry settings, named as in Confluent's converters."""
 
-    schema_registry_url: Annotated[tuple[str, ...], Setting("The URLs of the schema registry.", check=_check_urls)]
+    schema_registry_url: Annotated[tuple[str, ...], Setting("The URLs of the schema registry.", check=check_urls)]
     auto_register_schemas: Annotated[bool, Setting("Whether new schemas are registered automatically.")] = True
     basic_auth_user_info: Annotated[Secret | None, Setting("`user:password` of the registry.")] = None
     basic_auth_credentials_source: Annotated[str | None, Setting("URL or USER_INFO; it is detected.")] = None
@@ -60,7 +60,7 @@ class RegistryConfig:
 
     def __post_init__(self) -> None:
         for url in self.schema_registry_url:
-            if problem := url_problem(url):  # not in `_check_urls`, whose error quotes the value
+            if problem := url_problem(url):  # not in `check_urls`, whose error quotes the value
                 raise ConfigError("schema.registry.url", f"schema.registry.url is invalid: {problem}")
         self.credentials()
 

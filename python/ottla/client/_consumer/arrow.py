@@ -33,12 +33,16 @@ def load_pyarrow() -> Any:
     return pyarrow
 
 
-def record_batch(records: RecordSlice, schema: Any = None) -> Any:
+def record_batch(records: RecordSlice, schema: Any = None, *, unknown_fields: str = "ignore") -> Any:
     """Records of one topic as a `pyarrow.RecordBatch`, whose metadata name the topic.
 
     Args:
         records: Records of one topic.
         schema: For JSON object values, whose fields become the columns. A null value or missing field is null.
+        unknown_fields: `"ignore"` or `"error"`, for a field that `schema` lacks.
+
+    Returns:
+        The columns of `schema`, or else key, value, offset, timestamp, partition and headers.
 
     Raises:
         ValueError: A value is not JSON, or does not fit the schema.
@@ -47,7 +51,7 @@ def record_batch(records: RecordSlice, schema: Any = None) -> Any:
     if schema is None:
         return pa.record_batch(records)
     lines = records.json_lines()
-    parse = pa.json.ParseOptions(explicit_schema=schema, unexpected_field_behavior="ignore")
+    parse = pa.json.ParseOptions(explicit_schema=schema, unexpected_field_behavior=unknown_fields)
     read = pa.json.ReadOptions(block_size=len(lines) + 1, use_threads=False)
     try:
         if _NO_OBJECT.search(b"\n" + lines):

@@ -110,7 +110,7 @@ class JsonConverter:
     config_type = JsonConfig
 
     def __init__(self, config: JsonConfig, *, is_key: bool = False) -> None:
-        self._with_schemas = config.schemas_enable
+        self.has_schemas = config.schemas_enable
         numeric, keep_null = config.decimal_format.upper() == "NUMERIC", not config.replace_null_with_default
         self._writers = PerSchema(lambda s: writer(s, numeric=numeric, keep_null=keep_null))
         self._beginnings: PerSchema[bytes] = PerSchema(lambda s: b'{"schema":%b,"payload":' % write_json(to_json(s)))
@@ -126,12 +126,12 @@ class JsonConverter:
             if value is None:
                 return None
             written = write_json(value)
-            return b'{"schema":null,"payload":%b}' % written if self._with_schemas else written
+            return b'{"schema":null,"payload":%b}' % written if self.has_schemas else written
         try:
             written = self._writers(schema)(value).encode()
         except UnicodeEncodeError as error:
             raise DataError(f"a string is not valid Unicode: {error}") from None
-        return self._beginnings(schema) + written + b"}" if self._with_schemas else written
+        return self._beginnings(schema) + written + b"}" if self.has_schemas else written
 
     def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]:
         if data is None:
@@ -147,7 +147,7 @@ class JsonConverter:
                 _check_expansion(schema, data, len(beginning))
                 return schema, decode(payload)
         found = read_json(data)
-        if not self._with_schemas:
+        if not self.has_schemas:
             return None, found
         if self._fixed is not None:
             _check_expansion(self._fixed[0], data, 0)

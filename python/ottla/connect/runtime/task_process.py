@@ -24,7 +24,7 @@ import trio
 from ottla.client import Consumer, Producer
 from ottla.connect.access import Access, set_default
 from ottla.connect.api import ConnectError
-from ottla.connect.runtime import sink, source
+from ottla.connect.runtime import sink, source, topic_sink
 from ottla.connect.runtime.calls import Retries, described
 from ottla.connect.runtime.channel import Channel, Message
 from ottla.connect.runtime.parts import Parts, make_parts
@@ -85,7 +85,8 @@ class WorkerLink:
         await self._channel.send({"healthy": True})
 
 
-Listen = Callable[[source.SourceRunner | sink.SinkRunner, source.Context | sink.Context], None]
+Runner = source.SourceRunner | sink.SinkRunner | topic_sink.TopicSinkRunner
+Listen = Callable[[Runner, source.Context | sink.Context], None]
 
 
 async def run_task(start: Message, worker: WorkerLink, listen: Listen) -> None:
@@ -97,6 +98,8 @@ async def run_task(start: Message, worker: WorkerLink, listen: Listen) -> None:
             await tolerance.make_topic(start["producer"])
             tolerance.producer = await stack.enter_async_context(Producer(start["producer"]))
         run = _run_source if parts.kind == "source" else _run_sink
+        if issubclass(parts.connector.task_type, topic_sink.TopicSinkTask):
+            run = _run_topic_sink
         await run(start, parts, tolerance, worker, listen)
 
 
@@ -148,6 +151,19 @@ async def _run_sink(start: Message, parts: Parts, tolerance: Tolerance, worker: 
         await runner.run()
 
 
+async def _run_topic_sink(
+    start: Message, parts: Parts, tolerance: Tolerance, worker: WorkerLink, listen: Listen
+) -> None:
+    context = sink.Context(start["connector"], start["task"])
+    task: Any = parts.connector.task_type(parts.config, context)  # type: ignore[arg-type]
+    async with topic_sink.open_consumer(start["consumer"]) as consumer:
+        runner = topic_sink.TopicSinkRunner(
+            task, context, consumer, parts, worker=worker, tolerance=tolerance, has_group=True
+        )
+        listen(runner, context)
+        await runner.run()
+
+
 async def _replay(start: Message) -> Message:
     from ottla.connect.runtime.replay import replay
 
@@ -177,7 +193,7 @@ async def main(end: socket.socket) -> None:
     worker = WorkerLink(channel)
     async with trio.open_nursery() as nursery:
 
-        async def receive(runner: source.SourceRunner | sink.SinkRunner) -> None:
+        async def receive(runner: Runner) -> None:
             while (message := await channel.receive()) is not None:
                 if "response" in message:
                     worker.on_response(message)
@@ -198,7 +214,7 @@ async def main(end: socket.socket) -> None:
                     told = context.progress
                     await channel.send({"progress": told})
 
-        def listen(runner: source.SourceRunner | sink.SinkRunner, context: source.Context | sink.Context) -> None:
+        def listen(runner: Runner, context: source.Context | sink.Context) -> None:
             nursery.start_soon(receive, runner)
             nursery.start_soon(send_progress, context)
 

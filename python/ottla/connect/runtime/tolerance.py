@@ -82,10 +82,10 @@ class Tolerance:
             ConnectError: The error is not the record's own.
             KafkaError: The dead letter cannot be written.
         """
-        if isinstance(error.error, ServiceError):
-            raise ConnectError(str(error)) from error.error
         is_source = isinstance(record, SourceRecord)
         place = f"for {record.topic}" if is_source else f"{record.topic}-{record.partition}@{record.offset}"
+        if isinstance(error.error, ServiceError):
+            raise ConnectError(f"record {place}: {error}") from error.error
         if self._logs:
             shown = f": key {record.key!r}, value {record.value!r}" if self._logs_records else ""
             log.error("%s-%d: record %s failed: %s%s", self._connector, self._task, place, error, shown)

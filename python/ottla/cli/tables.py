@@ -1,0 +1,178 @@
+"""`ottla tables`."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
+
+import typer
+
+from ottla._common.extras import needs_extra
+from ottla.cli.http_options import read_settings
+from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
+from ottla.cli.output import print_done
+
+if TYPE_CHECKING:
+    from ottla.connect.runtime.parts import Parts
+
+_DEFAULTS: Final = {
+    "key.converter": "ottla.AutoConverter",
+    "value.converter": "ottla.AutoConverter",
+    "header.converter": "ByteArrayConverter",
+    "errors.retry.timeout": "10000",
+    "errors.retry.delay.max.ms": "5000",
+    "errors.deadletterqueue.context.headers.enable": "true",
+}
+_ADVICE: Final = {
+    "Tolerance exceeded in error handler: ": "",
+    "errors.tolerance=all with errors.deadletterqueue.topic.name": "--dead-letter-topic",
+    "set schema.registry.url": "pass --registry URL",
+    "set catalog.url": "pass --catalog URL",
+    "set on.data.loss=continue": "pass --config on.data.loss=continue",
+}
+"""The connector's messages name its settings, and the command's name its options."""
+
+app = typer.Typer(add_completion=False, no_args_is_help=True)
+
+
+@app.callback()
+def tables() -> None:
+    """Keep an Apache Iceberg table equal to a topic."""
+
+
+@app.command()
+def sync(
+    topic: Annotated[str, typer.Argument(help="The topic to read.")],
+    location: Annotated[str, typer.Option(help="The table's own directory: a path, or file://, s3://, gs://, az://.")],
+    upsert: Annotated[bool, typer.Option("--upsert", help="Keep each key's last value; apply change events.")] = False,
+    until_end: Annotated[bool, typer.Option("--until-end", help="Stop when the table has caught up.")] = False,
+    catalog: Annotated[str | None, typer.Option(help="The URL of an Iceberg REST catalog.")] = None,
+    table: Annotated[
+        str | None, typer.Option(help="NAMESPACE.NAME in the catalog.", show_default="default.TOPIC")
+    ] = None,
+    registry: Annotated[str | None, typer.Option(help="The URL of the schema registry.")] = None,
+    dead_letter_topic: Annotated[str | None, typer.Option(help="Receives records that do not fit the table.")] = None,
+    group: Annotated[str | None, typer.Option(help="Show the table's lag as that of this consumer group.")] = None,
+    config: Annotated[list[str] | None, typer.Option(help="A setting of IcebergSink, as key=value.")] = None,
+    config_file: Annotated[Path | None, typer.Option(help="A properties file with settings of IcebergSink.")] = None,
+    bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
+    as_json: AsJson = False,
+) -> None:
+    """Write a topic to an Iceberg table, exactly once, and follow the topic.
+
+    Example: ottla tables sync orders --location file:///data/orders --until-end
+    """
+    import logging
+
+    with needs_extra("iceberg", "ottla tables", "pyiceberg", "pyarrow", "fastavro"):
+        import trio
+
+        from ottla.connect.api import ConnectError
+        from ottla.connect.connectors import iceberg
+
+    location = location if "://" in location else f"file://{Path(location).resolve()}"
+    options = {
+        "topics": topic,
+        "location": location,
+        "upsert": "true" if upsert else None,
+        "catalog.url": catalog,
+        "catalog.table": table,
+        "key.converter.schema.registry.url": registry,
+        "value.converter.schema.registry.url": registry,
+        "errors.tolerance": dead_letter_topic and "all",
+        "errors.deadletterqueue.topic.name": dead_letter_topic,
+        "consumer.override.group.id": group,
+    }
+    texts = {"name": f"tables-{topic}", **_DEFAULTS, **read_settings(config_file), **key_values(config or [])}
+    texts |= {name: text for name, text in options.items() if text} | {"connector.class": iceberg.IcebergSink.__name__}
+    if texts.get("errors.deadletterqueue.topic.name") == topic:
+        raise typer.BadParameter(f"--dead-letter-topic must not be {topic} itself")
+    logging.basicConfig(format="ottla: %(message)s", level=logging.WARNING)
+    try:
+        records, interruption = trio.run(_sync, _parts(texts), texts, bootstrap_server, until_end)
+    except (ConnectError, BaseExceptionGroup) as error:
+        _fail(error)
+    if until_end:
+        interruption.exit_if_any()
+    text = f"Committed {records} record{'s' * (records != 1)} of {topic} to {location}."
+    print_done(text, as_json=as_json, topic=topic, location=location, records=records)
+
+
+def _fail(error: BaseException) -> NoReturn:
+    """Print a connector's error as one line. Raise any other error again."""
+    from ottla.connect.api import ConnectError
+
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    if not isinstance(error, ConnectError):
+        raise error
+    text = str(error)
+    for setting, option in _ADVICE.items():
+        text = text.replace(setting, option)
+    print(f"ottla: {text}", file=sys.stderr)
+    raise typer.Exit(1)
+
+
+def _parts(texts: dict[str, str]) -> Parts:
+    """Build the connector, or raise `typer.BadParameter` for a setting that is invalid or that nothing reads."""
+    from ottla.client.lowlevel import CONSUMER, PRODUCER
+    from ottla.connect.runtime.parts import make_parts
+    from ottla.connect.validation import known_keys, typos
+
+    try:
+        parts = make_parts(texts, {})
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from error
+    known = {*known_keys(texts), *parts.common}
+    known |= {f"consumer.override.{name}" for name in CONSUMER} | {f"producer.override.{name}" for name in PRODUCER}
+    for name in sorted(texts.keys() - known):
+        raise typer.BadParameter(dict(typos(texts, known)).get(name, f"there is no setting {name}"))
+    return parts
+
+
+async def _sync(parts: Parts, texts: dict[str, str], servers: str, until_end: bool) -> tuple[int, Any]:
+    """Run the connector's task in this process. Return the number of committed records, and the `Interruption`."""
+    from contextlib import AsyncExitStack
+
+    import anyio
+
+    from ottla.cli.clients import find_topic, open_admin
+    from ottla.cli.interruption import Interruption
+    from ottla.client import Producer
+    from ottla.connect.connectors.iceberg.task import IcebergTask
+    from ottla.connect.runtime.sink import Context
+    from ottla.connect.runtime.tolerance import Tolerance
+    from ottla.connect.runtime.topic_sink import TopicSinkRunner, open_consumer
+    from ottla.connect.worker_config import Worker
+
+    async with open_admin(servers) as admin:
+        await find_topic(admin.network, texts["topics"], auto_create=False)
+    worker, context = Worker({"bootstrap.servers": servers}), Context(parts.name, 0)
+    task, tolerance = IcebergTask(parts.config, context), Tolerance(parts.common, connector=parts.name, task=0)
+    settings, interruption = worker.consumer_settings(texts, is_operator=True), Interruption()
+    async with AsyncExitStack() as stack:
+        if tolerance.topic:
+            await tolerance.make_topic(producer := worker.producer_settings(texts, is_operator=True))
+            tolerance.producer = await stack.enter_async_context(Producer(producer))
+        consumer = await stack.enter_async_context(open_consumer(settings))
+        runner = TopicSinkRunner(
+            task,
+            context,
+            consumer,
+            parts,
+            worker=None,
+            tolerance=tolerance,
+            has_group="group.id" in settings,
+            until_end=until_end,
+        )
+
+        async def stop_on_signal() -> None:
+            await interruption.watch(anyio.CancelScope())
+            runner.stop()
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(stop_on_signal)
+            await runner.run()
+            tasks.cancel_scope.cancel()
+    return task.committed_records, interruption

@@ -1,0 +1,116 @@
+"""A converter for sinks that detects the format of each record."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated, Any, Final
+
+from ottla._common.fast_json import loads
+from ottla._schemas.framing import split_id
+from ottla.connect.api import DataError, Schema, Setting
+from ottla.connect.convert.avro import avro_reader
+from ottla.connect.convert.json import JsonConfig, JsonConverter
+from ottla.connect.schema_converters import (
+    JsonSchemaConfig,
+    JsonSchemaConverter,
+    ProtobufConverter,
+    Read,
+    SchemaConverter,
+    check_urls,
+)
+
+ENVELOPE: Final = b'{"schema"'
+"""The beginning of JSON with a schema, as `JsonConverter` writes it."""
+AVRO_NAMES: Final = {
+    "time-micros": "io.debezium.time.MicroTime",
+    "timestamp-micros": "org.apache.avro.TimestampMicros",
+    "local-timestamp-millis": "io.debezium.time.Timestamp",
+    "local-timestamp-micros": "io.debezium.time.MicroTimestamp",
+}
+"""Schema names for the logical types of Avro that Connect lacks. Their values stay integers."""
+_IDS_MAX: Final = 10_000
+
+
+@dataclass(frozen=True, kw_only=True)
+class AutoConfig(JsonSchemaConfig):
+    schema_registry_url: Annotated[tuple[str, ...], Setting("The URLs of the schema registry.", check=check_urls)] = ()
+
+
+def _with_names(avro: Any) -> Any:
+    if isinstance(avro, list):
+        return list(map(_with_names, avro))
+    if not isinstance(avro, dict):
+        return avro
+    made = avro | {key: _with_names(avro[key]) for key in ("type", "fields", "items", "values") if key in avro}
+    name = AVRO_NAMES.get(str(avro.get("logicalType")))
+    return made | {"connect.name": name} if name and avro.get("type") == "long" else made
+
+
+class AutoConverter(SchemaConverter):
+    """Reads Avro, Protobuf and JSON Schema through a registry, JSON with a schema, and plain JSON.
+
+    A key without a schema stays bytes. So does a key that begins with a zero byte, such as a binary number, unless the
+    registry has the subject `TOPIC-key`.
+    """
+
+    config_type = AutoConfig
+
+    def __init__(self, config: AutoConfig, *, is_key: bool = False) -> None:
+        super().__init__(config, is_key=is_key)
+        self._is_key, self.has_registry = is_key, bool(config.schema_registry_url)
+        self._by_type = {"JSON": JsonSchemaConverter(config), "PROTOBUF": ProtobufConverter(config)}
+        self._envelopes = JsonConverter(JsonConfig(replace_null_with_default=False))
+        self._is_key_framed: dict[tuple[str, bytes], bool] = {}
+
+    def to_bytes(self, topic: str, schema: Schema | None, value: Any) -> bytes | None:
+        raise DataError("AutoConverter only reads: a source needs the converter of one format, such as JsonConverter")
+
+    def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]:
+        if data is None:
+            return None, None
+        if data.startswith(b"\0") and len(data) >= 5 and (not self._is_key or self._has_key_schema(topic, data[:5])):
+            if not self.has_registry:
+                raise DataError(f"the value has the schema id {split_id(data)[0]}: set schema.registry.url")
+            return super().from_bytes(topic, data)
+        if data.startswith(ENVELOPE):
+            try:
+                return self._envelopes.from_bytes(topic, data)
+            except DataError:
+                if not self._is_key and self._plain(data).keys() == {"schema", "payload"}:
+                    raise
+        if self._is_key:
+            return None, data
+        found = self._plain(data)
+        if isinstance(found, dict) and len(found) == 2 and "payload" in found:
+            schema = found.get("schema")
+            if isinstance(schema, dict) and "type" in schema:  # an envelope with whitespace, or in another order
+                return self._envelopes.from_bytes(topic, data)
+        return None, found
+
+    @staticmethod
+    def _plain(data: bytes) -> Any:
+        try:
+            return loads(data)
+        except (ValueError, RecursionError) as error:
+            raise DataError(f"the bytes are not valid JSON: {error}") from None
+
+    def _has_key_schema(self, topic: str, beginning: bytes) -> bool:
+        """Check the subject once for each apparent id, because it may be registered later."""
+        if not self.has_registry:
+            return False
+        if (topic, beginning) not in self._is_key_framed:
+            if len(self._is_key_framed) >= _IDS_MAX:
+                self._is_key_framed.clear()
+            try:
+                self._is_key_framed[topic, beginning] = bool(self._run(self._registry.latest_id(f"{topic}-key")))
+            except DataError:
+                self._is_key_framed[topic, beginning] = False
+        return self._is_key_framed[topic, beginning]
+
+    def _reader(self, schema_id: int) -> Read:
+        schema_type = self._run(self._registry.schema_type(schema_id))
+        if schema_type in self._by_type:
+            return self._by_type[schema_type]._reader(schema_id)
+        texts = self._run(self._registry.with_references(schema_id)).values()
+        *referenced, own = (_with_names(loads(text.encode())) for text in texts)
+        return avro_reader(own, referenced)

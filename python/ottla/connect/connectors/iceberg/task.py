@@ -1,0 +1,431 @@
+"""The task of the Iceberg sink: it buffers rows, commits them with their offsets, and maintains the table."""
+
+from __future__ import annotations
+
+import logging
+import sqlite3
+import threading
+import time
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from concurrent.futures import CancelledError, Executor, Future, ThreadPoolExecutor, wait
+from contextlib import contextmanager, suppress
+from itertools import chain
+from typing import Any, Final
+
+import pyarrow as pa
+from pyroaring import BitMap64
+
+from ottla._native import RecordSlice
+from ottla._objects.store import ObjectMissing, StoreError, StoreRejected
+from ottla.connect.api import ConnectError, DataError, RetriableError, SinkContext, SinkRecord, TopicPartition
+from ottla.connect.connectors.iceberg import core, rows
+from ottla.connect.connectors.iceberg.catalogs import Conflict, FileCatalog, RestCatalog
+from ottla.connect.connectors.iceberg.cleanup import clean_up
+from ottla.connect.connectors.iceberg.columns import KEY, Evolution, arrow_type, check_names, conformed, value_columns
+from ottla.connect.connectors.iceberg.config import IcebergConfig
+from ottla.connect.connectors.iceberg.files import Files, encode
+from ottla.connect.connectors.iceberg.keys import KeyIndex
+from ottla.connect.connectors.iceberg.rows import Buffer, Change
+from ottla.connect.connectors.iceberg.table import Rewrite, Table, live_batches, rewrite
+from ottla.connect.connectors.sql_sink.rows import omitted_columns
+from ottla.connect.runtime.topic_sink import TopicSinkTask
+
+log = logging.getLogger("ottla.connect.iceberg")
+
+ATTEMPTS_MAX: Final = 5
+"""Commits that conflict are attempted again at once this often, and then after a backoff."""
+MAINTENANCE_INTERVAL_S: Final = 60.0
+"""The time between checks for garbage, and before a failed compaction is attempted again."""
+CLEANUP_INTERVAL_MIN_S: Final = 1.0
+BATCH_ROWS: Final = 5_000
+
+
+class IcebergTask(TopicSinkTask[IcebergConfig]):
+    """A task that resumes from the offsets in its table.
+
+    Only `flush` commits rows. By then the runtime has handled the records that `put` reported, so a commit never passes
+    a record that is neither in the table nor in the dead-letter topic. Two threads prepare compactions and delete
+    garbage, so that neither delays a commit.
+
+    Attributes:
+        committed_records: The number of records that this task has committed.
+    """
+
+    def __init__(self, config: IcebergConfig, context: SinkContext) -> None:
+        super().__init__(config, context)
+        self.background: Executor = ThreadPoolExecutor(2, "iceberg")
+        self.committed_records = 0
+        self._stopping = threading.Event()
+        self._compaction: Future[Rewrite] | None = None
+        self._cleanup: Future[None] | None = None
+        self._cleanup_due_s = self._compaction_due_s = 0.0
+        self._index: tuple[int, KeyIndex] | None = None
+        """The key index, with the table's generation for which it was built."""
+        self._is_stale = False
+        """Whether the table must be loaded again, because a commit has failed or its outcome is unknown."""
+        self._is_replay = True
+        """A replay of dead letters never calls `advance`, and cannot seek."""
+        self._handled: set[int] = set()
+        """The ids of the records that a retry of `put` must skip."""
+
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        try:
+            yield
+        except StoreRejected as error:
+            raise ConnectError(f"{error}: check location and the store's credentials") from error
+        except ObjectMissing as error:
+            raise ConnectError(f"{error}: restore the file, or roll the table back to an earlier snapshot") from error
+        except StoreError as error:
+            raise RetriableError(str(error)) from error
+        except sqlite3.Error as error:
+            raise ConnectError(f"the key index failed: {error}; check the free space in TMPDIR or /var/tmp") from error
+
+    def start(self) -> None:
+        config = self.config
+        with self._explained():
+            files = Files(config.store())
+            catalog = RestCatalog(config, files.location) if config.catalog_url else FileCatalog(files)
+            properties = {"ottla.topic": config.topics[0], "ottla.upsert": str(config.upsert).lower()}
+            self.table = Table(files, catalog, properties, config.snapshots_max)
+            for attempt in range(ATTEMPTS_MAX, 0, -1):
+                try:
+                    self.table.load()
+                    break
+                except Conflict:
+                    if attempt == 1:
+                        raise
+        self._reset()
+
+    def _reset(self) -> None:
+        """Discard what is not committed."""
+        self._stored = core.stored_offsets(self.table.metadata)
+        self._positions: dict[TopicPartition, int] = {}
+        self._buffer, self._records = Buffer(), 0
+        self._since_s: float | None = None
+        self._lossy: list[Any] = []
+        """Column types to which a stored value cannot be converted."""
+        self._set_columns(value_columns(self.table.schema))
+
+    def _set_columns(self, columns: Any) -> None:
+        self._columns, self._json_schema = columns, rows.json_schema(columns, upsert=self.config.upsert)
+
+    def stop(self) -> None:
+        self._stopping.set()
+        self.background.shutdown(cancel_futures=True)
+        self._drop_index()
+
+    def _check_stop(self) -> None:
+        if self._stopping.is_set():
+            raise CancelledError
+
+    # Offsets
+
+    def stored_topic_id(self, topic: str) -> str | None:
+        return self._stored.get(topic, {}).get("id")
+
+    def _offsets_of(self, topic: str) -> dict[str, int]:
+        """Return a topic's stored offsets, unless they belong to an earlier topic of that name."""
+        stored_id, topic_id = self.stored_topic_id(topic), self.context.topic_ids.get(topic)
+        is_other = stored_id and topic_id and stored_id != topic_id
+        return {} if is_other else self._stored.get(topic, {}).get("offsets", {})
+
+    def open(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:
+        found = {partition: self._offsets_of(partition.topic).get(str(partition.partition)) for partition in partitions}
+        return {partition: offset for partition, offset in found.items() if offset is not None}
+
+    def on_data_loss(self, problem: str) -> None:
+        if self.config.on_data_loss == "fail":
+            raise ConnectError(
+                f"{problem}. The table at {self.table.files.location} cannot equal the topic any more: use a new "
+                "location, or set on.data.loss=continue to keep its rows and add what the topic has"
+            )
+        log.warning("%s; continuing with what the topic has", problem)
+
+    def _next_offsets(self) -> core.Offsets:
+        """Return the offsets that the table has once the buffer is committed."""
+        found = dict(self._stored)
+        for topic in {partition.topic for partition in self._positions}:
+            own = {
+                str(partition.partition): at for partition, at in self._positions.items() if partition.topic == topic
+            }
+            found[topic] = {"id": self.context.topic_ids.get(topic, ""), "offsets": self._offsets_of(topic) | own}
+        return found
+
+    def advance(self, positions: Mapping[TopicPartition, int]) -> None:
+        self._is_replay = False
+        self._positions |= positions
+        now_s = time.monotonic()
+        if self._since_s is None and self._next_offsets() != self._stored:
+            self._since_s = now_s
+        is_due = self._since_s is not None and (now_s - self._since_s) * 1000 >= self.config.commit_interval_ms
+        is_compacted = self._compaction is not None and self._compaction.done() and self._since_s is None
+        if is_due or is_compacted or self._buffer.size_bytes >= self.config.max_bytes:
+            self.context.request_commit()
+        self._start_cleanup()
+
+    # Records
+
+    def target_key(self, record: SinkRecord) -> Hashable | None:
+        return rows.key_of(record) if self.config.upsert else None
+
+    def put_json(self, records: RecordSlice, key_prefixes: Sequence[bytes]) -> bool:
+        if self._json_schema is None:
+            return False
+        if (found := rows.from_json(records, self._json_schema, key_prefixes)) is None:
+            return False
+        batch, tombstones = found
+        if self.config.upsert and batch.column(KEY).null_count:
+            return False
+        self._buffer.add(batch, tombstones.to_pylist() if self.config.upsert else None)
+        self._records += len(batch)
+        return True
+
+    def put(self, records: Sequence[SinkRecord]) -> None:
+        with self._explained():
+            self._put([record for record in records if id(record) not in self._handled])
+        self._handled.clear()
+
+    def _put(self, records: Sequence[SinkRecord]) -> None:
+        changes: list[Change] = []
+        for record in records:
+            try:
+                change = rows.change_of(record, upsert=self.config.upsert)
+                omitted = self._omitted(change)
+                if not omitted and not change.is_truncation and len(changes) < BATCH_ROWS:
+                    changes.append(change)
+                    continue
+                if not self._add(changes):  # the record may depend on these
+                    return
+                changes = []
+                if change.is_truncation:
+                    self._truncate(record)
+                else:
+                    self._buffer_rows([change], self._earlier_values(change, omitted))
+            except DataError as error:
+                if not self._add(changes) or not self._reject(record, error):
+                    return
+                changes = []
+        self._add(changes)
+
+    def _add(self, changes: Sequence[Change]) -> bool:
+        """Buffer changes, and bisect to find those that do not fit. Return whether later records may be added."""
+        try:
+            if changes:
+                self._buffer_rows(changes)
+        except DataError as error:
+            if middle := len(changes) // 2:
+                return self._add(changes[:middle]) and self._add(changes[middle:])
+            return self._reject(changes[0].record, error)
+        return True
+
+    def _reject(self, record: SinkRecord, error: DataError) -> bool:
+        self.context.report(record, error)
+        if not self.stops_at_error:
+            self._on_handled([record])
+        return not self.stops_at_error
+
+    def _on_handled(self, records: Sequence[SinkRecord]) -> None:
+        self._handled.update(map(id, records))
+        ends = {(record.original_topic, record.original_partition): record.offset + 1 for record in records}
+        self._positions |= {TopicPartition(*origin): end for origin, end in ends.items()}
+
+    def _buffer_rows(self, changes: Sequence[Change], kept: Mapping[str, Any] | None = None) -> None:
+        """Buffer all changes, or raise `DataError` and change nothing."""
+        batch, columns = rows.converted(changes, self._columns, kept)
+        if columns != self._columns:
+            check_names(columns)
+            self._check_widening(columns)
+            self._set_columns(columns)
+        self._buffer.add(batch, [change.row is None for change in changes] if self.config.upsert else None)
+        self._records += len(changes)
+        self._on_handled([change.record for change in changes])
+
+    def _check_widening(self, columns: Any) -> None:
+        """Raise `DataError` unless the new types hold every buffered and stored value exactly."""
+        before = {field.name: field.type for field in self._columns}
+        changed = pa.schema([field for field in columns if before.get(field.name, field.type) != field.type])
+        if not changed.names:
+            return
+        try:
+            if columns not in self._lossy:
+                for batch in self._buffer.batches:
+                    conformed(batch, changed)
+                if (evolution := self.table.evolution(changed)).replaced:
+                    self.table.check_rewrite(evolution)
+                return
+        except ValueError:
+            self._lossy = [*self._lossy[-9:], columns]
+        raise DataError(f"{', '.join(changed.names)} would need a type that cannot hold the earlier values exactly")
+
+    def _omitted(self, change: Change) -> Sequence[str]:
+        if not change.is_event or change.row is None:
+            return ()
+        return omitted_columns(change.row, change.schema, self.config.unavailable_value_placeholder)
+
+    def _earlier_values(self, change: Change, names: Sequence[str]) -> dict[str, Any]:
+        """Return the values that a change event leaves out because they are large and unchanged."""
+        if not names or change.key is None:
+            return {}
+        if (buffered := self._buffer.latest.get(change.key)) is not None:
+            if buffered.row is not None:
+                return dict.fromkeys(names) | self._buffer.row(buffered.row, names)
+        elif not self._buffer.is_truncated:
+            for stored in self._keys().find([change.key]).values():
+                return dict.fromkeys(names) | self.table.row(stored.row or 0, names)
+        raise DataError(
+            f"the change event leaves out {', '.join(names)}, and the table has no row with its key: use REPLICA "
+            "IDENTITY FULL for the source table"
+        )
+
+    def _truncate(self, record: SinkRecord) -> None:
+        if self._is_replay or len(self.context.assignment) > 1:
+            raise DataError("a truncation can be applied only in order, which needs a topic with one partition")
+        self._buffer = Buffer(is_truncated=True)
+        self._records += 1
+        self._on_handled([record])
+
+    # Commits
+
+    def flush(self) -> None:
+        with self._explained():
+            for attempt in range(ATTEMPTS_MAX, 0, -1):
+                try:
+                    if self._is_stale:
+                        self._reload()
+                    self._is_stale = True
+                    self._commit_buffer()
+                    self._commit_compaction()
+                    self._is_stale = False
+                    break
+                except (Conflict, ObjectMissing):  # another writer may have expired this task's snapshot
+                    if attempt == 1:
+                        raise
+        if self._compaction is None and not self.must_reopen and not self._is_replay:
+            self._start_compaction()
+
+    def _reload(self) -> None:
+        """Load the table. Keep the buffer if it still continues the table's offsets, and else read again."""
+        topics = {partition.topic for partition in self._positions}
+
+        def own(offsets: core.Offsets) -> list[Any]:
+            return [offsets.get(topic) for topic in topics] if topics else [offsets.get(self.config.topics[0])]
+
+        before, after, schema = own(self._stored), own(self._next_offsets()), self.table.schema
+        self.table.load()
+        stored = core.stored_offsets(self.table.metadata)
+        if own(stored) == before and self.table.schema is schema:
+            self._stored = stored
+            return
+        if own(stored) == after:
+            self.committed_records += self._records
+        elif self._is_replay:
+            raise ConnectError(f"another writer has changed the table at {self.table.files.location}: replay again")
+        else:
+            log.warning("another writer has committed to %s: resuming at its offsets", self.table.files.location)
+            self.must_reopen = True
+        self._reset()
+
+    def _commit_buffer(self) -> None:
+        table, buffer, offsets = self.table, self._buffer, self._next_offsets()
+        if offsets != self._stored or buffer.rows:
+            evolution = table.evolution(self._columns)
+            schema = pa.schema(arrow_type(evolution.schema)) if evolution.schema else table.schema
+            if evolution.replaced:
+                log.warning("rewriting %s for the new type of %s", table.files.location, ", ".join(evolution.replaced))
+                arguments = table.deleted, table.schema, schema, self._check_stop
+                rewrites = (rewrite(table.files, [live], *arguments) for live in table.data)
+                table.commit(self._stored, evolution=evolution, rewrites=rewrites, operation="replace")
+                evolution = table.evolution(self._columns)
+            if self.config.upsert:
+                self._commit_upserts(offsets, evolution, schema)
+            else:
+                table.commit(offsets, evolution=evolution, added=encode(buffer.batches, schema), operation="append")
+        self.committed_records += self._records
+        self._stored, self._positions, self._since_s = offsets, {}, None
+        self._buffer, self._records = Buffer(), 0
+
+    def _commit_upserts(self, offsets: core.Offsets, evolution: Evolution, schema: Any) -> None:
+        table, buffer, first_row = self.table, self._buffer, self.table.next_row
+        stored = self._keys().find(list(buffer.latest)) if buffer.latest and not buffer.is_truncated else {}
+        winners = {key: new for key, new in buffer.latest.items() if key not in stored or new.supersedes(stored[key])}
+        deleted = BitMap64([old.row or 0 for key, old in stored.items() if key in winners])
+        added = sorted((new.row, key, new) for key, new in winners.items() if new.row is not None)
+        emptied = [Rewrite(table.data, BitMap64(), None)] if buffer.is_truncated and table.data else []
+        table.commit(
+            offsets,
+            evolution=evolution,
+            added=encode(buffer.only({row for row, _, _ in added}), schema),
+            deleted=deleted,
+            rewrites=emptied,
+            operation="append" if not (deleted or emptied) else "overwrite" if added else "delete",
+        )
+        if buffer.is_truncated:
+            self._drop_index()
+        elif winners:
+            self._keys().update(
+                ((key, row, new.partition, new.timestamp_us) for row, (_, key, new) in enumerate(added, first_row)),
+                deleted=(key for key in stored if key in winners and winners[key].row is None),
+            )
+
+    def _keys(self) -> KeyIndex:
+        """Return the key index. It is built from the key columns at first, and after another writer's commit."""
+        table = self.table
+        if self._index is None or self._index[0] != table.generation:
+            self._drop_index()
+            index, schema = KeyIndex(), pa.schema([field for field in table.schema if field.name in rows.VERSION_NAMES])
+            self._index = -1, index
+            for live in table.data:
+                found = chain.from_iterable(map(rows.versions, live_batches(table.files, live, table.deleted, schema)))
+                pairs = zip(live.rows - table.deleted, found, strict=True)
+                index.update((key, row, partition, at) for row, (key, partition, at) in pairs if key is not None)
+                self._check_stop()
+            self._index = table.generation, index
+        return self._index[1]
+
+    def _drop_index(self) -> None:
+        if self._index is not None:
+            self._index[1].close()
+        self._index = None
+
+    # Maintenance
+
+    def _start_compaction(self) -> None:
+        table = self.table
+        if time.monotonic() >= self._compaction_due_s and (sources := table.to_compact(self.config.target_file_bytes)):
+            arguments = table.files, sources, table.deleted, table.schema, table.schema, self._check_stop
+            self._compaction = self.background.submit(rewrite, *arguments)
+
+    def _commit_compaction(self) -> None:
+        if self._compaction is None or not self._compaction.done():
+            return
+        finished, self._compaction = self._compaction, None
+        if (error := finished.exception()) is not None:
+            log.warning("the compaction of %s failed: %s", self.table.files.location, error)
+            self._compaction_due_s = time.monotonic() + MAINTENANCE_INTERVAL_S
+        elif set(finished.result().sources) <= set(self.table.data):
+            self.table.commit(self._stored, rewrites=[finished.result()], operation="replace")
+
+    def _start_cleanup(self) -> None:
+        if time.monotonic() >= self._cleanup_due_s and (self._cleanup is None or self._cleanup.done()):
+            interval_s = min(MAINTENANCE_INTERVAL_S, max(CLEANUP_INTERVAL_MIN_S, self.config.delete_delay_ms / 1000))
+            self._cleanup_due_s = time.monotonic() + interval_s
+            self._cleanup = self.background.submit(self._clean_up, self.table.metadata, self.table.catalog.version)
+
+    def _clean_up(self, metadata: core.Metadata, version: int) -> None:
+        files, delay_ms = self.table.files, self.config.delete_delay_ms
+        try:
+            with suppress(ObjectMissing):  # another writer has expired these snapshots, and cleans up itself
+                now_ms = time.time_ns() // 1_000_000
+                clean_up(files, metadata, version, delay_ms=delay_ms, now_ms=now_ms, check=self._check_stop)
+        except (StoreError, ConnectError) as error:
+            log.warning("the unused files of %s were not deleted: %s", files.location, error)
+
+    def maintain(self) -> None:
+        self.flush()
+        while self._compaction is not None:
+            wait([self._compaction])
+            self.flush()
+        if self._cleanup is not None:
+            self._cleanup.result()
+        self._clean_up(self.table.metadata, self.table.catalog.version)

@@ -1,0 +1,217 @@
+"""`ottla tables sync` and `IcebergSink` on a broker, with a registry."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ottla.client import NewTopic, TopicPartition
+from ottla.client.sync import Admin, Consumer, Producer
+from ottla.connect import api
+from ottla.connect.pipeline import configured
+from ottla.testing.broker import EmbeddedBroker
+from tests.kit import tables
+from tests.kit.commands import Ottla, Ran, ottla
+from tests.kit.connect_worker import alone
+from tests.kit.waiting import wait_until
+
+__all__ = ["ottla"]
+
+
+class Lab:
+    """A topic and its table."""
+
+    def __init__(self, servers: str, topic: str, directory: Path, run: Ottla) -> None:
+        self.servers, self.topic, self.location, self._run = servers, topic, directory / "table", run
+        self.create()
+
+    def create(self, partitions: int = 1) -> None:
+        with Admin(self.servers) as admin:
+            admin.topics.create([NewTopic(name=self.topic, partitions=partitions)])
+
+    def write(self, *values: Any, keys: Sequence[bytes | None] | None = None, partition: int = 0, **more: Any) -> None:
+        with Producer(self.servers) as producer:
+            for value, key in zip(values, keys or [None] * len(values), strict=True):
+                data = json.dumps(value).encode() if isinstance(value, dict) else value
+                producer.send(self.topic, data, key=key, partition=partition, **more)
+
+    def sync(self, *options: str) -> Ran:
+        words = "--location", f"file://{self.location}", "--until-end", "-b", self.servers
+        return self._run("tables", "sync", self.topic, *words, *options)
+
+    def synced(self, *options: str) -> tables.Rows:
+        ran = self.sync(*options)
+        assert ran.status == 0, ran.err
+        return tables.read(self.location)
+
+    def failure(self, *options: str) -> str:
+        ran = self.sync(*options)
+        assert (ran.status, ran.err.count("\n")) == (1, 1), ran.err
+        return ran.err
+
+    def dead_letters(self) -> list[dict[str, bytes]]:
+        with Consumer(self.servers, auto_offset_reset="earliest") as consumer:
+            consumer.assign([TopicPartition(f"{self.topic}-dead", 0)])
+            return [dict(record.headers) for batch in consumer.read_to_end() for record in batch]
+
+
+@pytest.fixture
+def lab(broker: EmbeddedBroker, tmp_path: Path, ottla: Ottla, request: pytest.FixtureRequest) -> Lab:
+    return Lab(broker.bootstrap_servers, request.node.originalname, tmp_path, ottla)
+
+
+def test_only_committed_records_arrive_once(lab: Lab) -> None:
+    assert lab.synced() == []
+    with Producer(lab.servers, transactional_id="t") as producer:
+        for number in range(4):
+            producer.begin_transaction()
+            producer.send_and_wait(lab.topic, b'{"n": %d}' % number, key=b"k", headers=[("h", b"v")], timestamp_ms=5)
+            if number == 3:
+                assert lab.sync("--json").json["records"] == 2
+            (producer.commit_transaction if number != 1 else producer.abort_transaction)()
+    wait_until(lambda: lab.synced() == [{"n": 0}, {"n": 2}, {"n": 3}])
+    for row in tables.by_pyiceberg(lab.location):  # the first were converted one by one, and the last as a batch
+        assert (row["_kafka_key"], row["_kafka_headers"]) == (b"k", [{"key": "h", "value": b"v"}])
+        assert row["_kafka_timestamp"] == datetime(1970, 1, 1, microsecond=5000, tzinfo=UTC)
+
+
+def test_known_json_is_not_converted_record_by_record(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    row = {"n": 1, "text": "2026-01-01", "list": [{"x": 1.5}]}
+    lab.write(row | {"null": None, "empty": []}, keys=[b"a"])
+    with monkeypatch.context() as patch:
+        lab.synced("--upsert")
+        patch.delattr("ottla.connect.connectors.iceberg.rows.converted")
+        lab.write(row, None, row | {"n": 2}, row, None, keys=[b"b", b"a", b"b", b"\0\0\0\0\0\0\0\1", b"unknown"])
+        assert lab.synced("--upsert") == [row | {"n": 2}, row]
+
+
+def test_a_bad_record_stops_the_sync_or_becomes_a_dead_letter(lab: Lab) -> None:
+    lab.write({"n": 0, "x": 0.5, "s": ""})
+    lab.synced()
+    bad = [{"n": "one"}, b"{", b"\0\0\0\0\7x", b'{"s": "\xff"}', {"x": 2**60 + 1}, b'{"n": 1}{"n": 2}']
+    lab.write({"n": 1}, *bad, {"n": 2})
+    for _ in range(2):
+        error = lab.failure()
+        assert f"{lab.topic}-0@2: the field 'n' has the type string" in error
+        assert "--dead-letter-topic" in error
+        assert [row["n"] for row in tables.read(lab.location)] == [0, 1]
+    options = "--dead-letter-topic", f"{lab.topic}-dead"
+    assert [row["n"] for row in lab.synced(*options)] == [0, 1, 2]
+    for value in bad:  # alone, each is first offered to Arrow's reader
+        lab.write(value)
+        assert lab.sync(*options, "--json").json["records"] == 0
+    offsets = sorted(int(headers["__connect.errors.offset"]) for headers in lab.dead_letters())
+    assert offsets == [*range(2, 8), *range(9, 15)]
+
+
+def test_lost_records_are_never_skipped_silently(lab: Lab) -> None:
+    go_on = "--config", "on.data.loss=continue"
+    with Admin(lab.servers) as admin:
+        lab.write({"n": 0}, {"n": 1})
+        admin.offsets.delete_records({TopicPartition(lab.topic, 0): 1})
+        assert lab.synced() == [{"n": 1}]
+        lab.write({"n": 2}, {"n": 3}, {"n": 4})
+        admin.offsets.delete_records({TopicPartition(lab.topic, 0): 4})
+        assert f"{lab.topic}-0: the offsets 2 to 3 were deleted before they were read" in lab.failure()
+        assert lab.synced(*go_on) == [{"n": 1}, {"n": 4}]
+        admin.topics.delete([lab.topic])
+    lab.create(partitions=2)
+    lab.write(*({"n": number} for number in range(10, 17)))
+    assert "was deleted and created again" in lab.failure()
+    assert sorted(row["n"] for row in lab.synced(*go_on)) == [1, 4, *range(10, 17)]
+    assert len(lab.synced()) == 9
+
+
+def test_a_key_that_moves_to_another_partition(lab: Lab) -> None:
+    with Admin(lab.servers) as admin:
+        admin.topics.delete([lab.topic])
+    lab.create(partitions=2)
+    lab.write({"n": 2}, keys=[b"k"], partition=1, timestamp_ms=2000)
+    lab.synced("--upsert")
+    lab.write({"n": 1}, keys=[b"k"], timestamp_ms=1000)
+    assert lab.synced("--upsert") == [{"n": 2}]
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        (["--config", "comit.interval.ms=1"], "did you mean commit.interval.ms?"),
+        (["--config", "nothing=1"], "there is no setting nothing"),
+        (["--table", "a.b"], "has no effect without a catalog"),
+        (["--location", "http://host/t"], "location is invalid"),
+    ],
+)
+def test_invalid_options(ottla: Ottla, options: list[str], text: str) -> None:
+    ran = ottla("tables", "sync", "t", "--location", "t", *options)
+    assert (ran.status, text in " ".join(ran.err.replace("│", "").split())) == (2, True), ran.err
+
+
+def test_columns_from_the_registry(lab: Lab, registry: str) -> None:
+    def write(name: str, key: api.Schema, row: dict[str, Any], **fields: api.Schema) -> None:
+        settings = {"schema.registry.url": registry}
+        key_converter, converter = (configured(name, "converter", settings, is_key=key) for key in (True, False))
+        data = converter.to_bytes(f"{name}{len(fields)}", api.struct(fields, name="Row"), row)
+        subject = lab.topic if name == "AvroConverter" else name
+        lab.write(data, keys=[key_converter.to_bytes(subject, api.struct({"id": key}, name="Key"), {"id": row["id"]})])
+
+    moment = datetime(2026, 1, 1, tzinfo=UTC)
+    write("AvroConverter", api.INT32, {"id": 1}, id=api.INT32)
+    write("AvroConverter", api.INT64, {"id": 1, "at": moment}, id=api.INT64, at=api.TIMESTAMP)
+    write("ProtobufConverter", api.INT32, {"id": 2, "text": "é"}, id=api.INT32, text=api.STRING)
+    write("JsonSchemaConverter", api.INT32, {"id": 3, "x": 0.5}, id=api.INT32, x=api.FLOAT64)
+    assert "pass --registry URL" in lab.failure("--upsert")
+    down = "--upsert", "--registry", "http://127.0.0.1:1", "--config", "errors.retry.timeout=0"
+    error = lab.failure(*down, "--dead-letter-topic", f"{lab.topic}-dead")
+    assert f"{lab.topic}-0@0: the schema registry at http://127.0.0.1:1 is unavailable" in error
+    lab.write(b"\0\0\0\7\7x", keys=[b"k"])
+    assert f"{lab.topic}-0@4" in lab.failure("--upsert", "--registry", registry)
+    nulls = dict.fromkeys(("at", "text", "x"))
+    assert tables.read(lab.location) == [
+        nulls | {"id": 1, "at": moment},
+        nulls | {"id": 2, "text": "é"},
+        nulls | {"id": 3, "x": 0.5},
+    ]
+    assert lab.dead_letters() == []
+
+
+@pytest.mark.slow
+def test_the_connector_follows_the_topic_and_replays_its_dead_letters(lab: Lab, tmp_path: Path, ottla: Ottla) -> None:
+    config = {
+        "name": "lake",
+        "connector.class": "IcebergSink",
+        "topics": lab.topic,
+        "location": f"file://{lab.location}",
+        "commit.interval.ms": "50",
+        "on.data.loss": "continue",
+        "errors.tolerance": "all",
+        "errors.deadletterqueue.topic.name": f"{lab.topic}-dead",
+    }
+    (file := tmp_path / "lake.json").write_text(json.dumps(config))
+
+    def wait_for(*numbers: int) -> None:
+        def found() -> list[int]:
+            exists = (lab.location / "metadata/version-hint.text").exists()
+            return sorted(row["n"] for row in tables.by_polars(lab.location)) if exists else []
+
+        wait_until(lambda: found() == list(numbers), (tmp_path / "worker.log").read_text, timeout_s=180, pause_s=0.3)
+
+    lab.write({"n": 1}, {"n": "2"})
+    with alone(lab.servers, tmp_path, file), Admin(lab.servers) as admin:
+        wait_for(1)
+        cast = {"transforms": "c", "transforms.c.type": "Cast$Value", "transforms.c.spec": "n:int64"}
+        (fixed := tmp_path / "fixed.json").write_text(json.dumps(config | cast))
+        assert ottla("connect", "replay", fixed, "-b", lab.servers, "--json").json == {"sent": 1, "failed": 0}
+        admin.topics.create_partitions({lab.topic: 2})
+        lab.write({"n": 3}, partition=1)
+        wait_for(1, 2, 3)
+        wait_until(lambda: TopicPartition(lab.topic, 1) in admin.offsets.committed("connect-lake"))
+        admin.topics.delete([lab.topic])
+        lab.create()
+        lab.write({"n": 4}, {"n": 5}, {"n": 6})
+        wait_for(1, 2, 3, 4, 5, 6)
+    assert "was deleted and created again" in (tmp_path / "worker.log").read_text()

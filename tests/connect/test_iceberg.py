@@ -1,0 +1,284 @@
+"""The Iceberg sink's columns, upserts and maintenance, as pyiceberg and Polars see them."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ottla._objects.directory import DirectoryStore
+from ottla.connect import api
+from ottla.connect.access import Access
+from ottla.connect.api import ConnectError, struct
+from ottla.connect.plugins import find
+from ottla.connect.settings import InvalidConfig, read_config
+from tests.kit import tables
+from tests.kit.tables import TIDY, Topic, Writer, read, sync, table_at
+
+
+@pytest.fixture(autouse=True)
+def without_fsync(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+
+
+@pytest.fixture
+def topic() -> Topic:
+    return Topic([[]])
+
+
+def named(schema: api.Schema, name: str) -> api.Schema:
+    return replace(schema, name=f"io.debezium.time.{name}")
+
+
+def event(operation: str, after: Any) -> dict[str, Any]:
+    return {"op": operation, "before": None, "after": after, "source": {}}
+
+
+def edit_metadata(directory: Path, change: Callable[[dict[str, Any]], object]) -> None:
+    """Commit as another engine would."""
+    hint = directory / "metadata/version-hint.text"
+    version = int(hint.read_text())
+    metadata = json.loads((directory / f"metadata/v{version}.metadata.json").read_text())
+    change(metadata)
+    (directory / f"metadata/v{version + 1}.metadata.json").write_text(json.dumps(metadata))
+    hint.write_text(str(version + 1))
+
+
+def test_inferred_columns_follow_the_records(topic: Topic, tmp_path: Path) -> None:
+    sync(topic, tmp_path)
+    assert read(tmp_path) == []
+    for values in (
+        [{"n": 1, "later": None, "at": "2026-01-01", "in": {"a": 1, "b": None}, "items": [{"x": 1}], "none": {}}],
+        [{"n": 2, "later": "x", "in": {"b": [True], "a": 2}}, None],
+        [{"n": 2.5, "in": {"a": 0.5}, "items": [{"y": "é", "x": 1.5}, None]}],
+    ):
+        for value in values:
+            topic.add(value)
+        assert sync(topic, tmp_path) == []
+    nulls = dict.fromkeys(("n", "at", "in", "items", "later"))
+    assert read(tmp_path) == [
+        nulls | {"n": 1.0, "at": "2026-01-01", "in": {"a": 1.0, "b": None}, "items": [{"x": 1.0, "y": None}]},
+        nulls | {"n": 2.0, "later": "x", "in": {"a": 2.0, "b": [True]}},
+        nulls,
+        nulls | {"n": 2.5, "in": {"a": 0.5, "b": None}, "items": [{"x": 1.5, "y": "é"}, None]},
+    ]
+
+
+def test_declared_columns_and_their_widening(topic: Topic, tmp_path: Path) -> None:
+    moment = datetime(2026, 1, 2, 3, 4, 5, 6000, UTC)
+    columns = {
+        "n": (api.INT16, 7, 7),
+        "f": (api.FLOAT32, 1.5, 1.5),
+        "price": (api.DECIMAL(1), Decimal("1.5"), Decimal("1.5")),
+        "data": (api.BYTES, b"\xff", b"\xff"),
+        "day": (named(api.INT32, "Date"), 1, date(1970, 1, 2)),
+        "clock": (named(api.INT64, "MicroTime"), 1, time(microsecond=1)),
+        "local": (named(api.INT64, "Timestamp"), 1000, datetime(1970, 1, 1, 0, 0, 1)),
+        "zoned": (named(api.STRING, "ZonedTimestamp"), "2026-01-02T04:04:05.006+01:00", moment),
+        "times": (api.array(api.TIMESTAMP), [moment], [moment]),
+    }
+    first = {name: schema for name, (schema, _, _) in columns.items()}
+    topic.add({name: value for name, (_, value, _) in columns.items()}, schema=struct(first))
+    assert sync(topic, tmp_path) == []
+    second = {"n": api.INT64, "f": api.FLOAT64, "tags": api.map_of(api.STRING, api.INT32)}
+    topic.add({"n": 2**40, "f": 0.1, "tags": {"a": 1}}, schema=struct(second))
+    assert sync(topic, tmp_path) == []
+    assert len(table_at(tmp_path).snapshots()) == 2  # Iceberg allows these changes without a rewrite
+    assert len(table_at(tmp_path).scan(row_filter="n > 100").plan_files()) == 1
+    topic.add({"price": Decimal("0.125"), "tags": {"b": 0.5}}, schema=struct(
+        {"price": api.DECIMAL(3), "tags": api.map_of(api.STRING, api.FLOAT64)}
+    ))  # fmt: skip
+    assert sync(topic, tmp_path) == []
+    nulls = dict.fromkeys([*columns, "tags"])
+    assert tables.values(tables.by_pyiceberg(tmp_path)) == [
+        nulls | {name: stored for name, (_, _, stored) in columns.items()},
+        nulls | {"n": 2**40, "f": 0.1, "tags": {"a": 1.0}},
+        nulls | {"price": Decimal("0.125"), "tags": {"b": 0.5}},
+    ]
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_a_record_that_does_not_fit_is_reported_and_changes_no_column(
+    topic: Topic, tmp_path: Path, is_committed: bool
+) -> None:
+    deep: Any = 1
+    for _ in range(40):
+        deep = {"a": deep}
+    bad = {
+        "'id' has the type string": {"new": 1, "id": "x"},
+        "'id' has the type boolean": {"id": True},
+        "cannot hold the earlier values exactly": {"id": 0.5},
+        "does not fit its column": {"new": 1, "id": 2**63},
+        "surrogate": {"new": "\ud800"},
+        "'ID' has the name of another": {"ID": 1},
+        "'_kafka_offset' has the name": {"_kafka_offset": 1},
+        "cannot be a column's name": {"": 1},
+        "'new' has the type string": {"new": [1, "a"]},
+        "needs an object": [1],
+        "more than 30 levels": deep,
+        "more than 2000 columns": {f"c{number}": 1 for number in range(2000)},
+    }
+    topic.add({"id": 2**60 + 1})
+    if is_committed:
+        sync(topic, tmp_path)
+    for value in [*bad.values(), {"id": 2}]:
+        topic.add(value)
+    rejected = sorted(sync(topic, tmp_path))
+    assert [offset for offset, _ in rejected] == list(range(1, len(bad) + 1))
+    for (_, error), text in zip(rejected, bad, strict=True):
+        assert text in error
+    assert read(tmp_path) == [{"id": 2**60 + 1}, {"id": 2}]
+
+
+def test_change_events(topic: Topic, tmp_path: Path) -> None:
+    def apply(*changes: tuple[bytes | None, Any]) -> list[str]:
+        for key, value in changes:
+            topic.add(value, key)
+        return [error for _, error in sync(topic, tmp_path, upsert=True)]
+
+    unchanged = "__debezium_unavailable_value"
+    assert not apply(
+        (b"1", event("r", {"id": 1, "text": "one"})),
+        (b"2", event("c", {"id": 2, "text": "two"})),
+        (b"3", event("c", {"id": 3, "text": "three"})),
+        (b"3", event("u", {"id": 30, "text": unchanged})),
+    )
+    errors = apply(
+        (b"1", event("u", {"id": 0, "text": "changed"})),
+        (b"1", event("d", None)),
+        (b"1", None),
+        (b"1", event("c", {"id": 10, "text": "again"})),
+        (b"2", event("u", {"id": 20, "text": unchanged})),
+        (b"4", event("u", {"id": 4, "text": unchanged})),
+        (b"5", event("m", None)),
+        (None, {"id": 6}),
+    )
+    for error, text in zip(errors, ("leaves out text", "op='m'", "has no key"), strict=True):
+        assert text in error
+    assert read(tmp_path) == [{"id": 30, "text": "three"}, {"id": 10, "text": "again"}, {"id": 20, "text": "two"}]
+    assert not apply((b"7", {"id": 7}), (None, event("t", None)), (b"2", {"id": 2}))
+    assert read(tmp_path) == [{"id": 2, "text": None}]
+    assert not apply((b"2", None))
+    assert read(tmp_path) == []
+
+
+@pytest.mark.parametrize("upsert", [False, True])
+def test_files_manifests_and_snapshots_stay_few(topic: Topic, tmp_path: Path, upsert: bool) -> None:
+    with Writer(topic, DirectoryStore(tmp_path), upsert=upsert, **TIDY) as writer:
+        for number in range(45):
+            topic.add({"n": number}, b"%d" % number)
+            topic.add({"n": -number}, b"hot")
+            writer.sync()
+        writer.finish()
+    topic.check(tmp_path, [tables.by_pyiceberg, tables.by_polars], upsert=upsert)
+    table = table_at(tmp_path)
+    assert len(table.snapshots()) == 2
+    assert len(table.scan().plan_files()) <= 12
+    assert len(table.current_snapshot().manifests(table.io)) <= 24
+    assert not tables.unused_files(tmp_path)
+    assert len(list(tmp_path.glob("metadata/*.metadata.json"))) == 11
+
+
+def test_a_file_with_many_deleted_rows_is_rewritten(topic: Topic, tmp_path: Path) -> None:
+    for value, keys in (({"n": 1}, 2000), (None, 1500)):
+        for key in range(keys):
+            topic.add(value, b"%d" % key)
+        sync(topic, tmp_path, upsert=True)
+    (task,) = table_at(tmp_path).scan().plan_files()
+    assert (task.file.record_count, task.delete_files) == (500, set())
+
+
+def test_garbage_outlives_its_snapshot_by_the_delay_and_foreign_files_stay(topic: Topic, tmp_path: Path) -> None:
+    def run() -> set[str]:
+        topic.add({"n": 1})
+        sync(topic, tmp_path, snapshots_max=1)
+        return tables.unused_files(tmp_path)
+
+    def let_the_delay_pass() -> None:
+        (marker,) = tmp_path.glob("metadata/ottla-garbage-*")
+        marker.write_text(json.dumps(json.loads(marker.read_text()) | {"marked_ms": 0}))
+
+    run()
+    (foreign := tmp_path / f"data/{1:010}-{1:010}-{'0' * 12}-{'0' * 16}.parquet").touch()
+    old = run()
+    let_the_delay_pass()
+    assert len(old) == 2
+    assert old < run()
+    let_the_delay_pass()
+    assert old & run() == {f"file://{foreign}"}
+
+
+def test_changes_by_another_engine(topic: Topic, tmp_path: Path) -> None:
+    def rename_and_tag(metadata: dict[str, Any]) -> None:
+        schema = json.loads(json.dumps(metadata["schemas"][-1]).replace('"old"', '"new"')) | {"schema-id": 9}
+        metadata["refs"]["kept"] = {"type": "tag", "snapshot-id": metadata["current-snapshot-id"]}
+        metadata.update({"schemas": [*metadata["schemas"], schema], "current-schema-id": 9})
+
+    def roll_back(metadata: dict[str, Any]) -> None:
+        parent = metadata["snapshots"][-1]["parent-snapshot-id"]
+        metadata["current-snapshot-id"] = metadata["refs"]["main"]["snapshot-id"] = parent
+
+    def replace_our_snapshots(metadata: dict[str, Any]) -> None:
+        for snapshot in metadata["snapshots"]:
+            del snapshot["summary"]["ottla.offsets"]
+
+    topic.add({"old": {"old": 0}})
+    with Writer(topic, DirectoryStore(tmp_path), **TIDY) as writer:
+        writer.sync()
+        for change in (rename_and_tag, roll_back, *[len] * 9):
+            topic.add({"new": {"new": len(topic.partitions[0])}})
+            edit_metadata(tmp_path, change)
+            writer.finish()
+    edit_metadata(tmp_path, replace_our_snapshots)
+    sync(topic, tmp_path, **TIDY)
+    assert read(tmp_path) == [{"new": {"new": number}} for number in range(12)]
+    table = table_at(tmp_path)
+    assert len(table.scan().plan_files()) < 10
+    assert len(table.scan(snapshot_id=table.snapshot_by_name("kept").snapshot_id).to_arrow()) == 1
+
+
+def test_a_dropped_table_is_not_continued(topic: Topic, tmp_path: Path) -> None:
+    with Writer(topic, DirectoryStore(tmp_path / "t")) as writer:
+        topic.add({"n": 1})
+        writer.sync()
+        shutil.rmtree(tmp_path / "t")
+        topic.add({"n": 2})
+        with pytest.raises(ConnectError, match="was dropped"):
+            writer.sync()
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        (lambda m: m["properties"].update({"ottla.topic": "u"}), "has ottla.topic=u, not t"),
+        (lambda m: m["properties"].update({"ottla.upsert": "true"}), "has ottla.upsert=true"),
+        (lambda m: m.update({"format-version": 3}), "format version 3"),
+        (lambda m: m["partition-specs"][0]["fields"].append({}), "is partitioned"),
+        (lambda m: m["schemas"][-1]["fields"][0].update(required=True), "is required"),
+        (lambda m: m["snapshots"][-1].update({"manifest-list": "file:///etc/hostname"}), "which is outside"),
+    ],
+)
+def test_a_table_that_the_sink_cannot_continue(topic: Topic, tmp_path: Path, change: Any, text: str) -> None:
+    sync(topic, tmp_path)
+    edit_metadata(tmp_path, change)
+    with pytest.raises(ConnectError, match=text):
+        sync(topic, tmp_path)
+
+
+def test_the_location_must_be_an_allowed_path(topic: Topic, tmp_path: Path) -> None:
+    (allowed := tmp_path / "allowed").mkdir()
+    (allowed / "metadata").symlink_to(tmp_path)
+    with Access(allowed_paths=[str(allowed)]).applied():
+        with pytest.raises(InvalidConfig, match=r"ottla\.allowed\.paths"):
+            read_config(find("IcebergSink").load().config_type, {"topics": "t", "location": f"file://{tmp_path}"})
+        with pytest.raises(ConnectError, match=r"ottla\.allowed\.paths"):
+            sync(topic, allowed)
+    assert list(tmp_path.iterdir()) == [allowed]
