@@ -64,7 +64,8 @@ def test_inferred_columns_follow_the_records(topic: Topic, tmp_path: Path) -> No
             topic.add(value)
         assert sync(topic, tmp_path) == []
     nulls = dict.fromkeys(("n", "at", "in", "items", "later"))
-    assert read(tmp_path) == [
+    # Not with pyiceberg, which reads a null list of structs as an empty one.
+    assert tables.values(tables.by_polars(tmp_path)) == [
         nulls | {"n": 1.0, "at": "2026-01-01", "in": {"a": 1.0, "b": None}, "items": [{"x": 1.0, "y": None}]},
         nulls | {"n": 2.0, "later": "x", "in": {"a": 2.0, "b": [True]}},
         nulls,

@@ -168,6 +168,7 @@ class Writer:
         if self._positions is None or self.task.must_reopen:
             self._positions = dict.fromkeys(self._partitions, 0) | dict(self.task.open(self._partitions))
             self.task.must_reopen = False
+            self.task.advance(self._positions)
         read = [r for p, at in self._positions.items() for r in self._topic.partitions[p.partition][at : at + count]]
         place = {"topic": "t", "original_topic": "t", "timestamp_ms": 1}
         self.task.put(

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -14,10 +16,10 @@ from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.connect import api
 from ottla.connect.pipeline import configured
-from ottla.testing.broker import EmbeddedBroker
 from tests.kit import tables
 from tests.kit.commands import Ottla, Ran, ottla
 from tests.kit.connect_worker import alone
+from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
 
 __all__ = ["ottla"]
@@ -61,19 +63,32 @@ class Lab:
 
 
 @pytest.fixture
-def lab(broker: EmbeddedBroker, tmp_path: Path, ottla: Ottla, request: pytest.FixtureRequest) -> Lab:
-    return Lab(broker.bootstrap_servers, request.node.originalname, tmp_path, ottla)
+def lab(servers: str, tmp_path: Path, ottla: Ottla, request: pytest.FixtureRequest) -> Lab:
+    return Lab(servers, request.node.originalname, tmp_path, ottla)
+
+
+@pytest.fixture
+def registry(servers: str) -> Iterator[str]:
+    command = [*OTTLA, "registry", "--port", "0", "-b", servers]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
+        try:
+            assert process.stdout is not None
+            yield process.stdout.readline().split()[-1]
+        finally:
+            process.kill()
 
 
 def test_only_committed_records_arrive_once(lab: Lab) -> None:
     assert lab.synced() == []
     with Producer(lab.servers, transactional_id="t") as producer:
         for number in range(4):
-            producer.begin_transaction()
-            producer.send_and_wait(lab.topic, b'{"n": %d}' % number, key=b"k", headers=[("h", b"v")], timestamp_ms=5)
-            if number == 3:
-                assert lab.sync("--json").json["records"] == 2
-            (producer.commit_transaction if number != 1 else producer.abort_transaction)()
+            with suppress(ZeroDivisionError), producer.transaction():
+                value = b'{"n": %d}' % number
+                producer.send_and_wait(lab.topic, value, key=b"k", headers=[("h", b"v")], timestamp_ms=5)
+                if number == 1:
+                    raise ZeroDivisionError
+                if number == 3:
+                    assert lab.sync("--json").json["records"] == 2
     wait_until(lambda: lab.synced() == [{"n": 0}, {"n": 2}, {"n": 3}])
     for row in tables.by_pyiceberg(lab.location):  # the first were converted one by one, and the last as a batch
         assert (row["_kafka_key"], row["_kafka_headers"]) == (b"k", [{"key": "h", "value": b"v"}])
@@ -113,10 +128,10 @@ def test_lost_records_are_never_skipped_silently(lab: Lab) -> None:
     go_on = "--config", "on.data.loss=continue"
     with Admin(lab.servers) as admin:
         lab.write({"n": 0}, {"n": 1})
-        admin.offsets.delete_records({TopicPartition(lab.topic, 0): 1})
+        admin.topics.delete_records({TopicPartition(lab.topic, 0): 1})
         assert lab.synced() == [{"n": 1}]
         lab.write({"n": 2}, {"n": 3}, {"n": 4})
-        admin.offsets.delete_records({TopicPartition(lab.topic, 0): 4})
+        admin.topics.delete_records({TopicPartition(lab.topic, 0): 4})
         assert f"{lab.topic}-0: the offsets 2 to 3 were deleted before they were read" in lab.failure()
         assert lab.synced(*go_on) == [{"n": 1}, {"n": 4}]
         admin.topics.delete([lab.topic])
@@ -206,10 +221,10 @@ def test_the_connector_follows_the_topic_and_replays_its_dead_letters(lab: Lab, 
         cast = {"transforms": "c", "transforms.c.type": "Cast$Value", "transforms.c.spec": "n:int64"}
         (fixed := tmp_path / "fixed.json").write_text(json.dumps(config | cast))
         assert ottla("connect", "replay", fixed, "-b", lab.servers, "--json").json == {"sent": 1, "failed": 0}
-        admin.topics.create_partitions({lab.topic: 2})
+        admin.topics.set_partition_count(lab.topic, 2)
         lab.write({"n": 3}, partition=1)
         wait_for(1, 2, 3)
-        wait_until(lambda: TopicPartition(lab.topic, 1) in admin.offsets.committed("connect-lake"))
+        wait_until(lambda: admin.offsets.committed("connect-lake", [TopicPartition(lab.topic, 1)]))
         admin.topics.delete([lab.topic])
         lab.create()
         lab.write({"n": 4}, {"n": 5}, {"n": 6})
