@@ -55,6 +55,9 @@ def edit_metadata(directory: Path, change: Callable[[dict[str, Any]], object]) -
 def test_inferred_columns_follow_the_records(topic: Topic, tmp_path: Path) -> None:
     sync(topic, tmp_path)
     assert read(tmp_path) == []
+    topic.add({})
+    sync(topic, tmp_path)
+    assert read(tmp_path) == [{}]
     for values in (
         [{"n": 1, "later": None, "at": "2026-01-01", "in": {"a": 1, "b": None}, "items": [{"x": 1}], "none": {}}],
         [{"n": 2, "later": "x", "in": {"b": [True], "a": 2}}, None],
@@ -66,6 +69,7 @@ def test_inferred_columns_follow_the_records(topic: Topic, tmp_path: Path) -> No
     nulls = dict.fromkeys(("n", "at", "in", "items", "later"))
     # Not with pyiceberg, which reads a null list of structs as an empty one.
     assert tables.values(tables.by_polars(tmp_path)) == [
+        nulls,
         nulls | {"n": 1.0, "at": "2026-01-01", "in": {"a": 1.0, "b": None}, "items": [{"x": 1.0, "y": None}]},
         nulls | {"n": 2.0, "later": "x", "in": {"a": 2.0, "b": [True]}},
         nulls,

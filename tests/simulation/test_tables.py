@@ -31,5 +31,5 @@ def test_a_kill_at_every_step(tmp_path: Path) -> None:
 @MODES
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 40))])
 def test_two_competing_writers(tmp_path: Path, upsert: bool, seed: int) -> None:
-    for topic in tables.compete(tmp_path, seed, upsert=upsert):
+    for topic in tables.compete(tmp_path, seed, upsert=upsert, steps=60 if seed else 20):
         topic.check(tmp_path, READERS, upsert=upsert, is_complete=False)

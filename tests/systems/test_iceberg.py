@@ -8,26 +8,29 @@ import random
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from datetime import UTC
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from ottla.client import NewTopic
+from bench.servers import ApacheKafka
+from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.testing.broker import BrokerProcess
 from tests.kit import tables
+from tests.kit.commands import Ottla, Ran, ottla
 from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
 from tests.simulation.test_tables import MODES, READERS, compact_early
 from tests.systems.pipes import Pipe
 from tests.systems.servers import JAVA, MariaDb, classpath, free_port, install
 from tests.systems.targets import HttpServer, Minio
+from tests.systems.test_apache_kafka import kafka
 from tests.systems.test_stream_processors import OPENS
 
-__all__ = ["compact_early"]
+__all__ = ["compact_early", "kafka", "ottla"]
 pytestmark = pytest.mark.systems
 
 DUCKDB = """
@@ -152,7 +155,7 @@ def sync_through_kills(servers: str, options: list[str], environment: dict[str, 
                 expected[key] = None if chance.random() < 0.2 else written
                 producer.send("t", expected[key] and b'{"n": %d}' % written, key=key)
             producer.flush()
-            if number % 10 == 9:
+            if number in (9, 17):
                 writers.pop(0).kill()
                 writers.append(start())
             wait_until(
@@ -172,16 +175,16 @@ def test_competing_commands_on_an_object_store(tmp_path: Path, kind: str) -> Non
     store = Minio(tmp_path / "store") if kind == "minio" else SeaweedFs(tmp_path / "store")
     login = {"AWS_ACCESS_KEY_ID": "minioadmin", "AWS_SECRET_ACCESS_KEY": "minioadmin"}
     properties = {"s3.endpoint": store.url, "s3.region": "us-east-1"}
-    options = ["--location", "s3://lake/default/t"]
+    options = ["--location", "s3://lake/default/t", "--config", "snapshots.max=15"]
     if isinstance(store, SeaweedFs):
-        options += ["--catalog", store.catalog, "--config", "catalog.warehouse=s3://lake/"]
+        options += ["--catalog", store.catalog, "--config", "catalog.prefix=lake"]
         login, properties = {"AWS_SKIP_SIGNATURE": "true"}, properties | {"s3.anonymous": "true"}
     else:
         properties |= {"s3.access-key-id": "minioadmin", "s3.secret-access-key": "minioadmin"}
 
     def table() -> Any:
         if isinstance(store, SeaweedFs):
-            return RestCatalog("c", uri=store.catalog, warehouse="s3://lake/", **properties).load_table("default.t")
+            return RestCatalog("c", uri=store.catalog, prefix="lake", **properties).load_table("default.t")
         return StaticTable.from_metadata("s3://lake/default/t", properties)
 
     def offset() -> int:
@@ -198,7 +201,26 @@ def test_competing_commands_on_an_object_store(tmp_path: Path, kind: str) -> Non
         )
         rows = tables.by_pyiceberg(table())
         assert sorted((row["_kafka_key"], row["n"]) for row in rows) == sorted(expected.items())
-        assert any(snapshot.summary.operation.value == "replace" for snapshot in table().snapshots())
+        assert len(table().snapshots()) == 15
+        assert len(table().scan().plan_files()) < 15
+
+
+def test_a_topic_of_apache_kafka(tmp_path: Path, kafka: ApacheKafka, ottla: Ottla) -> None:
+    def sync() -> Ran:
+        return ottla("tables", "sync", "t", "--location", tmp_path / "t", "--until-end", "-b", kafka.bootstrap)
+
+    with Admin(kafka.bootstrap) as admin, Producer(kafka.bootstrap, transactional_id="p") as producer:
+        admin.topics.create([NewTopic(name="t", partitions=1)])
+        for number in range(3):
+            with suppress(ZeroDivisionError), producer.transaction():
+                producer.send_and_wait("t", b'{"n": %d}' % number)
+                if number == 1:
+                    raise ZeroDivisionError
+        wait_until(lambda: sync().status == 0 and tables.read(tmp_path / "t") == [{"n": 0}, {"n": 2}])
+        with producer.transaction():
+            producer.send_and_wait("t", b'{"n": 3}')
+        admin.topics.delete_records({TopicPartition("t", 0): 7})
+    assert "were deleted before they were read" in sync().err
 
 
 def test_a_mariadb_table_arrives_through_change_capture(tmp_path: Path, by_duckdb: tables.Reader) -> None:

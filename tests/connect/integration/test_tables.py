@@ -12,6 +12,9 @@ from typing import Any
 
 import pytest
 
+from ottla._schemas.client import run
+from ottla._schemas.core import Registry
+from ottla._schemas.framing import with_id
 from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.connect import api
@@ -28,8 +31,8 @@ __all__ = ["ottla"]
 class Lab:
     """A topic and its table."""
 
-    def __init__(self, servers: str, topic: str, directory: Path, run: Ottla) -> None:
-        self.servers, self.topic, self.location, self._run = servers, topic, directory / "table", run
+    def __init__(self, servers: str, topic: str, directory: Path, command: Ottla) -> None:
+        self.servers, self.topic, self.location, self._run = servers, topic, directory / "table", command
         self.create()
 
     def create(self, partitions: int = 1) -> None:
@@ -192,6 +195,13 @@ def test_columns_from_the_registry(lab: Lab, registry: str) -> None:
         nulls | {"id": 3, "x": 0.5},
     ]
     assert lab.dead_letters() == []
+    micros = {"type": "long", "logicalType": "timestamp-micros"}
+    avro = {"type": "record", "name": "Row", "fields": [{"name": "at", "type": ["null", micros]}]}
+    schema_id = run(Registry([registry]).schema_id("micros", json.dumps(avro), "AVRO", register=True))
+    lab.write(with_id(schema_id, b"\2\2"), keys=[b"m"])
+    rows = lab.synced("--upsert", "--registry", registry, "--dead-letter-topic", f"{lab.topic}-dead")
+    assert rows[3:] == [nulls | {"id": None, "at": datetime(1970, 1, 1, microsecond=1, tzinfo=UTC)}]
+    assert len(lab.dead_letters()) == 1
 
 
 @pytest.mark.slow

@@ -146,7 +146,8 @@ class RestCatalog:
         *self._namespace, self._name = config.identifier
         query = f"?warehouse={quote(config.catalog_warehouse, safe='')}" if config.catalog_warehouse else ""
         found = self._request("GET", f"/config{query}") or {}
-        if prefix := {**(found.get("defaults") or {}), **(found.get("overrides") or {})}.get("prefix"):
+        default, override = ((found.get(part) or {}).get("prefix") for part in ("defaults", "overrides"))
+        if prefix := override or config.catalog_prefix or default:
             self._url += f"/{prefix.strip('/')}"
         self._tables = f"/namespaces/{'%1F'.join(quote(level, safe='') for level in self._namespace)}/tables"
         self._table = f"{self._tables}/{quote(self._name, safe='')}"
@@ -177,8 +178,8 @@ class RestCatalog:
     def create(self, schema: dict[str, Any], last_column_id: int, properties: dict[str, str]) -> None:
         properties = properties | {"format-version": "2"}
         table = {"name": self._name, "location": self._location, "schema": schema, "properties": properties}
-        if self._request("GET", self._tables.removesuffix("/tables"), None, 404) is None:
-            self._request("POST", "/namespaces", {"namespace": self._namespace, "properties": {}}, 409)
+        # A login may be allowed to create tables in an existing namespace, and no namespaces.
+        self._request("POST", "/namespaces", {"namespace": self._namespace, "properties": {}}, 403, 409)
         self._request("POST", self._tables, table, 409)
 
     def commit(self, base: Metadata, commit: Commit) -> Metadata:

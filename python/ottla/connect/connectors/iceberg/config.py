@@ -54,6 +54,7 @@ class IcebergConfig:
     catalog_url: Annotated[str | None, Setting("A REST catalog. Without one, the location describes the table.")] = None
     catalog_table: Annotated[str | None, Setting("NAMESPACE.NAME in the catalog. Default: default.TOPIC.")] = None
     catalog_warehouse: Annotated[str | None, Setting("The catalog's warehouse.")] = None
+    catalog_prefix: Annotated[str | None, Setting("The prefix of the catalog's routes, if it reports none.")] = None
     catalog_bearer_auth_token: Annotated[Secret | None, Setting("A static bearer token for the catalog.")] = None
     catalog_bearer_auth_issuer_endpoint_url: Annotated[str | None, Setting("The OAuth 2 token endpoint.")] = None
     catalog_bearer_auth_client_id: Annotated[str | None, Setting("The OAuth client id.")] = None

@@ -240,7 +240,7 @@ class SnapshotFiles:
         return f"{self._files.location}/{folder}/{name}-{uuid.uuid4().hex[-16:]}.{suffix}"
 
     def _put(self, url: str, content: Any) -> None:
-        self._files.store.put(self._files.key_of(url), memoryview(content))
+        self._files.store.put(self._files.key_of(url), memoryview(content).cast("B"))  # Arrow's bytes are signed
 
     def parquet(self, encoded: Encoded, content: DataFileContent, order: int | None = None) -> DataFile:
         url = self._url("data", "parquet", order)

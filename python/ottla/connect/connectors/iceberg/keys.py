@@ -32,7 +32,7 @@ class KeyIndex:
         )
 
     def find(self, keys: Sequence[bytes]) -> dict[bytes, Version]:
-        found = {}
+        found: dict[bytes, Version] = {}
         for start in range(0, len(keys), _PARAMETERS_MAX):
             some = keys[start : start + _PARAMETERS_MAX]
             rows = self._database.execute(f"SELECT * FROM keys WHERE key IN ({','.join('?' * len(some))})", some)

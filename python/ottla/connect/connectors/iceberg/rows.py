@@ -90,7 +90,7 @@ def converted(changes: Sequence[Change], columns: Any, kept: Mapping[str, Any] |
         DataError: A row does not fit the columns.
     """
     try:
-        rows, seen = [], set()
+        rows, seen = [], set[object]()
         for change in changes:
             row, schema = change.row or {}, change.schema if change.row else None
             if (shape := shape_of(row) if schema is None else id(schema)) not in seen:

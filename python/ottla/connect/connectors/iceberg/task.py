@@ -78,6 +78,8 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
             raise ConnectError(f"{error}: restore the file, or roll the table back to an earlier snapshot") from error
         except StoreError as error:
             raise RetriableError(str(error)) from error
+        except pa.ArrowException as error:
+            raise ConnectError(f"a data file of {self.config.location} cannot be read or written: {error}") from error
         except sqlite3.Error as error:
             raise ConnectError(f"the key index failed: {error}; check the free space in TMPDIR or /var/tmp") from error
 
