@@ -45,7 +45,7 @@ def order(number: int, chance: random.Random) -> dict[str, object]:
         "country": chance.choice(("DE", "FR", "US", "JP", "BR")),
         "amount": chance.randrange(100_000) / 100,
         "paid": chance.random() < 0.9,
-        "at": f"2026-12-{1 + number // 86_400 % 28:02}T{number // 3600 % 24:02}:{number // 60 % 60:02}:{number % 60:02}Z",
+        "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(1_796_083_200 + number)),
         "note": " ".join(chance.choices(WORDS, k=10)),
     }
 
@@ -149,8 +149,9 @@ def commits(location: Path, *, upsert: bool) -> None:
     task.stop()
     early, late, all_late = (statistics.mean(part) for part in (costs_ms[2:17], costs_ms[-15:], costs_ms[500:]))
     print(
-        f"{'upsert' if upsert else 'append'}: commits 3 to 17 cost {early:.1f} ms of CPU each, 993 to 1007 {late:.1f} ms "
-        f"(ratio {late / early:.2f}), 501 to 1007 {all_late:.1f} ms; {len(task.table.data)} data files remain"
+        f"{'upsert' if upsert else 'append'}: commits 3 to 17 cost {early:.1f} ms of CPU each, "
+        f"993 to 1007 {late:.1f} ms (ratio {late / early:.2f}), 501 to 1007 {all_late:.1f} ms; "
+        f"{len(task.table.data)} data files remain"
     )
 
 

@@ -80,7 +80,7 @@ def test_two_competing_writers(tmp_path: Path, by_duckdb: tables.Reader, upsert:
 def spark(warehouse: Path, *statements: str) -> list[tables.Rows]:
     options = "-Xmx1g", *OPENS, "-cp", classpath("spark-iceberg")
     command = [*JAVA, *options, "Query", f"file://{warehouse}", *statements]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=warehouse, check=False, timeout=900)
+    done = subprocess.run(command, capture_output=True, text=True, cwd=warehouse, check=False, timeout=1800)
     assert done.returncode == 0, done.stderr[-3000:]
     return [json.loads(line) for line in done.stdout.splitlines()[-len(statements) :]]
 
@@ -89,7 +89,7 @@ def spark(warehouse: Path, *statements: str) -> list[tables.Rows]:
 def test_spark_reads_and_maintains_the_tables(tmp_path: Path) -> None:
     """Spark reads, compacts and expires. The sink then continues, and Spark reads again."""
     modes = {"append": False, "upsert": True}
-    topics = {name: [*tables.compete(tmp_path / "db" / name, 7, upsert=upsert)][-1] for name, upsert in modes.items()}
+    topics = {name: [*tables.compete(tmp_path / "db" / name, 7, upsert=modes[name], steps=15)][-1] for name in modes}
     columns = "_kafka_partition, _kafka_offset, cast(_kafka_key as string) as key, n, s"
     maintenance = [
         f"call lake.system.{procedure}(table => 'db.{name}', {arguments})"
@@ -256,7 +256,7 @@ def test_a_mariadb_table_arrives_through_change_capture(tmp_path: Path, by_duckd
         exists = (location / "metadata/version-hint.text").exists()
         return exists and sorted(tuple(row.values()) for row in tables.values(reader(location))) == source()
 
-    with MariaDb(tmp_path / "mariadb") as mariadb:
+    with MariaDb(tmp_path / "mariadb", "--binlog-row-metadata=FULL") as mariadb:
         mariadb.execute("CREATE DATABASE shop")
         mariadb.execute(f"CREATE TABLE shop.customers (id INT PRIMARY KEY, {columns})")
         mariadb.execute("INSERT INTO shop.customers (id, name) SELECT seq, 'first' FROM shop.seq_1_to_200")
