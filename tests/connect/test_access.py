@@ -29,6 +29,7 @@ NOT_LOCAL = {
     *("path", "path.format"),  # relative to an object store's root, and checked for each record
     *("topics.dir", "hdfs.url", "store.url", "url", "query.url", "schema.registry.url"),  # HTTP only
     *("oauthbearer.jwks.endpoint.url", "bearer.auth.issuer.endpoint.url"),  # HTTP only
+    *("catalog.url", "catalog.bearer.auth.issuer.endpoint.url"),  # HTTP only
     "schema.registry.ssl.keystore.password",
     *("ssl.keystore.password", "ssl.key.password", "schema.registry.ssl.key.password"),
     *(f"{name} connection.url" for name in ("OpenSearchSink", "OpensearchSinkConnector", "ElasticsearchSinkConnector")),

@@ -212,7 +212,7 @@ def test_garbage_outlives_its_snapshot_by_the_delay_and_foreign_files_stay(topic
         marker.write_text(json.dumps(json.loads(marker.read_text()) | {"marked_ms": 0}))
 
     run()
-    (foreign := tmp_path / f"data/{1:010}-{1:010}-{'0' * 12}-{'0' * 16}.parquet").touch()
+    (foreign := tmp_path / "data/00000001-0000-0000-0000-000000000000-o1.parquet").touch()
     old = run()
     let_the_delay_pass()
     assert len(old) == 2

@@ -127,8 +127,11 @@ class SeaweedFs(HttpServer):
             ports = {name: free_port() for name in names}
         self.catalog = f"http://127.0.0.1:{ports['s3.port.iceberg']}"
         options = ["-s3", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-volume.max=100"]
-        options += ["-master.volumeSizeLimitMB=64", *(f"-{name}={port}" for name, port in ports.items())]
+        options += ["-master.volumeSizeLimitMB=64", "-s3.config=s3.json"]
+        options += [f"-{name}={port}" for name, port in ports.items()]
         super().__init__(directory, ports["s3.port"], [f"{install('seaweedfs')}/bin/weed", "server", *options])
+        anonymous = {"name": "anonymous", "actions": ["Admin", "Read", "Write", "List"]}
+        (directory / "s3.json").write_text(json.dumps({"identities": [anonymous]}))
 
     def create_table_bucket(self) -> None:
         headers = {"X-Amz-Target": "S3Tables.CreateTableBucket", "Content-Type": "application/x-amz-json-1.1"}

@@ -31,13 +31,13 @@ def _garbage(files: Files, metadata: core.Metadata, version: int, check: Callabl
         for manifest in files.manifests(snapshot):
             if (key := files.key_of(manifest.manifest_path)) not in used:
                 used |= {key, *(files.key_of(entry.data_file.file_path) for entry in files.entries(manifest))}
-    tag = table_tag(metadata["table-uuid"])
+    tag, last_sequence = table_tag(metadata["table-uuid"]), int(metadata["last-sequence-number"])
 
     def is_garbage(key: str) -> bool:
         if found := VERSION.fullmatch(key):
             return int(found[1]) < version - core.VERSIONS_KEPT
         own = OWN_NAME.search(key)
-        return own is not None and own["table"] == tag and int(own["sequence"]) <= metadata["last-sequence-number"]
+        return own is not None and own["table"] == tag and int(own["sequence"], 16) <= last_sequence
 
     return set(filter(is_garbage, {found.key for at in ("data", "metadata") for found in files.store.list(at)} - used))
 
@@ -57,7 +57,7 @@ def clean_up(
     """
     if not core.may_delete(metadata):
         return
-    key = files.checked(f"metadata/ottla-garbage-{table_tag(metadata['table-uuid'])}.json")
+    key = files.checked(f"metadata/ottla-garbage-{table_tag(metadata['table-uuid'])}")
     marked: set[str] = set()
     with suppress(ObjectMissing, msgspec.DecodeError):
         marker = msgspec.json.decode(files.store.get(key).content, type=_Marker)

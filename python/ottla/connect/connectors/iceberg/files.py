@@ -40,8 +40,12 @@ DELETES_SCHEMA: Final = pa.schema(
         field_with_id("pos", pa.int64(), 2147483545, nullable=False),
     ]
 )
-OWN_NAME: Final = re.compile(r"/(?P<sequence>\d{10})-(?P<order>\d{10})-(?P<table>[0-9a-f]{12})-[0-9a-f]{16}\.\w+$")
-"""A file of the sink: the sequence number of its commit, that of its oldest rows, and a part of the table's UUID."""
+OWN_NAME: Final = re.compile(
+    r"/(?P<sequence>[0-9a-f]{8,})-(?P<table>[0-9a-f-]{14})-[0-9a-f]{12}(?:\.avro|-o(?P<order>\d+)\.parquet)$"
+)
+"""A file of the sink: the sequence number of its commit, a part of the table's UUID, a random part and, for rows, the
+sequence number of the oldest. It has the form of a UUID, because SeaweedFS's table buckets accept no other manifests.
+"""
 ROW_GROUP_BYTES: Final = 32 << 20
 _BOUND_BYTES_MAX: Final = 64
 _BOUNDS: Final = {"INT32": struct.Struct("<i"), "INT64": struct.Struct("<q"), "BOOLEAN": struct.Struct("?")}
@@ -55,7 +59,7 @@ def normalized(url: str) -> str:
 
 
 def table_tag(table_uuid: str) -> str:
-    return uuid.UUID(table_uuid).hex[-12:]
+    return "{}-{}-{}".format(*re.findall("....", uuid.UUID(table_uuid).hex[-12:]))
 
 
 class Encoded(Struct, frozen=True):
@@ -235,15 +239,14 @@ class SnapshotFiles:
         self._files, self._tag, self.sequence = files, table_tag(table_uuid), sequence
         self.snapshot_id = uuid.uuid4().int >> 65
 
-    def _url(self, folder: str, suffix: str, order: int | None = None) -> str:
-        name = f"{self.sequence:010}-{self.sequence if order is None else order:010}-{self._tag}"
-        return f"{self._files.location}/{folder}/{name}-{uuid.uuid4().hex[-16:]}.{suffix}"
+    def _url(self, folder: str, suffix: str) -> str:
+        return f"{self._files.location}/{folder}/{self.sequence:08x}-{self._tag}-{uuid.uuid4().hex[-12:]}{suffix}"
 
     def _put(self, url: str, content: Any) -> None:
         self._files.store.put(self._files.key_of(url), memoryview(content).cast("B"))  # Arrow's bytes are signed
 
     def parquet(self, encoded: Encoded, content: DataFileContent, order: int | None = None) -> DataFile:
-        url = self._url("data", "parquet", order)
+        url = self._url("data", f"-o{self.sequence if order is None else order}.parquet")
         self._put(url, encoded.content)
         return DataFile.from_args(
             content=content,
@@ -258,7 +261,7 @@ class SnapshotFiles:
     def manifest(
         self, content: ManifestContent, entries: Sequence[ManifestEntry], schema: Schema, spec_id: int
     ) -> ManifestFile:
-        out = _Memory(self._url("metadata", "avro"))
+        out = _Memory(self._url("metadata", ".avro"))
         kind = ManifestWriterV2 if content == ManifestContent.DATA else _DeleteManifestWriter
         with kind(PartitionSpec(spec_id=spec_id), schema, out, self.snapshot_id, "null") as writer:
             for entry in entries:
@@ -270,7 +273,7 @@ class SnapshotFiles:
         return made
 
     def manifest_list(self, manifests: list[ManifestFile], parent_id: int | None) -> str:
-        out = _Memory(self._url("metadata", "avro"))
+        out = _Memory(self._url("metadata", ".avro"))
         with ManifestListWriterV2(out, self.snapshot_id, parent_id, self.sequence, "gzip") as writer:
             if manifests:
                 writer.add_manifests(manifests)

@@ -71,7 +71,7 @@ class _Manifest(Struct, frozen=True):
 
 def _order(file: DataFile) -> int:
     """Return a data file's place among the others. Those of other engines come first."""
-    return int(found["order"]) if (found := OWN_NAME.search(file.file_path)) else 0
+    return int(found["order"] or 0) if (found := OWN_NAME.search(file.file_path)) else 0
 
 
 def _union(files: Iterable[Live]) -> BitMap64:
