@@ -36,6 +36,7 @@ pytestmark = pytest.mark.systems
 DUCKDB = """
 import glob, json, sys, duckdb
 db = duckdb.connect(config={"threads": 1})
+db.execute("set enable_progress_bar = false")
 for name in ("avro", "iceberg"):
     db.execute("load '%s'" % glob.glob(f"{sys.argv[1]}/duckdb_extension_{name}/extensions/*/*.duckdb_extension")[0])
 for line in sys.stdin:
