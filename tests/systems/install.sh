@@ -81,6 +81,11 @@ for name in "$@"; do
       ;;
     azurite) [ -e "$tools/azurite/node_modules/.bin/azurite-blob" ] || npm install --silent --prefix "$tools/azurite" azurite@3.37.0 ;;
     collector) go build -C "$here/collector" -o "$tools/collector/collector" . ;;
+    duckdb) # PyPI has the Iceberg extension only for this version. DuckDB verifies its signature.
+      [ -e "$tools/duckdb/.done" ] || .venv/bin/uv pip install -q --python .venv/bin/python --target "$tools/duckdb" \
+        --no-deps duckdb==1.5.5 duckdb-extension-{avro,iceberg}==1.5.5
+      touch "$tools/duckdb/.done"
+      ;;
     logrotate) package logrotate logrotate ;;
     minio) conda minio minio-server=2025.01.20.14.49.07 ;;
     mariadb) package mariadbd mariadb-server ;;

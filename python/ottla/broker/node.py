@@ -23,7 +23,7 @@ from ottla._native import DataPlane
 from ottla.broker.batching import RequestBatch
 from ottla.broker.config import BrokerConfig, check_broker_config
 from ottla.broker.config.bucket import URL, check_bucket_settings, check_needs_no_bucket
-from ottla.broker.config.endpoints import Endpoint, parse_endpoints
+from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.config.protection import check_protection
 from ottla.broker.config.roles import (
     Membership,

@@ -8,8 +8,8 @@ from decimal import Context, Decimal
 from functools import cache, lru_cache
 from typing import Any, Final
 
-from ottla.connect.connectors.changes.types import EPOCH
 from ottla._schemas.types import signed_bytes
+from ottla.connect.connectors.changes.types import EPOCH
 from ottla.connect.convert.logical import days_of
 
 Fixed = tuple[int, Callable[[bytes], Any]]

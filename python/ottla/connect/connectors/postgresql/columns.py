@@ -10,6 +10,7 @@ from datetime import datetime
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
+from ottla._schemas.types import signed_bytes
 from ottla.connect.api import (
     BOOLEAN,
     BYTES,
@@ -42,7 +43,6 @@ from ottla.connect.connectors.postgresql.pgoutput import Unavailable
 from ottla.connect.connectors.postgresql.shapes import SHAPES
 from ottla.connect.connectors.postgresql.times import time_type
 from ottla.connect.convert.json_values import encoder
-from ottla._schemas.types import signed_bytes
 from ottla.connect.convert.logical import scale_of
 from ottla.connect.schema import DECIMAL_NAME
 
