@@ -104,10 +104,6 @@ class Registry:
         """Return the text of a schema."""
         return str((yield from self._get_cached(self._id_path(schema_id)))["schema"])
 
-    def schema_type(self, schema_id: int) -> Operation[str]:
-        """Return the format of a schema: `AVRO`, `PROTOBUF` or `JSON`."""
-        return str((yield from self._get_cached(f"/schemas/ids/{schema_id}")).get("schemaType") or "AVRO")
-
     def with_references(self, schema_id: int, *, serialized: bool = False) -> Operation[dict[str, str]]:
         """Return the texts of a schema and of all schemas that it references, by reference name.
 
