@@ -34,7 +34,7 @@ def probe(store: Store) -> None:
         require(not write(b"created again", None), "ignores If-None-Match")
         require(write(b"replaced", first), "cannot replace an object with If-Match")
         require(not write(b"replaced again", first), "ignores If-Match")
-        require(store.get(key, (2, 7)).content == b"place", "returns the wrong bytes for a range")
+        require(bytes(store.get(key, (2, 7)).content) == b"place", "returns the wrong bytes for a range")
     finally:
         with suppress(StoreError):
             store.delete(key)

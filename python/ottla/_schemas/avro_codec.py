@@ -50,7 +50,7 @@ _BOUNDED_DECIMAL: Final = "ottla-decimal"
 LOGICAL_READERS.update(
     dict.fromkeys(
         (f"bytes-{_BOUNDED_DECIMAL}", f"fixed-{_BOUNDED_DECIMAL}"),
-        lambda data, schema, _reader: decimal_of(data, schema.get("scale", 0)),
+        lambda data, schema, _reader: decimal_of(data, (schema or {}).get("scale", 0)),
     )
 )
 

@@ -140,7 +140,7 @@ class JsonConverter:
 
     def beginning(self, schema: Schema) -> bytes:
         """Return the bytes before the payload, which a closing brace follows. They are empty without schemas."""
-        return self._beginnings(schema) if self._with_schemas else b""
+        return self._beginnings(schema) if self.has_schemas else b""
 
     def preparer(self, schema: Schema) -> Convert:
         """Return a function that turns a value into one for which `msgspec.json` writes the converter's payload."""
