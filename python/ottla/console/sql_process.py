@@ -25,6 +25,8 @@ COLUMNS_MAX: Final = 200
 CELL_LENGTH_MAX: Final = 1000
 RESULT_LENGTH_MAX: Final = 1 << 20
 CELLS_MAX: Final = 20_000
+FILE_BYTES_MAX: Final = 1 << 20
+"""Not 0, because TLS loads certificates through temporary files. DuckDB itself can open no file."""
 STARTUP_S: Final = 120.0
 """The time for starting the process and importing its libraries, which does not count towards the limit."""
 _TOO_LARGE: Final = "The query needs more memory than sql.memory.bytes allows. Narrow it, or use ottla sql."
@@ -63,7 +65,7 @@ def _limit(job: Job) -> None:
     sys.dont_write_bytecode = True
     for kind, limit in (
         (resource.RLIMIT_DATA, used_bytes + job.memory_bytes),
-        (resource.RLIMIT_FSIZE, 0),
+        (resource.RLIMIT_FSIZE, FILE_BYTES_MAX),
         (resource.RLIMIT_CORE, 0),
     ):
         hard = resource.getrlimit(kind)[1]
