@@ -91,9 +91,8 @@ class Topic:
             self.add(None if number and chance.random() < 0.2 else value, b"%d" % key, partition=key % 2)
 
     def check(self, directory: Path, readers: Sequence[Reader], *, upsert: bool, is_complete: bool = True) -> None:
-        """Assert that the table equals the topic up to the offsets of its current snapshot."""
-        snapshot = table_at(directory).current_snapshot()
-        ends = json.loads(snapshot.summary["ottla.offsets"]).get("t", {}).get("offsets", {}) if snapshot else {}
+        """Assert that the table equals the topic up to the offsets that it holds."""
+        ends = json.loads(table_at(directory).properties.get("ottla.offsets", "{}")).get("t", {}).get("offsets", {})
         records = [record for n, log in enumerate(self.partitions) for record in log[: ends.get(str(n), 0)]]
         assert not is_complete or len(records) == sum(map(len, self.partitions))
         if upsert:

@@ -21,7 +21,7 @@ def compact_early(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "fsync", lambda _: None)
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 def test_a_kill_at_every_step(tmp_path: Path) -> None:
     """`tests/systems/test_iceberg.py` runs both modes, with DuckDB as a third reader."""
     for topic, location in tables.kill_at_every_step(tmp_path, upsert=True):
