@@ -158,7 +158,7 @@ def test_a_key_that_moves_to_another_partition(lab: Lab) -> None:
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        (["--config", "comit.interval.ms=1"], "did you mean commit.interval.ms?"),
+        (["--config", "commit.intervals.ms=1"], "did you mean commit.interval.ms?"),
         (["--config", "nothing=1"], "there is no setting nothing"),
         (["--table", "a.b"], "has no effect without a catalog"),
         (["--location", "http://host/t"], "location is invalid"),
