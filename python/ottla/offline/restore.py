@@ -121,6 +121,8 @@ async def _restore(
     _write_metadata(_restored_image(image, topics, dirs, generation), directory, dirs.node_id)
     restored = Restored(dirs.cluster_id, sorted(topics), sorted(n for n, t in topics.items() if not t.is_stored))
     settings = {"log.dirs": str(directory), "listeners": "PLAINTEXT://127.0.0.1:0"}
+    # The bucket does not hold the brokers' static settings, and the default retention could delete what they kept.
+    settings |= {"log.retention.ms": "-1", "log.cleaner.enable": "false"}
     await _repair(settings | ({URL: bucket.store.url} if at_ms is None else {}), restored)
     return restored
 
@@ -164,7 +166,7 @@ def _topics(
         if name in topics and not is_later:
             continue
         partitions = {} if known is None else known.partitions
-        epochs = [each.leader_epoch for each in (*partitions.values(), *(f.manifest for f in folders.values()))]
+        epochs = [p.leader_epoch for p in partitions.values()] + [f.manifest.leader_epoch for f in folders.values()]
         indexes = range(max([*partitions, *folders]) + 1)
         topics[name] = _Topic(
             topic_id,

@@ -107,6 +107,10 @@ class Janitor:
                             earlier[-1], decode_snapshot
                         )
                         removed |= {topic_id: None for topic_id in before.topics if topic_id not in image.topics}
+            if removed:
+                cluster = await self._bucket.get(layout.CLUSTER_KEY, layout.decode_cluster)
+                if cluster.generation != layout.generation_of(image):
+                    return  # a restored cluster owns the bucket, and may still have these topics
             for topic_id in removed:
                 await self._bucket.put(layout.tombstone_key(topic_id), b"")
                 self._has_garbage.set()

@@ -398,7 +398,7 @@ class Replica:
         target = policy.upload_target(manifest, status, is_diskless=self.is_diskless, wants_tail=wants_tail)
         if target > manifest.end_offset and not config.remote_log_copy_disable:
             registration = context.metadata.image.partition(self.topic, self.index)
-            if not self.is_diskless and registration is not None and len(registration.replicas) == 1:
+            if not self.is_diskless and registration is not None and len(registration.isr) == 1:
                 await in_thread(self._partition.flush)  # after a power failure, this log must not end before the bucket
             upload = await in_thread(partial(self.remote.upload, manifest.end_offset, target, manifest.producers))
             manifest = await folder.append(manifest, upload, context.upload_slots, OBJECTS_PER_WRITE)
@@ -444,6 +444,9 @@ class Replica:
     async def _delete_all(self, epoch: int) -> None:
         """Empty the folder, after tiering was turned off with `remote.log.delete.on.disable`."""
         with suppress(_Deposed, Conflict, OSError):
-            manifest = await self.folder.write((await self._read_for_claim(epoch)).emptied(0, wall_ms()))
+            found = await self._read_for_claim(epoch)
+            if self._partition.is_remote:
+                return  # tiering was turned on again during the read
+            manifest = await self.folder.write(found.emptied(0, wall_ms()))
             await self._context.bucket.delete(self.folder.key(name) for name, _ in manifest.garbage)
             await self.folder.write(replace(manifest, garbage=()))

@@ -56,7 +56,7 @@ def retained_from(manifest: Manifest, local: LocalState, config: LogConfig, wall
             if not is_over and row.end_offset > start:
                 break
             start = max(start, row.end_offset)
-    if not config.remote_log_copy_disable:
+    if not config.remote_log_copy_disable or "delete" not in config.cleanup_policy:
         return min(start, manifest.end_offset)
     # Nothing is uploaded, and local retention equals the total. Local segments expire after the last object.
     return max(start, local.expired_offset) if start >= manifest.end_offset else start
