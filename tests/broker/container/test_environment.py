@@ -72,7 +72,7 @@ def test_an_empty_variable_counts_only_where_empty_is_a_value(tmp_path: Path) ->
 
 def test_listeners_follow_from_the_advertised_ones(tmp_path: Path) -> None:
     settings, _ = load(tmp_path, KAFKA_ADVERTISED_LISTENERS="A://kafka:29092,B://[::1]:9092")
-    assert settings["listeners"] == "A://0.0.0.0:29092,B://0.0.0.0:9092"
+    assert settings["listeners"] == "A://:29092,B://:9092"
 
 
 def test_initial_controllers_are_the_voters(tmp_path: Path) -> None:
@@ -102,6 +102,12 @@ def test_without_variables_a_published_port_works(monkeypatch: pytest.MonkeyPatc
     assert settings["advertised.listeners"] == "PLAINTEXT://localhost:9092"
     monkeypatch.setenv("KAFKA_NUM_PARTITIONS", "5")
     assert "num.partitions" not in parse([])
+
+
+def test_a_request_for_mutual_tls_holds_wherever_the_key_store_is(tmp_path: Path) -> None:
+    environment = {"KAFKA_LISTENERS": "SSL://:9093", "KAFKA_CFG_SSL_KEYSTORE_LOCATION": "/certs/node.jks"}
+    settings, unused = load(tmp_path, **environment, KAFKA_TLS_CLIENT_AUTH="required")
+    assert (settings["ssl.client.auth"], unused) == ("required", [])
 
 
 def test_stores_and_their_passwords_come_from_the_secrets_folder(tmp_path: Path) -> None:

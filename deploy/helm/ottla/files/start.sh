@@ -68,7 +68,8 @@ service() {
     registry) sed 's/^/kafkastore./' $client ;;
     connect)
       cat $client
-      for prefix in producer consumer admin; do sed "/^bootstrap/d; s/^/$prefix./" $client; done
+      # Connectors must not get the worker's login, which can read the secrets of all connectors.
+      for prefix in producer consumer admin; do sed "/^bootstrap/d; /^sasl.jaas.config/d; s/^/$prefix./" $client; done
       echo "listeners=$SCHEME://$any:8083"
       echo "rest.advertised.host.name=$POD_NAME.$DOMAIN"
       ;;

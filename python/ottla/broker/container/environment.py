@@ -51,7 +51,7 @@ def load_container_settings(
         overlay=lambda of_file: _direct_settings(variables, of_file),
     )
     if "listeners" not in settings and "advertised.listeners" in settings:
-        settings["listeners"] = re.sub(r"://(\[[^]]*\]|[^:,]*):", "://0.0.0.0:", settings["advertised.listeners"])
+        settings["listeners"] = re.sub(r"://(\[[^]]*\]|[^:,]*):", "://:", settings["advertised.listeners"])
     if "controller.quorum.voters" not in settings and (initial := variables.take("KAFKA_INITIAL_CONTROLLERS")):
         # Each entry is id@host:port:directory. Ottla records a voter's directory id when it first connects.
         settings["controller.quorum.voters"] = ",".join(entry.rpartition(":")[0] for entry in initial.split(","))

@@ -64,7 +64,12 @@ def security_settings(variables: Variables, settings: Mapping[str, str]) -> dict
         ]
         found: dict[str, str] = {}
         if encrypted := [listener for listener in listeners if listener.has_tls]:
-            found |= dict(_secret_files(variables)) or dict(_bitnami_stores(variables, encrypted, settings))
+            found |= dict(_secret_files(variables)) or dict(_bitnami_stores(variables, settings))
+            if wanted := variables.take("KAFKA_TLS_CLIENT_AUTH"):
+                found["ssl.client.auth"] = wanted
+            for listener in encrypted:
+                if wanted := variables.take(f"KAFKA_TLS_{listener.name}_CLIENT_AUTH"):
+                    found[f"listener.name.{listener.name.lower()}.ssl.client.auth"] = wanted
         if with_sasl := [listener for listener in listeners if listener.has_sasl]:
             is_bitnami = any(name.startswith(_OF_BITNAMI) for name in variables.values)
             found |= BITNAMI_DEFAULTS if is_bitnami else {}
@@ -94,7 +99,7 @@ def _bitnami_file(variables: Variables, *names: str) -> Path | None:
     return next(filter(os.path.exists, paths), None)
 
 
-def _bitnami_stores(variables: Variables, listeners: Sequence[ListenerSecurity], settings: Mapping[str, str]) -> Pairs:
+def _bitnami_stores(variables: Variables, settings: Mapping[str, str]) -> Pairs:
     suffix = "pem" if variables.values.get("KAFKA_TLS_TYPE", "").strip().upper() == "PEM" else "jks"
     if (store := _bitnami_file(variables, f"certs/kafka.keystore.{suffix}")) is None:
         return
@@ -109,10 +114,7 @@ def _bitnami_stores(variables: Variables, listeners: Sequence[ListenerSecurity],
         yield "ssl.truststore.location", str(trusted)
     if password := variables.take("KAFKA_CERTIFICATE_PASSWORD"):
         yield from ((f"ssl.{secret}.password", password) for secret in ("keystore", "key", "truststore"))
-    yield "ssl.client.auth", variables.take("KAFKA_TLS_CLIENT_AUTH") or "required"
-    for listener in listeners:
-        if wanted := variables.take(f"KAFKA_TLS_{listener.name}_CLIENT_AUTH"):
-            yield f"listener.name.{listener.name.lower()}.ssl.client.auth", wanted
+    yield "ssl.client.auth", "required"
 
 
 def _login_key(listener: ListenerSecurity, mechanism: str) -> str:
