@@ -246,7 +246,7 @@ class Worker:
         if not _entries(settings["bootstrap.servers"]) <= _entries(self.config.bootstrap_servers):
             return
         own = self.texts.get("security.protocol") or default_security_settings().get("security_protocol", "PLAINTEXT")
-        if (protocol := own.strip().upper()) != "PLAINTEXT":
+        if (protocol := str(own).strip().upper()) != "PLAINTEXT":
             raise ConfigError(
                 f"{client}.security.protocol",
                 f"the brokers need {protocol}, and connectors do not use the worker's own login: set "

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 import anyio
 
@@ -342,7 +342,8 @@ class Watcher:
         is_known = all(topic.size is not None for topic in snapshot.topics.values())
         if self._rounds % SLOW_EVERY and is_known and not snapshot.reassignments:
             return
-        log_dirs, buckets = {}, {}
+        log_dirs = {}
+        buckets: dict[int, Any] = {}
         # Only Ottla knows the tagged field. Other brokers skip it.
         request = DescribeLogDirsRequest(topics=None, include_remote=True)
         for broker_id in sorted(snapshot.brokers.keys() - snapshot.unresponsive.keys()):

@@ -68,7 +68,8 @@ async def subject(site: Site, request: Request) -> Response:
     versions = await site.rest(registry, path)
     shown = await site.rest(registry, f"{path}/{integer(request.query_params, 'version', versions[-1])}")
     config = await site.rest(registry, f"/config/{name}?defaultToGlobal=true")
-    previous, changes = max((version for version in versions if version < shown["version"]), default=None), []
+    previous = max((version for version in versions if version < shown["version"]), default=None)
+    changes: list[str] | None = []
     if previous is not None:
         before = await site.rest(registry, f"{path}/{previous}")
         changes = await _changes(before["schema"], shown["schema"])

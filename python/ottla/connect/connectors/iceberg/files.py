@@ -274,7 +274,7 @@ class SnapshotFiles:
 
     def manifest_list(self, manifests: list[ManifestFile], parent_id: int | None) -> str:
         out = _Memory(self._url("metadata", ".avro"))
-        with ManifestListWriterV2(out, self.snapshot_id, parent_id, self.sequence, "gzip") as writer:
+        with ManifestListWriterV2(out, self.snapshot_id, parent_id, self.sequence, "deflate") as writer:
             if manifests:
                 writer.add_manifests(manifests)
         self._put(out.location, out.buffer.getvalue())

@@ -98,7 +98,7 @@ def converted(changes: Sequence[Change], columns: Any, kept: Mapping[str, Any] |
                 columns = merged(columns, inferred(shape) if schema is None else _declared(schema)[0])
             if schema is not None and (convert := _declared(schema)[1]) is not None:
                 row = convert(row)
-            rows.append(row | kept if kept else row)
+            rows.append({**row, **kept} if kept else row)
         values = pa.array(rows, columns).flatten()
     except (ValueError, TypeError, ArithmeticError, LookupError, NotImplementedError) as error:
         raise DataError(f"a value does not fit its column: {error}") from None

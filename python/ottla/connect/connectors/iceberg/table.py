@@ -327,7 +327,7 @@ class Table:
                     else _entry(ManifestEntryStatus.EXISTING, entry.snapshot_id, entry)
                     for entry in manifest.entries
                 ]
-        numbers = {
+        numbers: dict[str, Any] = {
             "snapshot_id": out.snapshot_id,
             "sequence_number": out.sequence,
             "file_sequence_number": out.sequence,

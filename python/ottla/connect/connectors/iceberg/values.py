@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable, Mapping
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from functools import lru_cache, reduce
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import pyarrow as pa
 
@@ -114,7 +114,7 @@ def shape_of(value: Any, depth: int = 0) -> Hashable:
     """Return what determines the inferred type of a value. Values of the same shape have the same type."""
     kind = type(value)
     if kind in _INFERRED:
-        return kind
+        return cast(Hashable, kind)
     if depth > DEPTH_MAX:
         raise DataError(f"the value has more than {DEPTH_MAX} levels")
     if isinstance(value, dict):
@@ -123,7 +123,7 @@ def shape_of(value: Any, depth: int = 0) -> Hashable:
     if isinstance(value, list | tuple):
         return None, tuple(dict.fromkeys([shape_of(part, depth + 1) for part in value]))
     if isinstance(value, Decimal) and value.is_finite():
-        return pa.decimal128(38, max(0, -int(value.as_tuple().exponent)))
+        return cast(Hashable, pa.decimal128(38, max(0, -int(value.as_tuple().exponent))))
     raise DataError(f"a value of the type {kind.__name__} has no column type")
 
 
