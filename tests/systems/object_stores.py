@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hmac
+import json
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -53,9 +54,11 @@ class SeaweedBucket(Server):
         ]
         ports += [f"-s3.port={port}", f"-s3.port.grpc={free_port()}", "-s3.port.iceberg=0"]
         options = ["-s3", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]
-        options += ["-master.volumeSizeLimitMB=1024", "-volume.max=100"]
+        options += ["-master.volumeSizeLimitMB=1024", "-volume.max=100", "-s3.config=s3.json"]
         program = ["env", "-u", "AWS_ACCESS_KEY_ID", f"{install('seaweedfs')}/bin/weed", "server"]
         super().__init__(directory, port, [*program, *options, *ports])
+        anonymous = {"name": "anonymous", "actions": ["Admin", "Read", "Write", "List"]}
+        (directory / "s3.json").write_text(json.dumps({"identities": [anonymous]}))
         self.environment = {"AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}", "AWS_SKIP_SIGNATURE": "true"}
 
     def start(self) -> Self:
