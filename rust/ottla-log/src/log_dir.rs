@@ -423,6 +423,11 @@ impl LogDir {
     /// `Storage`.
     pub fn set_aside(&self, topic_partition: &TopicPartition) -> Result<Option<PathBuf>> {
         let renamed = self.move_away(topic_partition, STRAY_SUFFIX)?;
+        // Otherwise a power failure could bring the partition back, as a duplicate that prevents the startup.
+        self.files.fs.sync_dir(&self.path).map_err(|source| Error::Storage {
+            doing: "syncing the log directory",
+            source,
+        })?;
         self.inventory.record_opened(topic_partition)?;
         Ok(renamed)
     }
