@@ -184,7 +184,7 @@ class ChangeBatch(SourceBatch):
                     produced.append(write(entry, now_ms))
                     continue
                 except (DataError, ValueError, ArithmeticError):
-                    pass  # an unusual value, which the converters write or reject
+                    entry = self._record(entry)  # the converters write or reject an unusual value
             try:
                 produced.append(converters.to_kafka(self._record(entry), now_ms))
             except StageError:

@@ -14,6 +14,7 @@ import json
 import logging
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
@@ -70,12 +71,11 @@ class Moves:
         if move.lsn and not self._exists[row.table] and row.table not in self._tried:
             try:
                 if self._may_create:
-                    target.execute(target.dialect.create(row))
-                    self._exists[row.table] = True
+                    with suppress(ConfigError):  # the user may not create tables
+                        target.execute(target.dialect.create(row))
+                        self._exists[row.table] = True
             except DataError as error:  # PostgreSQL fails this way if another task creates the table concurrently
                 raise RetriableError(str(error)) from error
-            except ConfigError:
-                pass  # the user may not create tables
             self._tried.add(row.table)
             if not self._exists[row.table]:
                 text = "a row of %s changes its key. A restart inside such a change can lose data, until you run: %s"
