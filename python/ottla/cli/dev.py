@@ -231,8 +231,8 @@ def dev(
         try:
             # The console's first page needs only the broker and the console, so start those first.
             data = str(data_dir or directory / "data")
-            listener = "--host", host, "--port", ports[0]
-            parts.start("broker", "serve", *listener, "--data-dir", data, *_bucket_options(Path(data)))
+            binding = "--host", host, "--port", ports[0]
+            parts.start("broker", "serve", *binding, "--data-dir", data, *_bucket_options(Path(data)))
             options = {"connect worker": f"--connect={worker}", "schema registry": f"--registry={registry}"}
             services = [option for name, option in options.items() if name not in parts.missing]
             parts.start("console", "console", "-b", servers, "--host", host, "--port", ports[1], *services, *exposure)
