@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ottla._common.topics import ELECTION_ACCEPT_LOSS
 from ottla._protocol.messages.elect_leaders import (
@@ -119,15 +120,18 @@ class PartitionControl:
         live = self._live_brokers(joining=joining, leaving=leaving)
         for topic in self._metadata.topics.values():
             rules = None
+            decided: dict[PartitionRegistration, PartitionChangeRecord | None] = {}  # equal partitions change alike
             for index, partition in topic.partitions.items():
-                target = target_of(partition)
-                if target is None:
-                    continue
-                rules = rules or self._rules(topic)
-                context = self._change_context(partition, rules, live)
-                change = change_partition(topic.topic_id, index, partition, context, target, election=rules.election)
-                if change is not None:
-                    changes.append(change)
+                if partition not in decided:
+                    decided[partition] = None
+                    if (target := target_of(partition)) is not None:
+                        rules = rules or self._rules(topic)
+                        context = self._change_context(partition, rules, live)
+                        decided[partition] = change_partition(
+                            topic.topic_id, index, partition, context, target, election=rules.election
+                        )
+                if (change := decided[partition]) is not None:
+                    changes.append(replace(change, partition_id=index))
         return changes
 
     def on_broker_left(self, broker_id: int) -> list[PartitionChangeRecord]:
