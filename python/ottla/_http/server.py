@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, cast
 
@@ -147,11 +148,9 @@ async def _guard(
                     send = partial(_send, connection, send)
                 elif headers.get("content-length", "0") != "0" or "transfer-encoding" in headers:
                     receive, send = _closing_if_unread(receive, send)
-                try:
-                    with connection.serving():
-                        await app({**scope, "user": user}, receive, send)
-                except* ClientDisconnect:
-                    pass  # the client left in the middle of its body, and needs no response
+                # A client that leaves in the middle of its body needs no response.
+                with suppress(ClientDisconnect), connection.serving():
+                    await app({**scope, "user": user}, receive, send)
                 return
             response = JSONResponse({"error_code": 401, "message": "The credentials are missing or wrong."}, 401)
             for challenge in security.challenges:

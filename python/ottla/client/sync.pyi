@@ -497,13 +497,14 @@ class Consumer(Generic[K, V]):
         """Return records as soon as some are available.
 
         Args:
-            timeout_ms: Maximum time to wait.
+            timeout_ms: Maximum time to wait for records. A deserializer's wait for a schema registry is additional.
             max_records: The default is `max_poll_records`.
 
         Returns:
             Records in offset order within each partition; an empty list after the timeout.
 
         Raises:
+            ConnectionError: A deserializer's schema registry is unavailable. The next call tries the record again.
             DecodeError: A deserializer failed, with `on_decode_error="raise"`.
             KafkaError: A non-retriable error occurred, or no broker was ever reached.
         """
