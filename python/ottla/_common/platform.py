@@ -60,6 +60,14 @@ def memory_bytes() -> tuple[int, int] | None:
     return None
 
 
+def data_bytes() -> int | None:
+    """Return the memory that counts against `RLIMIT_DATA`, with the stack, or None if the system does not report it."""
+    if not IS_PLAIN:
+        with contextlib.suppress(OSError):
+            return int(Path("/proc/self/statm").read_text().split()[5]) * resource.getpagesize()
+    return None
+
+
 def usable_processors() -> int:
     """Return the number of processors on which this process may run."""
     if sys.platform == "linux" and not IS_PLAIN:

@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from ottla._common.platform import data_bytes
+
 if TYPE_CHECKING:
     from ottla.client import ConsumerRecord
     from ottla.offline.sql import Result
@@ -60,8 +62,7 @@ class Outcome(msgspec.Struct, kw_only=True):
 
 def _limit(job: Job) -> None:
     """Limit this process from now on. The alarm ends it, even if the console has died."""
-    with open("/proc/self/status", encoding="ascii", errors="replace") as status:
-        used_bytes = next(int(line.split()[1]) << 10 for line in status if line.startswith("VmData:"))
+    used_bytes = data_bytes() or 1 << 30  # where it is unknown, allow generously for the imported libraries
     sys.dont_write_bytecode = True
     for kind, limit in (
         (resource.RLIMIT_DATA, used_bytes + job.memory_bytes),
