@@ -372,7 +372,10 @@ def test_a_secured_platform_shows_each_user_what_the_acls_allow(
     field(page, "_more").fill(f"topics=lines\nfile={file}")
     press(page, "Create", then="Created archive")
     visit(page, f"{url}/topics/lines/messages", "lines")
-    submit(page, "Produce", "Send", {"value": "to be"}, then="at offset 0")
+    press(page, "Produce")
+    field(page, "value").fill("to be")
+    field(page, "raw").check()  # by default, the console would encode it with the topic's schema
+    press(page, "Send", then="at offset 0")
     wait_until(lambda: lines_of(file)[:1] == ["to be"])
 
     press(page, "Log out")
