@@ -80,7 +80,8 @@ def test_a_cluster_on_a_faulty_object_store_loses_nothing(storage: str) -> None:
 )
 def test_a_shortcut_in_the_fencing_of_diskless_leaders_loses_records(bug: str) -> None:
     options = "--storage", "diskless", "--condition", "deposed_leader", "--until-failure"
-    assert re.search("lost committed|logs differ", simulate(0, "--count", "40", "--bug", bug, *options).stdout)
+    symptoms = "lost committed|logs differ|although its manifest names it"
+    assert re.search(symptoms, simulate(0, "--count", "40", "--bug", bug, *options).stdout)
 
 
 @pytest.mark.soak
