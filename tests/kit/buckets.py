@@ -32,7 +32,7 @@ def numbered(count: int, start: int = 0) -> list[bytes]:
 
 
 def produce(servers: str, topic: str, values: Iterable[bytes]) -> None:
-    """Write each value in a batch of its own."""
+    """Write each value in a separate batch."""
     with Producer(servers) as producer:
         for value in values:
             producer.send(topic, value, partition=0)
