@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import os
 from pathlib import Path
 
 import pytest
@@ -112,3 +113,24 @@ def test_other_users_cannot_write_to_a_new_ca(ottla: Ottla, tmp_path: Path, befo
     is_created = ottla("certs", "ca", "--dir", directory).status == 0
     assert is_created == (directory / "ca-key.pem").exists() == (before != 0o1777)
     assert directory.stat().st_mode & 0o1777 == after
+
+
+def test_a_renewal_needs_the_certificates_key(ottla: Ottla, tmp_path: Path) -> None:
+    create(ottla, tmp_path, "ca", "node b1", "client ann")
+    own, marker = tmp_path / "client-ann.pem", "-----BEGIN CERTIFICATE"
+    mixed = own.read_text().partition(marker)[0] + "".join((tmp_path / "node-b1.pem").read_text().partition(marker)[1:])
+    own.write_text(mixed)
+    ran = ottla("certs", "renew", "-d", tmp_path, "--json")
+    assert [row["file"] for row in ran.json] == ["node-b1.pem"]
+    assert own.read_text() == mixed
+    assert "client-ann.pem is skipped" in ran.err
+    tmp_path.chmod(0o770)
+    assert "chmod go-w" in ottla("certs", "renew", "-d", tmp_path).err
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
+def test_a_renewal_by_root_keeps_the_owner(ottla: Ottla, tmp_path: Path) -> None:
+    create(ottla, tmp_path, "ca", "node b1")
+    os.chown(tmp_path / "node-b1.pem", 1234, -1)
+    create(ottla, tmp_path, "renew")
+    assert (tmp_path / "node-b1.pem").stat().st_uid == 1234

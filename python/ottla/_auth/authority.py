@@ -10,12 +10,12 @@ import datetime
 import ipaddress
 import re
 import stat
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, Literal
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
@@ -113,7 +113,7 @@ class Authority:
             name: The common name.
             hosts: The DNS names and IP addresses of a node or server.
             days: The lifetime.
-            keep_access: Keep the group and the permissions of the existing file.
+            keep_access: Keep the owner, the group and the permissions of the existing file.
 
         Raises:
             CertificateError: A host is invalid, or a client would get the name of the nodes.
@@ -138,11 +138,21 @@ class Authority:
         return _describe(path, certificate)
 
     def renew(self, old: Issued, *, days: int | None = None) -> Issued:
-        """Replace a certificate and its key. The names stay the same, and by default so does the lifetime."""
+        """Replace a certificate and its key. The names stay the same, and by default so does the lifetime.
+
+        Raises:
+            CertificateError: Other users can write to the directory, and so choose who may read the new key.
+        """
+        if self.directory.stat().st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+            raise CertificateError(f"Other users can write to {self.directory}. Close it with `chmod go-w`.")
         return self.issue(old.path.name, old.kind, old.name, hosts=old.hosts, days=days or old.days, keep_access=True)
 
-    def certificates(self) -> list[Issued]:
-        """List the CA, and then the files with a key and a certificate that it has signed."""
+    def certificates(self, on_wrong_key: Callable[[Path], None] = lambda path: None) -> list[Issued]:
+        """List the CA, and then the files with a certificate that it has signed and with that certificate's key.
+
+        Certificates are public. Without the key as proof, a user who may write one file could have a node's
+        certificate renewed into it. `on_wrong_key` is called for each file with another or an encrypted key.
+        """
         found = [_describe(self.ca_path, self._certificate)]
         for path in sorted(self.directory.glob("*.pem")):
             data = path.read_bytes()
@@ -152,8 +162,23 @@ class Authority:
             except (ValueError, TypeError, InvalidSignature):
                 continue
             if b"PRIVATE KEY-----" in data and certificate.public_key() != self._key.public_key():
-                found.append(_describe(path, certificate))
+                if _has_key(data, certificate):
+                    found.append(_describe(path, certificate))
+                else:
+                    on_wrong_key(path)
         return found
+
+
+def _has_key(pem: bytes, certificate: x509.Certificate) -> bool:
+    """Return whether `pem` has the certificate's private key. The public key stored beside it proves nothing."""
+    try:
+        key = load_pem_private_key(pem, None)
+        if not isinstance(key, ec.EllipticCurvePrivateKey):
+            return False
+        derived = ec.derive_private_key(key.private_numbers().private_value, key.curve)
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        return False
+    return derived.public_key() == certificate.public_key()
 
 
 def _now() -> datetime.datetime:

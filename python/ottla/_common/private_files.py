@@ -46,7 +46,7 @@ def write_private(path: Path, data: bytes, *, keep_access: bool = False) -> None
     Args:
         path: The file.
         data: Its new contents.
-        keep_access: Give it the group and the permissions of the existing file instead.
+        keep_access: Give it the group and the permissions of the existing file instead, and as root its owner.
 
     Raises:
         OSError: The file cannot be written.
@@ -57,7 +57,7 @@ def write_private(path: Path, data: bytes, *, keep_access: bool = False) -> None
     with os.fdopen(descriptor, "wb") as file:
         if keep_access:
             before = path.stat()
-            os.fchown(descriptor, -1, before.st_gid)
+            os.fchown(descriptor, before.st_uid if os.geteuid() == 0 else -1, before.st_gid)
             os.fchmod(descriptor, stat.S_IMODE(before.st_mode))
         file.write(data)
         file.flush()

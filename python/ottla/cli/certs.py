@@ -13,7 +13,7 @@ import typer
 
 from ottla._common.private_files import write_private
 from ottla.cli.options import AsJson
-from ottla.cli.output import print_done, print_rows
+from ottla.cli.output import print_done, print_notice, print_rows
 
 if TYPE_CHECKING:
     from ottla._auth.authority import Authority, Issued, Kind
@@ -50,6 +50,10 @@ def _row(issued: Issued) -> dict[str, Any]:
         "hosts": list(issued.hosts),
         "expires": issued.expires.date().isoformat(),
     }
+
+
+def _on_wrong_key(path: Path) -> None:
+    print_notice(f"{path} is skipped: it lacks its certificate's unencrypted key. Delete it, and create it again.")
 
 
 def _issue(directory: Path, kind: Kind, label: str, name: str, hosts: list[str], days: int) -> Issued:
@@ -137,7 +141,7 @@ def list_certificates(directory: Directory = DIRECTORY_DEFAULT, as_json: AsJson 
     Example: ottla certs list
     """
     with _authority(directory) as authority:
-        print_rows(list(map(_row, authority.certificates())), _COLUMNS, as_json=as_json, empty="")
+        print_rows(list(map(_row, authority.certificates(_on_wrong_key))), _COLUMNS, as_json=as_json, empty="")
 
 
 @app.command()
@@ -159,7 +163,7 @@ def renew(
     """
     now = datetime.datetime.now(datetime.UTC)
     with _authority(directory) as authority:
-        old_ca, *issued = authority.certificates()
+        old_ca, *issued = authority.certificates(_on_wrong_key)
         due = [old for old in issued if within is None or old.expires <= now + datetime.timedelta(days=within)]
         renewed = [authority.renew(old, days=days) for old in due]
         if (new_ca := authority.certificates()[0]) != old_ca:
