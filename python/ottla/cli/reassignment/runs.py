@@ -12,7 +12,7 @@ from ottla._common.balancing import CORDON, Move
 from ottla.cli.output import print_notice, print_rows
 from ottla.cli.reassignment import plans
 from ottla.cli.reassignment.execution import Execution, elect_preferred
-from ottla.cli.reassignment.survey import Survey, move_of, registered_racks, survey
+from ottla.cli.reassignment.survey import Survey, move_of, registered_racks, require_all_topics, survey
 from ottla.cli.reassignment.throttles import DEFAULT_BYTES_PER_SECOND, Throttles
 from ottla.client import Admin, ResourceType, TopicPartition
 from ottla.console.formatting import counted, duration, size, some
@@ -126,6 +126,8 @@ async def decommission(admin: Admin, options: Options, brokers: Collection[int])
         topics = await admin.topics.list_topics(internal=True)
         return all(set(brokers).isdisjoint(view.replicas) for topic in topics for view in topic.partitions.values())
 
+    await admin.network.refresh(())
+    await require_all_topics(admin, sorted(admin.network.view.brokers))
     selects = leaves_or_joins(brokers)
     result = await carry_out(admin, options, plan, selects=selects, cordons=brokers)
     while options.execute and not await is_empty():  # topics were created before the cordon took effect

@@ -11,6 +11,7 @@ import anyio
 from msgspec import Struct
 
 from ottla._common.balancing import CORDON, Move, PartitionLoad
+from ottla._common.topics import METADATA_TOPIC
 from ottla._protocol.messages.describe_cluster import DescribeClusterRequest
 from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest
@@ -66,6 +67,20 @@ async def log_dirs(admin: Admin, broker: int) -> list[Any]:
     if response.error_code is not ErrorCode.NONE:
         raise KafkaError(response.error_code, f"the log directories of broker {broker}: {response.error_code.name}")
     return [directory for directory in response.results if directory.error_code is ErrorCode.NONE]
+
+
+async def require_all_topics(admin: Admin, brokers: Iterable[int]) -> None:
+    """Raise `KafkaError` if ACLs hide topics. Metadata omits those silently, so a broker would seem to be empty.
+
+    The log directories of `brokers` name the hidden topics there, and an unused name shows a missing wildcard ACL.
+    """
+    known = {topic.name for topic in await admin.topics.list_topics(internal=True)}
+    stored = {t.name for broker in brokers for directory in await log_dirs(admin, broker) for t in directory.topics}
+    names = (stored - known - {METADATA_TOPIC}) | {f"ottla-acl-check-{uuid.uuid4().hex}"}
+    await admin.network.refresh(names)
+    if any(admin.network.view.error_of(name).code is ErrorCode.TOPIC_AUTHORIZATION_FAILED for name in names):
+        remedy = "allow Describe and DescribeConfigs on the topic *, and deny them on none"
+        raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"this command must see every topic: {remedy}")
 
 
 async def registered_racks(admin: Admin) -> dict[int, str | None]:
