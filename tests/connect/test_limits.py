@@ -11,6 +11,7 @@ import pytest
 import trio
 import trio.testing
 
+from ottla.connect.connectors import syslog
 from ottla.connect.connectors.http_push import HttpPushConfig, HttpPushTask
 from ottla.connect.connectors.syslog import SyslogConfig, SyslogTask
 from ottla.connect.plugins import find
@@ -96,6 +97,23 @@ def test_syslog_connections_are_limited_and_closed_when_idle() -> None:
         assert durations == [0, 10, 10] * 2
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def test_the_syslog_queue_is_limited_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(syslog, "QUEUED_BYTES_MAX", 3000)
+
+    async def main() -> None:
+        task: Any = SyslogTask(SyslogConfig(topic="t", protocols=()), Context("n", 0))
+        await task.start()
+        async with trio.open_nursery() as nursery:
+            for _ in range(7):
+                nursery.start_soon(task._take, b"x" * 1000, "127.0.0.1")
+            for count in (3, 3, 1):
+                await trio.testing.wait_all_tasks_blocked()
+                assert len(await task.poll()) == count
+        await task.stop()
+
+    trio.run(main)
 
 
 def test_a_new_syslog_connection_evicts_a_silent_or_idle_one() -> None:

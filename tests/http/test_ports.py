@@ -17,6 +17,7 @@ from typing import Any
 import httpx
 import pytest
 import trio
+import trio.testing
 from anyio.from_thread import start_blocking_portal
 from joserfc import jwt
 from joserfc.jwk import ECKey
@@ -58,6 +59,13 @@ def served(settings: dict[str, Any]) -> Iterator[str]:
 
 def get(url: str, settings: dict[str, Any] | None = None, **options: Any) -> httpx.Response:
     return Credentials(settings).request("GET", url, timeout_s=60, direct=True, **options)
+
+
+def is_free(url: str) -> bool:
+    try:
+        return get(url).status_code == 200
+    except ConnectionError:
+        return False
 
 
 def connect(url: str) -> socket.socket:
@@ -252,17 +260,50 @@ def test_a_slow_body_and_a_peer_that_does_not_read_time_out(monkeypatch: pytest.
         assert slow.recv(100).startswith(b"HTTP/1.1 408")
     monkeypatch.setattr(asgi, "BODY_TIMEOUT_S", 60)
     monkeypatch.setattr(connections, "WRITE_TIMEOUT_S", 0.5)
-
-    def is_free() -> bool:
-        try:
-            return get(url).status_code == 200
-        except ConnectionError:
-            return False
-
     with served({"ottla.max.connections": 1}) as url, connect(url) as stalled:
         stalled.sendall(b"GET /large HTTP/1.1\r\nHost: localhost\r\n\r\n")
         stalled.recv(1)
-        wait_until(is_free)
+        wait_until(lambda: is_free(url))
+
+
+def test_a_peer_that_does_not_read_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connections, "WRITE_TIMEOUT_S", 3600)
+    with served({"ottla.max.connections": 1}) as url, connect(url) as stalled:
+        stalled.sendall(b"GET /large HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        stalled.recv(1)
+        wait_until(lambda: is_free(url))
+
+
+def test_the_bodies_in_flight_share_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(asgi, "BODIES_BYTES_MAX", 500)
+    monkeypatch.setattr(asgi, "SMALL_BODY_BYTES", 10)
+    app = asgi.BodyLimit(Starlette(routes=[Route("/", _echo, methods=["POST"])]), 1000)
+    statuses: list[int] = []
+
+    async def post(size: int, complete: trio.Event | None = None) -> None:
+        parts = [{"type": "http.request", "body": bytes(size), "more_body": True}]
+
+        async def receive() -> Any:
+            if not parts and complete is not None:
+                await complete.wait()
+            return parts.pop() if parts else {"type": "http.request"}
+
+        async def send(message: Any) -> None:
+            statuses.extend([message["status"]] if "status" in message else [])
+
+        await app({"type": "http", "method": "POST", "path": "/", "headers": [], "user": ""}, receive, send)
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(post, 600, complete := trio.Event())
+            await trio.testing.wait_all_tasks_blocked()
+            await post(11)
+            await post(10)
+            complete.set()
+        await post(1000)
+
+    trio.run(main)
+    assert statuses == [503, 200, 200, 200]
 
 
 def test_a_response_before_the_end_of_the_body_announces_the_close() -> None:

@@ -15,6 +15,10 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 DRAIN_TIMEOUT_S: Final = 5.0
 BODY_TIMEOUT_S: Final = 60.0
+BODIES_BYTES_MAX: Final = 128 << 20
+"""The limit for the bodies of all requests in flight on a port. The oldest may exceed it, so that one always ends."""
+SMALL_BODY_BYTES: Final = 16 << 10
+"""A body up to this size is not counted, so large ones do not block it."""
 
 Handler = Callable[[Request], Awaitable[Response]]
 
@@ -46,12 +50,23 @@ async def discard_body(receive: Receive) -> None:
 class BodyLimit:
     """Middleware that makes reading a body of more than `max_bytes` raise `HTTPException` with status 413.
 
-    A body that takes more than `BODY_TIMEOUT_S` to arrive raises one with status 408. The application's exception
-    handler formats the response.
+    A body that takes more than `BODY_TIMEOUT_S` to arrive raises one with status 408, and one that exceeds
+    `BODIES_BYTES_MAX` together with the others, 503. The application's exception handler formats the response.
     """
 
     def __init__(self, app: ASGIApp, max_bytes: int) -> None:
         self._app, self._max_bytes = app, max_bytes
+        self._held: dict[object, int] = {}
+        """The bytes that each request in flight has received, oldest first."""
+        self._held_bytes = 0
+
+    def _hold(self, request: object, size_bytes: int) -> bool:
+        """Count a request's body so far, or return False if there is no room for it."""
+        total = self._held_bytes - self._held.get(request, 0) + size_bytes
+        if total > BODIES_BYTES_MAX and next(iter(self._held), request) is not request:
+            return False
+        self._held[request], self._held_bytes = size_bytes, total
+        return True
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         size, remaining_s, is_complete = 0, BODY_TIMEOUT_S, False
@@ -66,13 +81,18 @@ class BodyLimit:
                 raise HTTPException(408, f"the request body did not arrive within {BODY_TIMEOUT_S:g} seconds")
             remaining_s = timeout.deadline - trio.current_time()
             size, is_complete = size + len(message.get("body", b"")), not message.get("more_body")
-            if size <= self._max_bytes:
+            if size <= self._max_bytes and (size <= SMALL_BODY_BYTES or self._hold(receive_within_limit, size)):
                 return message
             if not is_complete:
                 await discard_body(receive)
+            if size <= self._max_bytes:
+                raise HTTPException(503, "too many large requests are in flight: retry later")
             raise HTTPException(413, f"the request body exceeds the limit of {self._max_bytes} bytes")
 
-        await self._app(scope, receive_within_limit, send)
+        try:
+            await self._app(scope, receive_within_limit, send)
+        finally:
+            self._held_bytes -= self._held.pop(receive_within_limit, 0)
 
 
 class KeepEncodedPaths:

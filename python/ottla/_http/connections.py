@@ -1,7 +1,8 @@
 """The connections of one HTTP port: their limit, their timeouts and TLS. Imports no HTTP library.
 
 At the limit, a new connection replaces one that has no request in flight. Only a request that has passed the port's
-checks counts, so clients without credentials cannot lock others out by holding connections open.
+checks counts, so clients without credentials cannot lock others out by holding connections open. A port without
+a login passes everybody, so a request also stops counting while its peer does not read the response.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ WRITE_TIMEOUT_S: Final = 30.0
 """The time that a peer may take to accept `_WRITE_BYTES` of a response."""
 _WRITE_BYTES: Final = 64 << 10
 _ACCEPT_RETRY_S: Final = 0.1
+_EVICTABLE_AFTER_S: Final = 0.1
+"""A write that the socket accepts at once does not expose its connection to eviction."""
 
 
 class Connection(trio.abc.HalfCloseableStream):
@@ -43,6 +46,26 @@ class Connection(trio.abc.HalfCloseableStream):
         self.local_address: str = self.socket.getsockname()[0]
         self.scope = trio.CancelScope(deadline=trio.current_time() + idle_timeout_s)
         self.requests, self.stalled, self.has_served = 0, 0, False
+        self._evictable_s = math.inf
+
+    @property
+    def is_evictable(self) -> bool:
+        """Whether a new connection may replace this one."""
+        return self.requests <= self.stalled or self._evictable_s <= trio.current_time()
+
+    @property
+    def idle_since_s(self) -> float:
+        """When this connection became idle or evictable; infinite if it is neither."""
+        return min(self.scope.deadline - self._idle_timeout_s, self._evictable_s)
+
+    @contextmanager
+    def evictable(self) -> Iterator[None]:
+        """Let a new connection replace this one during a long wait, although a request is in flight."""
+        self._evictable_s = trio.current_time() + _EVICTABLE_AFTER_S
+        try:
+            yield
+        finally:
+            self._evictable_s = math.inf
 
     @contextmanager
     def serving(self) -> Iterator[None]:
@@ -73,12 +96,13 @@ class Connection(trio.abc.HalfCloseableStream):
         self.scope.cancel()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        for start in range(0, len(data), _WRITE_BYTES):
-            with trio.move_on_after(WRITE_TIMEOUT_S) as timeout:
-                await self._transport.send_all(memoryview(data)[start : start + _WRITE_BYTES])
-            if timeout.cancelled_caught:
-                self.abort()
-                raise trio.BrokenResourceError("the peer does not read")
+        with self.evictable():
+            for start in range(0, len(data), _WRITE_BYTES):
+                with trio.move_on_after(WRITE_TIMEOUT_S) as timeout:
+                    await self._transport.send_all(memoryview(data)[start : start + _WRITE_BYTES])
+                if timeout.cancelled_caught:
+                    self.abort()
+                    raise trio.BrokenResourceError("the peer does not read")
 
     async def wait_send_all_might_not_block(self) -> None:
         await self._transport.wait_send_all_might_not_block()
@@ -162,13 +186,13 @@ class Port:
 
     def _evict(self) -> bool:
         """Close the connection that has been idle longest, and return whether there was one."""
-        idle = [connection for connection in self._connections if connection.requests <= connection.stalled]
+        idle = [connection for connection in self._connections if connection.is_evictable]
         unproven = [connection for connection in idle if not connection.has_served]
         # If most idle connections have not served a request yet, treat them as a connection flood and evict one of
         # them. A few such connections are just new clients in their handshake.
         if not (candidates := unproven if 2 * len(unproven) > len(idle) else idle):
             return False
-        oldest = min(candidates, key=lambda connection: connection.scope.deadline)
+        oldest = min(candidates, key=lambda connection: connection.idle_since_s)
         self._connections.remove(oldest)
         oldest.abort()
         return True

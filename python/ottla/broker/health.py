@@ -18,7 +18,7 @@ from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.metrics import controller_families
 from ottla.broker.network.connections import open_listener
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.observability.http import Page, serve_pages
+from ottla.broker.observability.http import PacedPage, Page, serve_pages
 from ottla.broker.observability.jmx_names import jmx_families
 from ottla.broker.observability.metrics import Family, render
 from ottla.broker.observability.process import process_families
@@ -77,7 +77,8 @@ class Health:
 
     def open(self, nursery: trio.Nursery, resources: contextlib.ExitStack) -> Endpoint | None:
         """Serve on `ottla.http.listeners`, and return the first address. May raise `OSError` or `InvalidConfig`."""
-        pages: dict[str, Page] = {"/metrics": self._metrics, "/livez": lambda: (200, "ok\n"), "/readyz": self._ready}
+        metrics = PacedPage(self._metrics)
+        pages: dict[str, Page] = {"/metrics": metrics, "/livez": lambda: (200, "ok\n"), "/readyz": self._ready}
         opened = []
         for endpoint in parse_endpoints(self._config.text("ottla.http.listeners") or ""):
             from ottla.broker.security.http_port import http_security

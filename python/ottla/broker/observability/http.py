@@ -5,11 +5,15 @@ This uses h11 instead of `ottla._http.server`, whose libraries would lengthen th
 
 from __future__ import annotations
 
+import math
 import socket
+import time
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
+
+import trio
 
 from ottla.broker.observability.event_log import EventLog
 
@@ -23,9 +27,33 @@ log = EventLog("http")
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 HEAD_BYTES_MAX: Final = 8192
 REQUEST_TIMEOUT_S: Final = 10.0
+PAUSE_FACTOR: Final = 4
+PAUSE_MAX_S: Final = 5.0
 
 Page = Callable[[], tuple[int, str] | Awaitable[tuple[int, str]]]
 """A function that returns the status and the text of a response."""
+
+
+class PacedPage:
+    """An expensive page that visitors cannot use to occupy the event loop. Its text is never older than the request.
+
+    Requests that wait share one rendering, and each rendering is followed by `PAUSE_FACTOR` times its CPU time.
+    """
+
+    def __init__(self, render: Callable[[], Awaitable[tuple[int, str]]]) -> None:
+        self._render, self._lock = render, trio.Lock()
+        self._started = self._finished = 0
+        self._next_s, self._result = -math.inf, (503, "")
+
+    async def __call__(self) -> tuple[int, str]:
+        earlier = self._started
+        async with self._lock:
+            if self._finished <= earlier:
+                await trio.sleep_until(self._next_s)
+                self._started, began_s = self._started + 1, time.thread_time()
+                self._result, self._finished = await self._render(), self._started
+                self._next_s = trio.current_time() + min(PAUSE_FACTOR * (time.thread_time() - began_s), PAUSE_MAX_S)
+            return self._result
 
 
 async def serve_pages(
@@ -62,7 +90,8 @@ async def _serve(pages: Mapping[str, Page], security: PortSecurity, hosts: Allow
                     status, text = 401, "the credentials are missing or wrong\n"
                 else:
                     stack.enter_context(peer.serving())
-                    status, text = await _render(method, path, pages)
+                    with nullcontext() if security.has_login else peer.evictable():  # leave room for the probes
+                        status, text = await _render(method, path, pages)
             except AuthenticationUnavailable as error:
                 status, text = 503, f"{error}\n"
         body = text.encode()

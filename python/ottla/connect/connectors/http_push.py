@@ -164,7 +164,8 @@ class EndpointTask(SourceTask[C]):
         try:
             return self.inflated(await request.body(), request.headers.get("content-encoding"))
         except HTTPException as error:
-            raise (self._too_large() if error.status_code == 413 else Rejected(408, error.detail)) from None
+            status = error.status_code
+            raise (self._too_large() if status == 413 else Rejected(status, error.detail)) from None
 
     def _too_large(self) -> Rejected:
         return Rejected(413, f"a request may have {self.config.max_request_bytes} bytes (max.request.bytes)")

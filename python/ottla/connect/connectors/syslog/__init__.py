@@ -19,6 +19,8 @@ log = logging.getLogger("ottla.connect.syslog")
 RECEIVE_BYTES = 65_536
 MESSAGES_MAX = 10_000
 """Maximum number of queued messages. Beyond it, TCP senders block and the kernel drops datagrams."""
+QUEUED_BYTES_MAX = 32 << 20
+"""After messages of this total size, the next one waits until the queue has been empty."""
 BATCH_MAX = 1_000
 WARNING_INTERVAL_S = 60.0
 EVICTION_IDLE_S = 1.0
@@ -47,6 +49,7 @@ class SyslogTask(SourceTask[SyslogConfig]):
         self._connections, self._warning_due = 0, float("-inf")
         self._idle: dict[trio.CancelScope, tuple[bool, float]] = {}
         """The connections that wait for a message: whether each has sent any, and since when it waits."""
+        self._queued_bytes, self._emptied = 0, trio.Event()
 
     async def start(self) -> None:
         config = self.config
@@ -136,6 +139,9 @@ class SyslogTask(SourceTask[SyslogConfig]):
             await self._take(data.rstrip(b"\r\n\0"), address[0])
 
     async def _take(self, message: bytes, sender: str) -> None:
+        while self._queued_bytes >= QUEUED_BYTES_MAX:
+            await self._emptied.wait()
+        self._queued_bytes += len(message)
         value = parse(message, sender=sender, year=datetime.now(UTC).year)
         if not self._splitter.fits(value, text := message.decode(errors="replace")):
             *parts, value = self._splitter.split(text)
@@ -154,6 +160,9 @@ class SyslogTask(SourceTask[SyslogConfig]):
                 records.append(self._receive.receive_nowait())
             except trio.WouldBlock:
                 break
+        if not self._receive.statistics().current_buffer_used:
+            self._emptied.set()
+            self._queued_bytes, self._emptied = 0, trio.Event()
         return records
 
     async def stop(self) -> None:
