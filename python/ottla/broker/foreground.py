@@ -20,13 +20,14 @@ from ottla._common.platform import raise_open_file_limit
 from ottla._native import QuorumCorruptError, QuorumNotLeaderError, keep_freed_memory
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.endpoints import InvalidEndpoint, parse_endpoints
+from ottla.broker.config.protection import AUTHORIZER
 from ottla.broker.config.sources import CLIENT_FILE, UNUSED_VARIABLES
 from ottla.broker.metadata.core.delta import InconsistentMetadata
 from ottla.broker.metadata.core.records import MalformedRecord
 from ottla.broker.node import SWITCH_INTERVAL_S, Ready, Server
 from ottla.broker.observability.event_log import EventLog, configure_logging
 from ottla.broker.observability.output import finish_output, make_output_nonblocking
-from ottla.broker.storage.data_dirs import InvalidDataDirectory
+from ottla.broker.storage.data_dirs import SECURITY, InvalidDataDirectory
 from ottla.broker.threads import has_abandoned_threads, not_closed
 from ottla.errors import KafkaError
 
@@ -183,6 +184,9 @@ def _run(settings: Mapping[str, str]) -> int:
         log.warning("unknown_configurations", keys=", ".join(unknown))
     if idle := sorted(config.without_effect()):
         log.warning("configurations_without_effect", keys=", ".join(idle))
+    directories = config.names("log.dirs") or config.names("log.dir")
+    if not config.text(AUTHORIZER) and any(os.access(Path(name, SECURITY), os.F_OK) for name in directories[:1]):
+        log.warning("serving_unsecured", reason="this data was served with --secure", remedy="add --secure")
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     raise_open_file_limit()
     keep_freed_memory()

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from ottla._common.backoff import backoff
 from ottla._common.topic_partition import TopicPartition
-from ottla._common.topics import METADATA_PARTITION
+from ottla._common.topics import METADATA_PARTITION, is_valid_name
 from ottla._native import Quorum, decode_batches
 from ottla._objects.probe import probe
 from ottla._objects.store import StoreError
@@ -79,7 +79,7 @@ def restore(url: str, directory: Path, *, node_id: int = 1, at_ms: int | None = 
     if is_used and not (directory / UNFINISHED).exists():
         raise FileExistsError(f"{directory} is not empty: choose a new --data-dir")
     bucket, cluster, tag = open_bucket(url)
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(0o700, parents=True, exist_ok=True)  # it gets records and SCRAM credentials
     for path in sorted(directory.iterdir(), key=lambda path: path.name == UNFINISHED):
         if path.is_file():
             path.unlink()
@@ -161,6 +161,8 @@ def _topics(
             name, config = known.name, image.config(ResourceType.TOPIC, known.name)
         else:
             name, config = newest[topic_id][0].manifest.topic, newest[topic_id][0].manifest.config
+        if not is_valid_name(name):  # it becomes a part of a path
+            raise StoreError(f"{bucket.store.url} is corrupt: {name[:300]!r} is not a topic name")
         if known is not None and is_in_bucket(image.config(ResourceType.TOPIC, name)):
             config = image.config(ResourceType.TOPIC, name)  # a manifest is rewritten for many reasons, and may lag
         if name in topics and not is_later:

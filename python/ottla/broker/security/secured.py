@@ -20,6 +20,7 @@ from ottla._auth.jaas import PLAIN_MODULE
 from ottla._common.private_files import check_owner, make_private, write_private
 from ottla._config.properties import InvalidProperties, decode_properties, parse_properties
 from ottla.broker.config import InvalidConfig
+from ottla.broker.config.bucket import URL
 from ottla.broker.config.endpoints import Endpoint, parse_endpoints
 from ottla.broker.config.protection import AUTHORIZER, STANDARD_AUTHORIZER, super_users
 from ottla.broker.storage.data_dirs import SECURITY
@@ -60,6 +61,9 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
     (listener,) = listeners
     names = [*(settings.get("log.dirs") or settings["log.dir"]).split(","), settings.get("metadata.log.dir", "")]
     directory = _prepare([Path(name.strip()) for name in names if name.strip()])
+    scheme, _, bucket = settings.get(URL, "").strip().partition("://")
+    if scheme == "file" and bucket.strip("/"):  # it holds records and SCRAM credentials too
+        _close_if_usable(Path(bucket))
     is_first_start = not (directory / CLIENT_PROPERTIES).exists()
     users = _plain_users(directory)
     # Only the first startup writes the address before binding the port. On later startups, another broker may already
@@ -157,14 +161,18 @@ def _prepare(data_dirs: list[Path]) -> Path:
     for entry in directory.iterdir():  # other users may have had write access until now
         check_owner(entry)
     for path in data_dirs[1:]:
-        try:
-            make_private(path)
-        except OSError as error:
-            if isinstance(error, PermissionError) and os.access(path, os.W_OK):
-                # The directory is writable but cannot be made private. Other errors are ignored here, because the
-                # broker takes such a directory offline.
-                raise
+        _close_if_usable(path)
     return directory
+
+
+def _close_if_usable(path: Path) -> None:
+    try:
+        make_private(path)
+    except OSError as error:
+        if isinstance(error, PermissionError) and os.access(path, os.W_OK):
+            # The directory is writable but cannot be made private. Other errors are ignored here, because the broker
+            # reports a directory that it cannot use.
+            raise
 
 
 def _plain_users(directory: Path) -> str:

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import time
+import uuid
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+import trio
 
 import ottla
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage
+from ottla.broker.remote.core.manifest import Manifest
 from ottla.broker.remote.core.snapshot import decode_snapshot
+from ottla.broker.remote.folder import Folder
 from ottla.client import LATEST, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.errors import KafkaError
+from ottla.offline.bucket import open_bucket
 from ottla.offline.restore import restore
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.embedded import BrokerFailed
@@ -146,3 +151,16 @@ def test_a_restore_as_of_a_time_leaves_the_bucket_as_it_is(tmp_path: Path) -> No
         assert listed(new.admin, "orders", LATEST) == 8
         assert [record.value for record in new.records("orders")] == numbered(7, 1)
     assert {path: path.read_bytes() for path in bucket.rglob("*") if path.is_file()} == before
+
+
+def test_a_restore_does_not_use_a_manifests_topic_as_a_path(tmp_path: Path) -> None:
+    settings = bucket_settings(tmp_path / "bucket")
+    url = settings["ottla.remote.storage.url"]
+    with ottla.embedded(settings=settings):
+        wait_until(lambda: any((tmp_path / "bucket").glob("metadata/*.checkpoint")))
+    folder = Folder(open_bucket(url)[0], uuid.uuid4(), 0)
+    trio.run(folder.write, Manifest(topic="../outside", config=DISKLESS))
+    with pytest.raises(OSError, match="is not a topic name"):
+        restore(url, tmp_path / "new", node_id=1, at_ms=2**62)
+    assert not (tmp_path / "outside-0").exists()
+    assert (tmp_path / "new").stat().st_mode & 0o777 == 0o700

@@ -39,7 +39,9 @@ def test_other_users_have_no_access_to_any_data_directory(tmp_path: Path) -> Non
     for directory in (old, old / "security"):
         directory.mkdir()
         directory.chmod(0o777)
-    secure({"log.dirs": f"{old}, {new}", "metadata.log.dir": str(metadata), **LISTENERS})
+    bucket = {"ottla.remote.storage.url": f"file://{tmp_path}/bucket"}
+    secure({"log.dirs": f"{old}, {new}", "metadata.log.dir": str(metadata), **bucket, **LISTENERS})
+    assert (tmp_path / "bucket").stat().st_mode & 0o777 == 0o700
     assert {path.stat().st_mode & 0o777 for path in (old, old / "security", new, metadata)} == {0o700}
 
 
@@ -56,14 +58,25 @@ def test_files_of_another_user_are_not_trusted(tmp_path: Path, monkeypatch: pyte
         secure({"log.dirs": str(tmp_path), **LISTENERS})
 
 
-def test_the_password_is_not_printed(tmp_path: Path) -> None:
-    command = [*OTTLA, "serve", "--secure", "--port", "0", "--data-dir", str(tmp_path)]
+def startup_output(data_dir: Path, *options: str) -> str:
+    command = [*OTTLA, "serve", *options, "--port", "0", "--data-dir", str(data_dir)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         assert process.stdout is not None
         output = ""
         while "listening on" not in output and (line := process.stdout.readline()):
             output += line
         process.kill()
+    return output
+
+
+def test_a_forgotten_option_is_reported(tmp_path: Path) -> None:
+    secure({"log.dirs": str(tmp_path), **LISTENERS})
+    assert "serving_unsecured" in startup_output(tmp_path)
+
+
+def test_the_password_is_not_printed(tmp_path: Path) -> None:
+    output = startup_output(tmp_path, "--secure")
+    assert "serving_unsecured" not in output
     client_file = tmp_path / "security" / "client.properties"
     assert f"export OTTLA_CLIENT_CONFIG={client_file}" in output
     assert password_in(client_file) not in output
