@@ -51,7 +51,7 @@ def test_https_without_a_key_store_fails_the_startup(tmp_path: Path) -> None:
 
 
 def test_waiting_scrapes_share_a_rendering_that_is_newer_than_their_requests() -> None:
-    renderings, texts = itertools.count(1), []
+    renderings, texts = itertools.count(1), list[str]()
 
     async def render() -> tuple[int, str]:
         await trio.testing.wait_all_tasks_blocked()
