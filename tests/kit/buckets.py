@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage
+from ottla.broker.remote.core.snapshot import decode_snapshot
 from ottla.client import TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 from tests.kit.waiting import wait_until
@@ -25,6 +27,11 @@ def bucket_settings(location: Path | str, **more: str) -> dict[str, str]:
         "ottla.remote.delete.delay.ms": "0",
         **{name.replace("_", "."): value for name, value in more.items()},
     }
+
+
+def newest_snapshot(bucket: Path) -> MetadataImage:
+    path = max(bucket.glob("metadata/*.checkpoint"), default=None)
+    return EMPTY_IMAGE if path is None else decode_snapshot(path.read_bytes())
 
 
 def numbered(count: int, start: int = 0) -> list[bytes]:

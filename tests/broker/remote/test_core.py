@@ -61,6 +61,12 @@ def test_retention_counts_the_local_tail(overrides: dict[str, object], deleted_b
     assert retained_from(manifest_of(4), local, config(**overrides), wall_ms=4000) == start
 
 
+@pytest.mark.parametrize(("policy", "start"), [("compact", 0), ("delete", 30), ("compact,delete", 30)])
+def test_records_that_are_never_uploaded_expire_only_under_the_delete_policy(policy: str, start: int) -> None:
+    local: Any = SimpleNamespace(log_start_offset=0, pending_bytes=50, expired_offset=30)
+    assert retained_from(Manifest(), local, config(cleanup_policy=policy, remote_log_copy_disable="true"), 0) == start
+
+
 def test_compaction_stops_before_open_transactions_and_young_records() -> None:
     manifest, compacted = manifest_of(4), config(cleanup_policy="compact")
     assert rows_to_compact(manifest, compacted, 4000) == 4

@@ -1,0 +1,123 @@
+"""Sequences of events that could lose records in a bucket, each forced in its worst order."""
+
+from __future__ import annotations
+
+import threading
+from pathlib import Path
+
+import pytest
+
+import ottla
+from ottla._native import Partition
+from ottla._objects.directory import DirectoryStore
+from ottla._objects.store import Fetched
+from ottla.broker.remote.replica import Replica
+from ottla.client import EARLIEST, NewTopic, ResourceType
+from ottla.client.sync import Producer
+from ottla.offline.restore import restore
+from tests.kit.buckets import (
+    DISKLESS,
+    LATEST_TIERED,
+    TIERED,
+    bucket_settings,
+    consume,
+    listed,
+    newest_snapshot,
+    numbered,
+    produce,
+    wait_offloaded,
+)
+from tests.kit.waiting import wait_until
+
+
+@pytest.mark.parametrize(
+    ("policy", "keeping"), [("delete", {"log.retention.ms": "-1"}), ("compact", {"log.cleaner.enable": "false"})]
+)
+def test_a_restore_keeps_what_a_static_setting_has_kept(tmp_path: Path, policy: str, keeping: dict[str, str]) -> None:
+    settings = bucket_settings(tmp_path / "bucket") | keeping
+    with ottla.embedded(settings=settings) as old:
+        old.create_topic("orders", configs=DISKLESS | {"cleanup.policy": policy})
+        with Producer(old.bootstrap_servers) as producer:
+            for value in numbered(5):
+                producer.send("orders", value, key=b"same", timestamp_ms=1000)
+    restore(settings["ottla.remote.storage.url"], tmp_path / "new")
+    with ottla.embedded(tmp_path / "new", settings=settings) as new:
+        assert [record.value for record in new.records("orders")] == numbered(5)
+
+
+def test_a_fenced_cluster_cannot_delete_a_topic_of_the_restored_one(tmp_path: Path) -> None:
+    settings = bucket_settings(tmp_path / "bucket")
+    url = settings["ottla.remote.storage.url"]
+    with ottla.embedded(settings=settings) as old:
+        produce(old.bootstrap_servers, old.create_topic("orders", configs=DISKLESS), numbered(3))
+        wait_until(lambda: "orders" in newest_snapshot(tmp_path / "bucket").topic_ids)
+        restore(url, tmp_path / "first")
+        old.admin.topics.delete("orders")
+    assert restore(url, tmp_path / "second").topics == ["orders"]
+    assert ottla.scan(f"{url}/orders").to_arrow()["value"].to_pylist() == numbered(3)
+
+
+def test_a_leader_that_is_alone_in_sync_uploads_only_synced_records(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a power failure its log would end before the bucket's, and its next records would be replaced."""
+    flush, put = Partition.flush, DirectoryStore.put
+    synced_offsets, synced_at_upload = [0], list[int]()
+
+    def recording_flush(partition: Partition) -> int:
+        synced_offsets.append(flush(partition))
+        return synced_offsets[-1]
+
+    def recording_put(store: DirectoryStore, key: str, content: bytes | memoryview) -> None:
+        if key.endswith(".log"):
+            synced_at_upload.append(synced_offsets[-1])
+        put(store, key, content)
+
+    with ottla.embedded(brokers=2, settings=bucket_settings(tmp_path)) as cluster:
+        configs = TIERED | {"segment.ms": "1", "min.insync.replicas": "1"}
+        cluster.admin.topics.create([NewTopic(name="t", replication_factor=2, configs=configs)])
+        leader = cluster.leader("t")
+        cluster.brokers[3 - leader.ready.node_id].stop()
+        wait_until(lambda: len(leader.admin.topics.describe("t")[0].partitions[0].isr) == 1)
+        monkeypatch.setattr(Partition, "flush", recording_flush)
+        monkeypatch.setattr(DirectoryStore, "put", recording_put)
+        produce(leader.bootstrap_servers, "t", numbered(1))
+        wait_until(lambda: listed(leader.admin, "t", LATEST_TIERED) == 0)
+    assert synced_at_upload == [1]
+
+
+def test_a_slow_deletion_spares_the_objects_of_tiering_that_is_on_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    get, delete_all = DirectoryStore.get, Replica._delete_all
+    is_reading, may_read, is_done = threading.Event(), threading.Event(), threading.Event()
+
+    def slow_get(store: DirectoryStore, key: str, span: tuple[int, int] | None = None) -> Fetched:
+        if key.endswith("/manifest") and not is_reading.is_set():
+            is_reading.set()
+            may_read.wait(120)
+        return get(store, key, span)
+
+    async def observed_delete_all(replica: Replica, epoch: int) -> None:
+        await delete_all(replica, epoch)
+        is_done.set()
+
+    with ottla.embedded(settings=bucket_settings(tmp_path)) as broker:
+        admin, servers = broker.admin, broker.bootstrap_servers
+        produce(servers, broker.create_topic("t", configs=TIERED), numbered(10))
+        wait_offloaded(admin, "t", 9)
+        monkeypatch.setattr(DirectoryStore, "get", slow_get)
+        monkeypatch.setattr(Replica, "_delete_all", observed_delete_all)
+        off = {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}
+        admin.configs.alter(ResourceType.TOPIC, "t", off)
+        assert is_reading.wait(60)
+        admin.configs.alter(ResourceType.TOPIC, "t", {"remote.storage.enable": "true"})
+        produce(servers, "t", numbered(10, 10))
+        wait_offloaded(admin, "t", 18)
+        may_read.set()
+        assert is_done.wait(60)
+        broker.stop()
+        broker.start()
+        start = listed(broker.admin, "t", EARLIEST)
+        assert start <= 10
+        assert consume(servers, "t", 20 - start) == numbered(20 - start, start)
