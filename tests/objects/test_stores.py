@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -60,6 +61,29 @@ def test_a_store_that_ignores_a_condition_is_rejected(tmp_path: Path, ignored: s
     with pytest.raises(StoreRejected, match=f"ignores {ignored}"):
         probe(Careless(tmp_path))
     assert not list(tmp_path.iterdir())
+
+
+def test_a_failed_write_leaves_no_partial_file(tmp_path: Path) -> None:
+    store = DirectoryStore(tmp_path)
+    store.put("folder/object", b"")
+    with pytest.raises(ConditionFailed):
+        store.replace("folder/object", b"new", None)
+    with pytest.raises(StoreError, match="directory"):
+        store.put("folder", b"new")
+    assert [path.name for path in sorted(tmp_path.rglob("*"))] == ["folder", "object"]
+
+
+def test_only_a_writer_deletes_the_partial_files_of_killed_processes(tmp_path: Path) -> None:
+    store = DirectoryStore(tmp_path)
+    abandoned, in_flight, foreign = (tmp_path / f"{stem}.partial" for stem in ("a" * 32, "b" * 32, "download"))
+    for path in (abandoned, in_flight, foreign):
+        path.touch()
+    for path in (abandoned, foreign):
+        os.utime(path, (0, 0))
+    assert (store.list(""), abandoned.exists()) == ([], True)
+    store.put("object", b"")
+    assert [found.key for found in store.list("")] == ["object"]
+    assert sorted(tmp_path.glob("*.partial")) == [in_flight, foreign]
 
 
 def test_keys_and_urls_are_checked(tmp_path: Path) -> None:

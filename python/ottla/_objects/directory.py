@@ -5,6 +5,8 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import os
+import re
+import time
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -15,6 +17,8 @@ from ottla._objects.store import ConditionFailed, Fetched, Listed, ObjectMissing
 
 _PARTIAL: Final = ".partial"
 """The suffix of a file that is being written. Listings omit it."""
+_ABANDONED_S: Final = 300
+"""The age at which a partial file counts as left by a killed process. A write that is this slow fails, harmlessly."""
 
 
 def _tag_of(content: bytes | memoryview) -> str:
@@ -39,10 +43,14 @@ def _create_directory(directory: Path) -> None:
 
 
 class DirectoryStore:
-    """A `Store` whose keys are paths below a directory. The first write creates the directory."""
+    """A `Store` whose keys are paths below a directory. The first write creates the directory.
+
+    Once a store has written, it also deletes the abandoned partial files in the folders that it lists.
+    """
 
     def __init__(self, root: Path) -> None:
         self._root = root
+        self._has_written = False
         self.url = f"file://{root}"
 
     @contextmanager
@@ -68,6 +76,7 @@ class DirectoryStore:
     @contextmanager
     def _staged(self, path: Path, content: bytes | memoryview) -> Iterator[tuple[Path, int]]:
         """Write a temporary file, and yield it with its directory, which is synced afterwards."""
+        self._has_written = True
         _create_directory(path.parent)
         partial = path.with_name(f"{uuid.uuid4().hex}{_PARTIAL}")
         try:
@@ -101,12 +110,21 @@ class DirectoryStore:
         found = []
         with self._path(folder, "list") as top:
             for directory, _, names in os.walk(top, onerror=fail):
-                for path in (Path(directory, name) for name in names if not name.endswith(_PARTIAL)):
+                for path in (Path(directory, name) for name in names):
+                    if path.suffix == _PARTIAL:
+                        self._delete_if_abandoned(path)
+                        continue
                     with suppress(FileNotFoundError):
                         status = path.stat()
                         key = str(path.relative_to(self._root))
                         found.append(Listed(key, status.st_size, status.st_mtime_ns // 1_000_000))
         return sorted(found)
+
+    def _delete_if_abandoned(self, path: Path) -> None:
+        with suppress(OSError):
+            is_ours = self._has_written and re.fullmatch("[0-9a-f]{32}", path.stem)
+            if is_ours and path.stat().st_mtime < time.time() - _ABANDONED_S:
+                path.unlink()
 
     def delete(self, key: str) -> None:
         with self._path(key, "delete") as path:
