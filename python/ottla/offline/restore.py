@@ -7,6 +7,7 @@ data directory of a new cluster, and the bucket is only read.
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import uuid
 from collections import defaultdict
@@ -19,6 +20,7 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
+from ottla._auth.jaas import PLAIN_MODULE
 from ottla._common.backoff import backoff
 from ottla._common.topic_partition import TopicPartition
 from ottla._common.topics import METADATA_PARTITION, is_valid_name
@@ -120,9 +122,8 @@ async def _restore(
         await _copy_topics(topics, directory, at_ms)
     _write_metadata(_restored_image(image, topics, dirs, generation), directory, dirs.node_id)
     restored = Restored(dirs.cluster_id, sorted(topics), sorted(n for n, t in topics.items() if not t.is_stored))
-    settings = {"log.dirs": str(directory), "listeners": "PLAINTEXT://127.0.0.1:0"}
     # The bucket does not hold the brokers' static settings, and the default retention could delete what they kept.
-    settings |= {"log.retention.ms": "-1", "log.cleaner.enable": "false"}
+    settings = {"log.dirs": str(directory), "log.retention.ms": "-1", "log.cleaner.enable": "false"}
     await _repair(settings | ({URL: bucket.store.url} if at_ms is None else {}), restored)
     return restored
 
@@ -313,11 +314,25 @@ def _write_metadata(image: MetadataImage, directory: Path, node_id: int) -> None
 
 async def _repair(settings: Mapping[str, str], restored: Restored) -> None:
     """Run the node briefly, to fix what refers to records that the bucket never got."""
-    server, until_s, delays_s = Server(settings), trio.current_time() + REPAIR_S, backoff(0.1, 2)
+    password = secrets.token_hex(32)
+    # Any local user can reach the port. The listener's own keys take precedence over the restored cluster-wide ones.
+    listener = {
+        "listeners": "RESTORE://127.0.0.1:0",
+        "listener.security.protocol.map": "RESTORE:SASL_PLAINTEXT",
+        "listener.name.restore.sasl.enabled.mechanisms": "PLAIN",
+        "listener.name.restore.plain.sasl.jaas.config": f'{PLAIN_MODULE} required user_restore="{password}";',
+    }
+    server, until_s, delays_s = Server({**settings, **listener}), trio.current_time() + REPAIR_S, backoff(0.1, 2)
     async with trio.open_nursery() as nursery:
         ready = await nursery.start(server.run)
         try:
-            async with Admin(f"127.0.0.1:{ready.port}") as admin:
+            async with Admin(
+                f"127.0.0.1:{ready.port}",
+                security_protocol="SASL_PLAINTEXT",
+                sasl_mechanism="PLAIN",
+                sasl_username="restore",
+                sasl_password=password,
+            ) as admin:
                 while True:
                     try:
                         return await _repair_once(admin, restored)

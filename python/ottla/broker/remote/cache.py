@@ -193,8 +193,8 @@ class Reader:
             with suppress(OSError):
                 await self._load(offset, manifest, is_wanted=False)
 
-        manifest, left = await self._manifest(False), self._cache.ahead_count()
         with suppress(OSError):
+            manifest, left = await self._manifest(False), self._cache.ahead_count()
             for row in manifest.rows[manifest.row_number(offset) :][:left]:
                 for chunk in (await self._folder.footer(self._cache.bucket, row)).chunks if left else ():
                     if chunk.end_offset > offset and left:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from ottla._common.backoff import backoff
 from ottla._native import Partition, RemoteLog, RemoteStatus, RemoteUpload
+from ottla._objects.store import StoreError
 from ottla.broker.clock import wall_ms
 from ottla.broker.config import BrokerConfig, LogConfig, ResourceType
 from ottla.broker.config.bucket import is_backed_up, is_diskless
@@ -45,6 +46,8 @@ HANDOVER_S: Final = 3.0
 RELEASE_S: Final = 30.0
 STALE_S: Final = 60.0
 """The age at which a follower reads the manifest again before it downloads."""
+MANIFEST_WAIT_S: Final = 5.0
+"""How long a reader waits for the manifest, before it gets a retriable error."""
 POLL_FACTOR_MAX: Final = 16
 """A follower that waits for an upload reads the manifest less and less often, down to once in so many intervals."""
 
@@ -212,12 +215,18 @@ class Replica:
             self._context.on_log_start(self.topic, self.index)
 
     async def _manifest_for_reads(self, is_suspect: bool) -> Manifest:
+        """Return a recent manifest. Raises `StoreError` if there is none in time, while the task keeps trying."""
         is_stale = is_suspect or trio.current_time() > self._adopted_s + STALE_S
-        while self.manifest is None or (is_stale and not self._is_serving):
-            self._must_read, is_stale = True, False
-            self.wake()
-            await self._adopted.wait()
-        return self.manifest
+        with trio.move_on_after(MANIFEST_WAIT_S):
+            while self.manifest is None or (is_stale and not self._is_serving):
+                self._must_read, is_stale = True, False
+                self.wake()
+                await self._adopted.wait()
+            return self.manifest
+        bucket = self._context.bucket
+        reason = self.last_error or bucket.usage.trouble() or "the store has not responded"
+        url = f"{bucket.store.url}/{self.folder.key(layout.MANIFEST)}"
+        raise StoreError(f"{url} is still unavailable after {MANIFEST_WAIT_S:g} s: {reason}")
 
     async def _delete_local_segments(self) -> RemoteStatus:
         if count := await in_thread(partial(self.remote.delete_local_segments, wall_ms())):

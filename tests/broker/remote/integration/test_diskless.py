@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import time
 import uuid
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
 
 import ottla
-from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage
+from ottla.broker.config.endpoints import Endpoint
+from ottla.broker.node import Server
 from ottla.broker.remote.core.manifest import Manifest
-from ottla.broker.remote.core.snapshot import decode_snapshot
 from ottla.broker.remote.folder import Folder
 from ottla.client import LATEST, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
 from ottla.client.sync import Admin, Producer
@@ -29,6 +31,7 @@ from tests.kit.buckets import (
     bucket_settings,
     consume,
     listed,
+    newest_snapshot,
     numbered,
     produce,
     wait_offloaded,
@@ -36,14 +39,10 @@ from tests.kit.buckets import (
 from tests.kit.commands import Ottla
 from tests.kit.commands import ottla as command  # noqa: F401
 from tests.kit.waiting import wait_until
+from tests.kit.wire import ClosedByBroker, Wire
 
 ORDERS = TopicPartition("orders", 0)
 COORDINATED = "__consumer_offsets", "__transaction_state"
-
-
-def newest_snapshot(bucket: Path) -> MetadataImage:
-    path = max(bucket.glob("metadata/*.checkpoint"), default=None)
-    return EMPTY_IMAGE if path is None else decode_snapshot(path.read_bytes())
 
 
 def test_a_partition_moves_and_survives_its_broker(tmp_path: Path) -> None:
@@ -151,6 +150,30 @@ def test_a_restore_as_of_a_time_leaves_the_bucket_as_it_is(tmp_path: Path) -> No
         assert listed(new.admin, "orders", LATEST) == 8
         assert [record.value for record in new.records("orders")] == numbered(7, 1)
     assert {path: path.read_bytes() for path in bucket.rglob("*") if path.is_file()} == before
+
+
+def test_the_node_of_a_restore_serves_no_other_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    settings, wait_for_stop, ports = bucket_settings(tmp_path / "bucket"), Server._wait_for_stop, list[int]()
+    with ottla.embedded(settings=settings) as old:
+        produce(old.bootstrap_servers, old.create_topic("orders", configs=DISKLESS), numbered(1))
+
+    def intrude(port: int) -> None:
+        with Wire(port) as wire, pytest.raises(ClosedByBroker):
+            wire.fetch("orders")
+        guess = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.username": "restore"}
+        with Admin({"bootstrap.servers": f"127.0.0.1:{port}", "sasl.password": "restore", **guess}) as admin:
+            with pytest.raises(KafkaError, match="invalid credentials"):
+                admin.topics.list_topics()
+        ports.append(port)
+
+    async def intruded(server: Server, dirs: Any, listeners: Mapping[str, Endpoint], *rest: Any) -> None:
+        for listener in listeners.values():
+            await trio.to_thread.run_sync(intrude, listener.port)
+        await wait_for_stop(server, dirs, listeners, *rest)
+
+    monkeypatch.setattr(Server, "_wait_for_stop", intruded)
+    assert restore(settings["ottla.remote.storage.url"], tmp_path / "new").topics == ["orders"]
+    assert len(ports) == 1
 
 
 def test_a_restore_does_not_use_a_manifests_topic_as_a_path(tmp_path: Path) -> None:

@@ -8,7 +8,10 @@ from pathlib import Path
 import pytest
 
 import ottla
+from ottla._objects.directory import DirectoryStore
+from ottla._objects.store import Fetched, StoreError
 from ottla.broker.config import InvalidConfig
+from ottla.broker.remote import replica
 from ottla.client import EARLIEST, LATEST, MAX_TIMESTAMP, NewTopic, ResourceType, TopicPartition
 from ottla.client.sync import Consumer, Producer, ShareConsumer
 from ottla.errors import ErrorCode, KafkaError
@@ -29,6 +32,7 @@ from tests.kit.buckets import (
 from tests.kit.commands import Ottla
 from tests.kit.commands import ottla as command  # noqa: F401
 from tests.kit.waiting import wait_until
+from tests.kit.wire import Wire
 
 
 @pytest.fixture(scope="module")
@@ -146,6 +150,37 @@ def test_a_corrupt_object_is_never_served(
         assert consumer.position(TopicPartition(topic, 0)) == 0
         first.write_bytes(content)
         assert wait_until(lambda: consumer.poll(50))[0].value == numbered(1)[0]
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_reader_gets_an_error_while_the_manifest_is_unavailable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, role: str
+) -> None:
+    get, is_down = DirectoryStore.get, True
+
+    def failing_get(store: DirectoryStore, key: str, span: tuple[int, int] | None = None) -> Fetched:
+        if is_down and key.endswith("/manifest"):
+            raise StoreError("503 Slow Down")
+        return get(store, key, span)
+
+    with ottla.embedded(brokers=2, settings=bucket_settings(tmp_path)) as cluster:
+        cluster.admin.topics.create([NewTopic(name="t", replication_factor=2, configs=TIERED)])
+        produce(cluster.bootstrap_servers, "t", numbered(10))
+        for each in cluster.brokers.values():
+            wait_until(lambda: not (each.data_dir / "t-0" / f"{0:020}.log").exists())  # noqa: B023
+        monkeypatch.setattr(DirectoryStore, "get", failing_get)
+        monkeypatch.setattr(replica, "MANIFEST_WAIT_S", 0.2)
+        restarted = cluster.brokers[3 - cluster.leader("t").ready.node_id]
+        restarted.stop()
+        restarted.start()
+        if role == "leader":
+            wait_until(lambda: len(restarted.admin.topics.describe("t")[0].partitions[0].isr) == 2)
+            cluster.leader("t").stop()
+        with Wire(restarted.port) as wire:
+            wait_until(lambda: wire.fetch("t", max_wait_ms=1000).error_code is ErrorCode.KAFKA_STORAGE_ERROR)
+            wait_until(lambda: any("0/manifest is still unavailable" in str(vars(each)) for each in caplog.records))
+            is_down = False
+            wait_until(lambda: wire.fetch("t", max_wait_ms=1000).records)
 
 
 def test_turning_tiering_off_deletes_the_objects(broker: EmbeddedBroker, bucket: Path) -> None:
