@@ -40,6 +40,7 @@ SWEEP_PAUSE_S: Final = 1.0
 class Janitor:
     def __init__(self, bucket: Bucket, metadata: MetadataPublisher, *, delete_delay_ms: int) -> None:
         self.own_wal: str | None = None
+        """This broker's open write-ahead log."""
         self._bucket, self._metadata = bucket, metadata
         self._delay_s = max(delete_delay_ms / 1000, SWEEP_PAUSE_S)
         self._delay_ms = delete_delay_ms
@@ -60,6 +61,8 @@ class Janitor:
     def collect_later(self, wal: str) -> None:
         """Delete a closed write-ahead log once no manifest names it."""
         self._wals[wal] = None
+        if wal == self.own_wal:
+            self.own_wal = None
         self._has_garbage.set()
 
     async def run(self) -> None:
