@@ -18,6 +18,7 @@ import msgspec
 import trio
 
 from ottla.client import Admin, Consumer, NewTopic, Producer, TopicPartition
+from ottla.client.lowlevel import create_service_topic
 from ottla.errors import ErrorCode, FencedError, KafkaError
 from ottla.registry.bounded import run_bounded
 from ottla.registry.changes import Change, Records
@@ -105,15 +106,14 @@ class SchemasTopic:
 
     async def _make_topic(self) -> None:
         async with Admin(self._servers) as admin:
-            brokers = len((await admin.describe_cluster()).brokers)
             topic = NewTopic(
                 name=self._topic,
                 partitions=1,
-                replication_factor=min(REPLICATION_FACTOR, brokers),
+                replication_factor=REPLICATION_FACTOR,
                 configs={"cleanup.policy": "compact"},
             )
             try:
-                await admin.topics.create([topic])
+                await create_service_topic(admin, topic)
             except KafkaError as error:
                 if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                     raise

@@ -19,7 +19,7 @@ import anyio
 import msgspec
 
 from ottla.client import LATEST, Admin, Consumer, NewTopic, Producer, ResourceType, TopicPartition
-from ottla.client.lowlevel import discard_cancelled_errors
+from ottla.client.lowlevel import create_service_topic, discard_cancelled_errors
 from ottla.connect.runtime.clients import connection_settings, open_admin
 from ottla.connect.worker.codec import StorageRecord
 from ottla.connect.worker.configs import Configs
@@ -208,22 +208,14 @@ class KafkaStorage(Storage):
 
     async def _make(self, admin: Admin, topic: InternalTopic) -> list[TopicPartition]:
         """Create a topic if it is missing. An existing one must be compacted, or retention would delete state."""
-        brokers = len((await admin.describe_cluster()).brokers)
         wanted = NewTopic(
             name=topic.name,
             partitions=topic.partitions,
-            replication_factor=min(topic.replication_factor, brokers),
+            replication_factor=topic.replication_factor,
             configs={"cleanup.policy": "compact"},
         )
         try:
-            await admin.topics.create([wanted])
-            if topic.replication_factor > brokers:
-                log.warning(
-                    "%s gets %d replicas instead of %d: there are no more brokers",
-                    topic.name,
-                    brokers,
-                    topic.replication_factor,
-                )
+            await create_service_topic(admin, wanted)
         except KafkaError as error:
             if error.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED:  # an existing topic needs no `Create`
                 if all(view.name != topic.name for view in await admin.topics.list_topics(internal=True)):

@@ -20,7 +20,7 @@ from ottla.client import (
     TopicPartition,
     TopicView,
 )
-from ottla.client.lowlevel import ADMIN, CONSUMER
+from ottla.client.lowlevel import ADMIN, CONSUMER, create_service_topic
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mirror.config import MirrorConfig, matches
 from ottla.connect.connectors.mirror.offsets import OffsetMap, TopicIds
@@ -81,11 +81,11 @@ class Clusters:
 
     async def make_topic(self, name: str, partitions: int, configs: Mapping[str, str]) -> None:
         """Create a topic in the target, unless it exists."""
-        replicas = min(self.config.replication_factor, len((await self.target.describe_cluster()).brokers))
+        topic = NewTopic(
+            name=name, partitions=partitions, replication_factor=self.config.replication_factor, configs=configs
+        )
         try:
-            await self.target.topics.create(
-                [NewTopic(name=name, partitions=partitions, replication_factor=replicas, configs=configs)]
-            )
+            await create_service_topic(self.target, topic)
         except KafkaError as error:
             if error.code is ErrorCode.INVALID_CONFIG:
                 raise KafkaError(error.code, f"{error} (config.properties.exclude can exclude a setting)") from error

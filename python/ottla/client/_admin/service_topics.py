@@ -1,0 +1,66 @@
+"""Creation of the topics that a service needs, also in a cluster that is too small for their replication factor."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from ottla.client._admin.admin import Admin
+from ottla.client._admin.topics import NewTopic
+from ottla.client._network.thread import log
+from ottla.errors import ErrorCode, KafkaError
+
+BROKERS_MAX: Final = 32
+"""The highest reduced replication factor that is tried."""
+
+
+async def create_service_topic(admin: Admin, topic: NewTopic) -> None:
+    """Create a topic, with fewer replicas than it specifies only if the cluster has fewer brokers.
+
+    A broker that is down still counts. Metadata omits it, and so does DescribeCluster before Kafka 4.0, but a KRaft
+    controller places replicas on it. So the controller decides: the factor is lowered only after it has been rejected.
+
+    Args:
+        admin: An open admin client.
+        topic: The topic, with the desired replication factor.
+
+    Raises:
+        KafkaError: As from `admin.topics.create`. `INVALID_REPLICATION_FACTOR` if the cluster has enough brokers, but
+            some cannot take replicas now.
+    """
+    if (rejection := await _try_create(admin, topic)) is None:
+        return
+    wanted, views = topic.replication_factor, await admin.topics.list_topics(internal=True)
+    live = set(admin.network.view.brokers)
+    # A controller does not count a broker that is shutting down or cordoned, and with ZooKeeper none that is down.
+    known = live.union(*(partition.replicas for view in views for partition in view.partitions.values()))
+    for factor in range(min(wanted - 1, BROKERS_MAX), max(len(known), 1) - 1, -1):
+        if await _try_create(admin, replace(topic, replication_factor=factor)) is None:
+            level = logging.INFO if factor == 1 and await _has_one_controller(admin) else logging.WARNING
+            text = "%s has replication factor %d instead of %d: there are no more brokers. %s"
+            log.log(level, text, topic.name, factor, wanted, "`ottla topics set-replicas` adds replicas later.")
+            return
+    if down := sorted(known - live):
+        text = f"{topic.name} needs {min(wanted, len(known))} replicas, but these brokers are down: {down}"
+        raise KafkaError(rejection.code, f"{text}. Start them, or create the topic yourself.") from rejection
+    raise rejection
+
+
+async def _try_create(admin: Admin, topic: NewTopic) -> KafkaError | None:
+    """Create the topic, or return the rejection of its replication factor."""
+    try:
+        await admin.topics.create([topic])
+    except KafkaError as error:
+        if error.code is not ErrorCode.INVALID_REPLICATION_FACTOR:
+            raise
+        return error
+    return None
+
+
+async def _has_one_controller(admin: Admin) -> bool:
+    """Distinguish a single broker from the first broker of a cluster that is still starting."""
+    with suppress(KafkaError):  # the client may lack the permission, and a cluster with ZooKeeper has no quorum
+        return len((await admin.cluster.describe_quorum()).voters) == 1
+    return False
