@@ -131,6 +131,10 @@ def migrate(
         text += f"\nThese groups have members in the target, and keep their offsets there: {', '.join(active)}"
     text = f"Would copy: {', '.join(found)}" if dry_run else text
     print_done(text, as_json=as_json, records=migration.copied, topics=found, groups=moved, active_groups=active)
+    if migration.incomplete:
+        names_of = ", ".join(map(str, sorted(migration.incomplete)))
+        print_notice(f"the copy of {names_of} is incomplete. Raise the retention in the source to prevent further gaps")
+        raise typer.Exit(1)
     if migration.is_stopping and not follow:
         print("ottla: interrupted; the same command resumes", file=sys.stderr)
         raise typer.Exit(130)

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 import ottla
-from ottla.client import NewTopic, ResourceType
+from ottla.client import LATEST, NewTopic, ResourceType, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.connect.api import RetriableError
 from ottla.connect.connectors.mirror.connectors import MirrorSourceConfig, MirrorSourceTask
@@ -80,6 +80,36 @@ def test_a_recreated_topic_is_not_resumed(pair: tuple[str, str]) -> None:
     assert migrate(old, new, "--topics", "again")["records"] == 25
     recreate(new, "again", 40)
     assert "already has records in again" in migrate(old, new, "--topics", "again")
+
+
+def test_records_that_the_source_deleted_before_their_copy_fail_one_run(pair: tuple[str, str]) -> None:
+    old, new = pair
+    recreate(old, "expired", 10)
+    with Admin(old) as admin, Producer(old, transactional_id="expiring") as producer:
+
+        def write(partition: int) -> None:
+            with producer.transaction():
+                producer.send("expired", b"v", partition=partition)
+            at = TopicPartition("expired", partition)
+            wait_until(
+                lambda: (
+                    len({admin.offsets.list_offsets({at: LATEST}, read_committed=c)[at].offset for c in (True, False)})
+                    == 1
+                )
+            )
+
+        write(0)
+        assert migrate(old, new, "--topics", "expired")["records"] == 11
+        admin.topics.delete_records({TopicPartition("expired", 0): 12})  # copied records, and a marker after them
+        assert migrate(old, new, "--topics", "expired")["records"] == 0
+        for partition in (0, 0, 1):
+            write(partition)
+        admin.topics.delete_records({TopicPartition("expired", 0): 14, TopicPartition("expired", 1): 1})
+    said = migrate(old, new, "--topics", "expired")
+    assert "offsets 12 to 13 of expired-0" in said
+    assert "offsets 0 to 0 of expired-1" in said
+    assert migrate(old, new, "--topics", "expired")["records"] == 0  # the failed run copied the rest
+    wait_until(lambda: len(unread(new, topic="expired")) == 12)
 
 
 def test_records_that_the_targets_settings_reject_are_copied(pair: tuple[str, str]) -> None:

@@ -43,6 +43,10 @@ class Checkpoint(NamedTuple):
     downstream: OffsetAndMetadata
 
 
+def deleted_text(partition: TopicPartition, offsets: range) -> str:
+    return f"the source deleted offsets {offsets[0]} to {offsets[-1]} of {partition} before they were copied"
+
+
 def id_of(view: TopicView | None) -> str | None:
     return None if view is None or view.topic_id is None else str(view.topic_id)
 
@@ -134,8 +138,11 @@ class Clusters:
             or (not entry.is_default and entry.name.startswith(("retention.", "cleanup.", "max.message.")))
         }
 
-    async def assign(self, offsets: Mapping[TopicPartition, int | None]) -> None:
+    async def assign(self, offsets: Mapping[TopicPartition, int | None]) -> dict[TopicPartition, range]:
         """Assign these partitions, and seek new ones to their offsets (None for the earliest).
+
+        Returns:
+            The offsets that are skipped because the source has deleted them.
 
         Raises:
             ConnectError: An offset is past the end of its source partition.
@@ -143,19 +150,21 @@ class Clusters:
         kept = [p for p in self.consumer.positions() if self._assigned_ids[p.topic] == self.ids[p.topic].source]
         new = offsets.keys() - kept
         starts, ends = await offsets_of(self.source, new, EARLIEST), await offsets_of(self.source, new, LATEST)
-        for partition in new:
+        deleted = {}
+        for partition in sorted(new):
             if (offset := offsets[partition]) is not None and offset > ends[partition]:
                 raise ConnectError(
                     f"{partition} ends at {ends[partition]} in the source, and was copied up to {offset}: "
                     "it was truncated or re-created. Exclude the topic, or reset the offsets to copy it again"
                 )
             if offset is not None and offset < starts[partition]:
-                log.error("%s: the source deleted offsets %d to %d uncopied", partition, offset, starts[partition] - 1)
+                deleted[partition] = range(offset, starts[partition])
         await self.consumer.assign(kept)  # discards the state of re-created topics
         await self.consumer.assign(list(offsets))
         self._assigned_ids = {partition.topic: self.ids[partition.topic].source for partition in offsets}
         for partition in new:
             self.consumer.seek(partition, max(offsets[partition] or 0, starts[partition]))
+        return deleted
 
     async def poll(self, records_max: int) -> list[Any]:
         """Return the next records of the assigned partitions.

@@ -24,7 +24,7 @@ from ottla.connect.api import (
     SourceTask,
     TopicPartition,
 )
-from ottla.connect.connectors.mirror.clusters import COMPACTED, Checkpoint, Clusters, TopicReplaced
+from ottla.connect.connectors.mirror.clusters import COMPACTED, Checkpoint, Clusters, TopicReplaced, deleted_text
 from ottla.connect.connectors.mirror.config import MirrorConfig
 from ottla.errors import KafkaError
 
@@ -95,7 +95,8 @@ class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
                     log.warning("%s was re-created in the source, and is copied from its beginning", partition)
                     last = None
                 offsets[partition] = None if last is None else last + 1
-        await clusters.assign(offsets)
+        for partition, deleted in (await clusters.assign(offsets)).items():
+            log.error("%s", deleted_text(partition, deleted))
         self._due = anyio.current_time() + config.refresh_topics_interval_seconds
 
     async def _poll(self) -> Sequence[SourceRecord]:

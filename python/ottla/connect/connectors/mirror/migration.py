@@ -13,7 +13,7 @@ import anyio
 from ottla.client import EARLIEST, LATEST, Producer, TopicPartition, TopicView
 from ottla.client.lowlevel import PRODUCER, list_offsets
 from ottla.connect.api import ConnectError
-from ottla.connect.connectors.mirror.clusters import Clusters, TopicReplaced, id_of, offsets_of
+from ottla.connect.connectors.mirror.clusters import Clusters, TopicReplaced, deleted_text, id_of, offsets_of
 from ottla.connect.connectors.mirror.limits import TargetLimits
 from ottla.errors import ErrorCode, KafkaError
 
@@ -48,6 +48,8 @@ class Migration:
         self.partitions: list[TopicPartition] = []
         self.groups: dict[str, bool] = {}
         """Whether each group's offsets were set. False for a group with active members in the target."""
+        self.incomplete: set[TopicPartition] = set()
+        """The partitions in which the source deleted offsets before they were copied."""
         self.is_stopping = False
 
     async def open(self, stack: AsyncExitStack, target: Mapping[str, str]) -> None:
@@ -64,10 +66,11 @@ class Migration:
         clusters = self._clusters
         self.partitions = await clusters.partitions()
         await self._claim()
-        await clusters.assign({p: clusters.runs.next_offset(p) or None for p in self.partitions})
+        await self._assign()
         try:
             await self._copy_until(await offsets_of(clusters.source, self.partitions, LATEST), follow=follow)
             await clusters.check_ids()
+            await self._save_positions()
         except TopicReplaced as error:
             if not follow:
                 raise ConnectError(f"{error}: run the command again") from error
@@ -76,6 +79,24 @@ class Migration:
             await self._limits.restore()
         for group, checkpoints in (await clusters.checkpoints()).items():
             self.groups[group] = await clusters.sync_group(group, checkpoints)
+
+    async def _assign(self) -> None:
+        offsets = {p: self._clusters.runs.next_offset(p) for p in self.partitions}
+        for partition, deleted in (await self._clusters.assign(offsets)).items():
+            self.incomplete.add(partition)
+            self._on_notice(deleted_text(partition, deleted))
+
+    async def _save_positions(self) -> None:
+        """Record the progress past markers and aborted records, whose later deletion is not a loss."""
+        runs, positions = self._clusters.runs, self._clusters.consumer.positions()
+        await self._save(
+            [runs.advance(p, at.offset) for p, at in positions.items() if at.offset > (runs.next_offset(p) or 0)]
+        )
+
+    async def _save(self, runs: Sequence[tuple[bytes, bytes]]) -> None:
+        if runs:
+            async with self._producer.transaction():
+                await self._producer.send_many(runs, topic=self._clusters.config.runs_topic)
 
     async def _copy_until(self, ends: Mapping[TopicPartition, int], *, follow: bool) -> None:
         clusters, consumer = self._clusters, self._clusters.consumer
@@ -93,7 +114,15 @@ class Migration:
                 await clusters.check_ids()
                 await self._report_transactions(behind)
                 advanced_s = anyio.current_time()
-            if records := await clusters.poll(TRANSACTION_RECORDS):
+            try:
+                records = await clusters.poll(TRANSACTION_RECORDS)
+            except KafkaError as error:
+                if error.code is not ErrorCode.OFFSET_OUT_OF_RANGE:
+                    raise
+                await consumer.assign([])  # retention has overtaken the copy
+                await self._assign()
+                continue
+            if records:
                 await self._copy(records)
 
     async def _report_transactions(self, positions: Mapping[TopicPartition, int]) -> None:
@@ -158,9 +187,9 @@ class Migration:
         if names := ", ".join(sorted({p.topic for p in used})):
             raise ConnectError(f"the target already has records in {names}: delete or --exclude those topics")
         await clusters.sync_topics(self.partitions)
-        if runs := [known.begin(p, ends.get(p, 0), clusters.ids[p.topic]) for p in new]:
-            async with self._producer.transaction():
-                await self._producer.send_many(runs, topic=clusters.config.runs_topic)
+        firsts = await offsets_of(clusters.source, new, EARLIEST)
+        runs = [known.begin(p, ends.get(p, 0), clusters.ids[p.topic]) for p in new]
+        await self._save([*runs, *(known.advance(p, offset) for p, offset in firsts.items() if offset)])
 
     async def _copy(self, records: Sequence[Any]) -> None:
         attempts = RELAXED_ATTEMPTS if await self._limits.relax_for(records) else 1

@@ -63,6 +63,13 @@ class OffsetMap:
         self.replay(*record)
         return record
 
+    def advance(self, partition: TopicPartition, upstream: int) -> tuple[bytes, bytes]:
+        """Record that nothing before this source offset is left to copy. Return the key and value for `replay`."""
+        key = [*partition, self.translate(partition, upstream)]
+        record = json.dumps(key).encode(), json.dumps([upstream, 0, *self.ids(partition)]).encode()
+        self.replay(*record)
+        return record
+
     def on_copied(
         self, copied: Iterable[tuple[TopicPartition, int, int]], ids: Mapping[str, TopicIds]
     ) -> list[tuple[bytes, bytes]]:
@@ -80,7 +87,7 @@ class OffsetMap:
         return [(json.dumps(key).encode(), json.dumps(value).encode()) for key, value in changed.items()]
 
     def next_offset(self, partition: TopicPartition) -> int | None:
-        """Return the source offset after the last copied record, or None if nothing was copied."""
+        """Return the source offset at which the copy continues, or None if it has not begun."""
         runs = self._runs.get(partition)
         return runs[-1].upstream + runs[-1].length if runs else None
 
