@@ -227,8 +227,9 @@ class KafkaError(Exception):
         kind = _KINDS.get(code, cls) if cls is KafkaError else cls
         return super().__new__(kind)
 
-    def __reduce__(self) -> tuple[type[KafkaError], tuple[object, ...]]:
-        return KafkaError, (self.code, self.message)
+    def __reduce__(self) -> tuple[object, ...]:
+        # Bypass `__init__`, whose parameters differ between subclasses, and keep all attributes and notes.
+        return KafkaError.__new__, (type(self),), {**vars(self), "args": self.args}
 
     def __init__(self, code: ErrorCode, message: str | None = None) -> None:
         super().__init__(message or code.name)

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import ast
 import inspect
+import pickle
 import re
+import subprocess
+import sys
 from importlib import import_module
 from types import ModuleType
 
@@ -12,6 +15,8 @@ import pytest
 
 from ottla import client
 from ottla.client import lowlevel
+from ottla.connect.api import ConfigError
+from ottla.errors import ErrorCode, KafkaError
 
 PUBLIC_MODULES = [
     "ottla",
@@ -59,6 +64,24 @@ def test_every_export_exists_and_has_a_docstring(module: str) -> None:
 def test_type_checkers_see_the_lazy_exports(module: ModuleType) -> None:
     (block,) = [node for node in ast.parse(inspect.getsource(module)).body if isinstance(node, ast.If)]
     assert sorted(alias.name for node in block.body for alias in node.names) == sorted(module.__all__)
+
+
+def test_the_clients_exceptions_show_their_public_path() -> None:
+    kinds = [kind for kind in exports(client).values() if inspect.isclass(kind) and issubclass(kind, Exception)]
+    assert {kind.__module__ for kind in kinds} <= {"ottla.client", "ottla.errors"}
+
+
+def test_exceptions_cross_a_process_boundary_intact() -> None:
+    several = KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "a, and 1 more")
+    several.errors = {name: KafkaError(several.code, name) for name in "ab"}
+    for error in (several, client.ConnectionLost("lost"), ConfigError("key", "invalid")):
+        error.add_note("a note")
+        copy = pickle.loads(pickle.dumps(error))
+        assert (type(copy), copy.args, repr(vars(copy))) == (type(error), error.args, repr(vars(error)))
+
+
+def test_the_package_runs_as_a_module() -> None:
+    assert subprocess.check_output([sys.executable, "-m", "ottla", "--version"], text=True)[0].isdigit()
 
 
 def test_the_types_of_admin_methods_are_exported() -> None:

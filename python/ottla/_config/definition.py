@@ -62,6 +62,9 @@ class ConfigError(ValueError):
         self.name = name
         self.message = message
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.name, self.message), vars(self)
+
 
 class InvalidConfig(ValueError):
     """An invalid configuration. The message has one line per error, and can be sent to a client.

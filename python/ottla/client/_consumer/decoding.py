@@ -23,12 +23,11 @@ OnDecodeError = Literal["raise", "skip", "dead_letter"]
 class DecodeError(InvalidRecordError):
     """A deserializer failed on `record`, whose key and value are bytes. `__cause__` is its error."""
 
+    __module__ = "ottla.client"
+
     def __init__(self, record: ConsumerRecord, message: str) -> None:
         super().__init__(ErrorCode.INVALID_RECORD, message)
         self.record: ConsumerRecord = record
-
-    def __reduce__(self) -> tuple[type[DecodeError], tuple[object, ...]]:
-        return DecodeError, (self.record, self.message)
 
 
 class Decoder:

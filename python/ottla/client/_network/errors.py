@@ -8,11 +8,10 @@ from ottla.errors import ErrorCode, KafkaError
 class ConnectionLost(KafkaError):
     """A broker is unreachable or did not respond. A request in flight may or may not have been applied."""
 
+    __module__ = "ottla.client"
+
     def __init__(self, message: str) -> None:
         super().__init__(ErrorCode.NETWORK_EXCEPTION, message)
-
-    def __reduce__(self) -> tuple[type[KafkaError], tuple[object, ...]]:
-        return type(self), (self.message,)
 
 
 class NotKafka(ConnectionLost):

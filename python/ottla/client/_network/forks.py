@@ -10,6 +10,8 @@ from weakref import WeakSet
 class ForkedClient(RuntimeError):
     """A client that was opened in the parent process was used in a forked child."""
 
+    __module__ = "ottla.client"
+
 
 class Inherited(Protocol):
     """An object that is notified in a forked child."""

@@ -53,9 +53,13 @@ OVERDUE_S: Final = 2.0
 class ClosedClient(RuntimeError):
     """A client was used outside its `async with` or `with` block."""
 
+    __module__ = "ottla.client"
+
 
 class InvalidServers(ValueError):
     """The bootstrap servers are not a list of `host:port` addresses."""
+
+    __module__ = "ottla.client"
 
 
 def parse_servers(servers: str | Sequence[str]) -> list[tuple[str, int]]:
