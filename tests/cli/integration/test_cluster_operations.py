@@ -59,12 +59,13 @@ def test_a_lost_quorum_is_diagnosed_within_three_seconds(tmp_path: Path, fault: 
         leader = operating.active_controller(cluster)
         node = cluster.nodes[leader if survivor == "leader" else leader % 3 + 1]
         create_topic(node.bootstrap_servers, NewTopic(name="spread", partitions=3, replication_factor=3))
-        for other in cluster.nodes.values():
-            if other is not node:
-                other.send_signal(fault)
+        others = [other for other in cluster.nodes.values() if other is not node]
+        for other in others:
+            other.send_signal(fault)
+        survivor_last = ",".join(one.bootstrap_servers for one in (*others, node))
         for command in DIAGNOSES:
             began_s = time.monotonic()
-            said = operating.ottla(*command.split(), "-b", cluster.bootstrap_servers, status=1)
+            said = operating.ottla(*command.split(), "-b", survivor_last, status=1)
             print(f"{command}: {time.monotonic() - began_s:.1f} s\n{said}")
             assert time.monotonic() - began_s < 3, command
             assert CAUSE in said.splitlines()[command.startswith("top ")]

@@ -23,8 +23,8 @@ from ottla.errors import ErrorCode, KafkaError
 if TYPE_CHECKING:
     from ottla.client._network.security import Security
 
-NEXT_CANDIDATE_S = 1.0
-"""How long to wait for one address before also trying the next."""
+NEXT_CANDIDATE_S = 0.25
+"""How long to wait for one address before also trying the next, as in Happy Eyeballs (RFC 8305)."""
 _VERSIONS_MIN = {ApiKey.PRODUCE: 3, ApiKey.OFFSET_FETCH: 8}
 """Earlier versions have a layout that this client does not support. OffsetFetch 8 needs Kafka 3.0."""
 REAUTHENTICATE_FRACTION = 0.85
