@@ -21,16 +21,26 @@ USER_INFO: Final = "basic.auth.user.info"
 _TOKEN_URL: Final = "bearer.auth.issuer.endpoint.url"
 KEYS: Final = by_name(
     (
-        ConfigKey("basic.auth.credentials.source", STRING, valid=one_of("URL", "USER_INFO", any_case=True)),
-        ConfigKey(USER_INFO, PASSWORD),
-        ConfigKey("bearer.auth.credentials.source", STRING, valid=one_of("STATIC_TOKEN", "OAUTHBEARER", any_case=True)),
-        ConfigKey("bearer.auth.token", PASSWORD),
-        ConfigKey(_TOKEN_URL, STRING),
-        ConfigKey("bearer.auth.client.id", STRING),
-        ConfigKey("bearer.auth.client.secret", PASSWORD),
-        ConfigKey("bearer.auth.scope", STRING),
-        ConfigKey("bearer.auth.logical.cluster", STRING),
-        ConfigKey("bearer.auth.identity.pool.id", STRING),
+        ConfigKey(
+            "basic.auth.credentials.source",
+            STRING,
+            valid=one_of("URL", "USER_INFO", any_case=True),
+            documentation="Where the Basic login comes from.",
+        ),
+        ConfigKey(USER_INFO, PASSWORD, documentation="The Basic login, as user:password."),
+        ConfigKey(
+            "bearer.auth.credentials.source",
+            STRING,
+            valid=one_of("STATIC_TOKEN", "OAUTHBEARER", any_case=True),
+            documentation="Where the bearer token comes from.",
+        ),
+        ConfigKey("bearer.auth.token", PASSWORD, documentation="A static bearer token."),
+        ConfigKey(_TOKEN_URL, STRING, documentation="The token endpoint, for the client credentials grant."),
+        ConfigKey("bearer.auth.client.id", STRING, documentation="The client id for the token endpoint."),
+        ConfigKey("bearer.auth.client.secret", PASSWORD, documentation="The client secret for the token endpoint."),
+        ConfigKey("bearer.auth.scope", STRING, documentation="The scope to request."),
+        ConfigKey("bearer.auth.logical.cluster", STRING, documentation="Sent in the header target-sr-cluster."),
+        ConfigKey("bearer.auth.identity.pool.id", STRING, documentation="Sent in Confluent-Identity-Pool-Id."),
     )
 )
 NAMES: Final = frozenset((*KEYS, *TLS_KEYS))

@@ -53,23 +53,44 @@ _AUDIENCE: Final = "oauthbearer.expected.audience"
 
 KEYS: Final = by_name(
     (
-        ConfigKey("authentication.method", LIST, "NONE", valid=one_of("NONE", "BASIC", "BEARER", any_case=True)),
-        ConfigKey("authentication.realm", STRING, ""),
-        ConfigKey("authentication.roles", LIST, "*"),
-        ConfigKey("authentication.skip.paths", LIST, ""),
-        ConfigKey("rest.extension.classes", LIST, "", valid=one_of(BASIC_EXTENSION)),
-        ConfigKey(JAAS_FILE, STRING, ""),
-        ConfigKey(PASSWORD_FILE, STRING, ""),
-        ConfigKey("ottla.bearer.token", PASSWORD, ""),
-        ConfigKey(_JWKS, STRING, ""),
-        ConfigKey(_ISSUER, STRING, ""),
-        ConfigKey(_AUDIENCE, LIST, ""),
-        ConfigKey("oauthbearer.sub.claim.name", STRING, "sub"),
-        ConfigKey("oauthbearer.scope.claim.name", STRING, "scope"),
-        ConfigKey("ottla.oauthbearer.required.scopes", LIST, ""),
-        ConfigKey("ottla.max.connections", INT, "256", valid=at_least(1)),
-        ConfigKey("ottla.allowed.hosts", LIST, ""),
-        ConfigKey(INSECURE, BOOLEAN, "false"),
+        ConfigKey(
+            "authentication.method",
+            LIST,
+            "NONE",
+            valid=one_of("NONE", "BASIC", "BEARER", any_case=True),
+            documentation="The logins to require, as in Confluent's registry.",
+        ),
+        ConfigKey(
+            "authentication.realm", STRING, "", documentation="The JAAS section that names the file of Basic logins."
+        ),
+        ConfigKey("authentication.roles", LIST, "*", documentation="The roles in that file that may log in."),
+        ConfigKey("authentication.skip.paths", LIST, "", documentation="Exact paths that need no password or token."),
+        ConfigKey(
+            "rest.extension.classes",
+            LIST,
+            "",
+            valid=one_of(BASIC_EXTENSION),
+            documentation="Enables Basic logins from the JAAS section KafkaConnect.",
+        ),
+        ConfigKey(
+            JAAS_FILE,
+            STRING,
+            "",
+            documentation="The JAAS file; by default, the one in KAFKA_OPTS or SCHEMA_REGISTRY_OPTS.",
+        ),
+        ConfigKey(PASSWORD_FILE, STRING, "", documentation="A file of user=password lines, for Basic logins."),
+        ConfigKey("ottla.bearer.token", PASSWORD, "", documentation="A static bearer token that logs in."),
+        ConfigKey(_JWKS, STRING, "", documentation="The URL of the identity provider's signing keys."),
+        ConfigKey(_ISSUER, STRING, "", documentation="The issuer that bearer tokens must have."),
+        ConfigKey(_AUDIENCE, LIST, "", documentation="The audiences of which a bearer token must have one."),
+        ConfigKey("oauthbearer.sub.claim.name", STRING, "sub", documentation="The claim with the user's name."),
+        ConfigKey("oauthbearer.scope.claim.name", STRING, "scope", documentation="The claim with the scopes."),
+        ConfigKey("ottla.oauthbearer.required.scopes", LIST, "", documentation="The scopes that a token must have."),
+        ConfigKey("ottla.max.connections", INT, "256", valid=at_least(1), documentation="The connection limit."),
+        ConfigKey("ottla.allowed.hosts", LIST, "", documentation="More DNS names for the Host header; * accepts all."),
+        ConfigKey(
+            INSECURE, BOOLEAN, "false", documentation="Whether a port that other hosts can reach may have no login."
+        ),
     )
 )
 NAMES: Final = frozenset((*KEYS, *TLS_KEYS))

@@ -24,18 +24,29 @@ from ottla.console.site import Options
 
 CONNECT_URL: Final = "connect.url"
 REGISTRY_URL: Final = "schema.registry.url"
+_SQL_TIMEOUT_MS: Final = 30_000
+_SQL_MEMORY_BYTES: Final = 1 << 30
+_SCOPE: Final = "openid"
 KEYS: Final = by_name(
     (
-        ConfigKey(CONNECT_URL, STRING),
-        ConfigKey(REGISTRY_URL, STRING),
-        ConfigKey("streams.urls", LIST),
-        ConfigKey("public.url", STRING),
-        ConfigKey("sql.timeout.ms", INT, valid=at_least(1)),
-        ConfigKey("sql.memory.bytes", LONG, valid=at_least(256 << 20)),
-        ConfigKey("oidc.issuer", STRING),
-        ConfigKey("oidc.client.id", STRING),
-        ConfigKey("oidc.client.secret", PASSWORD),
-        ConfigKey("oidc.scope", STRING),
+        ConfigKey(CONNECT_URL, STRING, documentation="The URL of a Connect worker, like --connect."),
+        ConfigKey(REGISTRY_URL, STRING, documentation="The URL of a schema registry, like --registry."),
+        ConfigKey("streams.urls", LIST, documentation="The Streams instances that need HTTPS or a login."),
+        ConfigKey("public.url", STRING, documentation="The console's URL in browsers, behind a reverse proxy."),
+        ConfigKey(
+            "sql.timeout.ms", INT, str(_SQL_TIMEOUT_MS), valid=at_least(1), documentation="Maximum duration of a query."
+        ),
+        ConfigKey(
+            "sql.memory.bytes",
+            LONG,
+            str(_SQL_MEMORY_BYTES),
+            valid=at_least(256 << 20),
+            documentation="Maximum memory of a query's process.",
+        ),
+        ConfigKey("oidc.issuer", STRING, documentation="The OpenID Connect provider. Enables single sign-on."),
+        ConfigKey("oidc.client.id", STRING, documentation="The console's client id at the provider."),
+        ConfigKey("oidc.client.secret", PASSWORD, documentation="The client secret; a public client needs none."),
+        ConfigKey("oidc.scope", STRING, _SCOPE, documentation="The scopes to request, separated by spaces."),
     )
 )
 _NAMES: Final = frozenset(
@@ -116,8 +127,8 @@ def settings_of(
         services=Services(logins),
         registry_config=registry_config,
         schemas=Schemas(values[REGISTRY_URL], registry_config) if REGISTRY_URL in values else None,
-        sql_timeout_s=values.get("sql.timeout.ms", 30_000) / 1000,
-        sql_memory_bytes=values.get("sql.memory.bytes", 1 << 30),
+        sql_timeout_s=values.get("sql.timeout.ms", _SQL_TIMEOUT_MS) / 1000,
+        sql_memory_bytes=values.get("sql.memory.bytes", _SQL_MEMORY_BYTES),
     )
     return Settings(options=options, port=port, login=login)
 
@@ -165,7 +176,7 @@ def _login(
             values["oidc.issuer"],
             client_id=values["oidc.client.id"],
             client_secret=values.get("oidc.client.secret"),
-            scope=values.get("oidc.scope", "openid"),
+            scope=values.get("oidc.scope", _SCOPE),
             context=None if oidc.keys().isdisjoint(TLS_KEYS) else Tls(oidc, is_server=False).context,
         )
     public_url = values.get("public.url", "").rstrip("/") or None

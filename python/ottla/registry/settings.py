@@ -6,7 +6,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from ottla._config.definition import InvalidConfig
+from ottla._config.definition import LIST, STRING, ConfigKey, InvalidConfig, by_name
 from ottla._http.credentials import Credentials
 from ottla._http.listener import parse_listener
 from ottla._http.origin import AllowedHosts
@@ -18,7 +18,17 @@ log = logging.getLogger("ottla.registry")
 
 _STORE: Final = "kafkastore."
 _EXTENSIONS: Final = ("resource.extension.class", "resource.extension.classes", "rest.servlet.initializor.classes")
-_KNOWN: Final = ("listeners", "host.name", "config.providers", "ssl.", _STORE)
+_LISTENER: Final = "http://127.0.0.1:8081"
+_TOPIC: Final = "_schemas"
+KEYS: Final = by_name(
+    (
+        ConfigKey("listeners", STRING, _LISTENER, documentation="The one address to serve, with http or https."),
+        ConfigKey("host.name", STRING, documentation="A DNS name to accept in the Host header."),
+        ConfigKey(f"{_STORE}bootstrap.servers", LIST, documentation="The addresses of the brokers."),
+        ConfigKey(f"{_STORE}topic", STRING, _TOPIC, documentation="The compacted topic that holds the schemas."),
+    )
+)
+_KNOWN: Final = (*KEYS, "config.providers", "ssl.", _STORE)
 
 
 class Settings:
@@ -37,7 +47,7 @@ class Settings:
     def __init__(
         self, texts: Mapping[str, str], host: str | None, port: int | None, allowed_hosts: Sequence[str] = ()
     ) -> None:
-        listener, *others = texts.get("listeners", "http://127.0.0.1:8081").split(",")
+        listener, *others = texts.get("listeners", _LISTENER).split(",")
         if others:
             raise InvalidConfig("listeners has several entries, and the registry serves only one: remove the others")
         is_https, own_host, own_port = parse_listener(listener)
@@ -55,7 +65,7 @@ class Settings:
         self.credentials = Credentials({name: text for name, text in stores.items() if name in TLS_KEYS})
         """For connections to other registries. A forwarded request carries its caller's login."""
         store = {name.removeprefix(_STORE): text for name, text in texts.items() if name.startswith(_STORE)}
-        self.topic = store.get("topic", "_schemas")
+        self.topic = store.get("topic", _TOPIC)
         self.client = {name: text for name, text in store.items() if name in ADMIN}
         """The settings of the Kafka clients."""
         if servers := store.get("bootstrap.servers"):
