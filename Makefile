@@ -6,6 +6,7 @@
 #   make test SLOW=1  also the longest tests and those that measure latency, as in CI
 #   make simulation   200 simulated clusters, and the planted bugs that they must find
 #   make check        formatters, types, lints, spelling and dependencies
+#   make docs         the documentation site and its examples; `make test-site` checks its search in a browser
 #   make coverage     line coverage of the Python package; `make hooks` installs the pre-commit hooks
 #   make check-wheel  the installed wheel, on each of PYTHONS
 #   make test-wheel   the CLI, client and Streams tests against that wheel, on the newest Python
@@ -52,7 +53,8 @@ unexport VIRTUAL_ENV CONDA_PREFIX
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
 .PHONY: run quick test announce-test test-rust test-simulation simulation test-python check wheel check-wheel test-wheel compat compat-tools \
-  connect connect-light connect-tools connect-demo object-storage-demo bench profile soak test-portable test-upgrade test-deploy fuzz coverage hooks fmt clean
+  connect connect-light connect-tools connect-demo object-storage-demo bench profile soak test-portable test-upgrade test-deploy fuzz docs test-site \
+  coverage hooks fmt clean
 
 run: $(NATIVE)
 	@$(BIN)/ottla demo --logs-dir examples
@@ -88,7 +90,7 @@ simulation: $(NATIVE) $(TEST_DEPS)
 # PYTEST_ARGS may select tests of one kind only: pytest then exits with 5 (no tests) for the other.
 MAY_BE_NONE := $(if $(PYTEST_ARGS),|| [ $$? -eq 5 ])
 ORDINARY := not soak and not seeds and not check$(if $(SLOW),, and not slow)
-OURS := --ignore tests/compat --ignore tests/systems --ignore tests/wheel
+OURS := --ignore tests/compat --ignore tests/docs --ignore tests/systems --ignore tests/wheel
 SLOWEST := --durations 15 --durations-min 1
 
 test-python: $(NATIVE) $(TEST_DEPS)
@@ -151,6 +153,20 @@ check: $(NATIVE) $(TEST_DEPS) $(CHECK_DEPS) $(DENY_ROOT)/bin/cargo-deny
 	cargo fmt --check
 	PATH="$(DENY_ROOT)/bin:$$PATH" cargo deny check bans licenses sources
 	cargo clippy --quiet --profile quick --workspace --all-targets --features bench -- -D warnings
+
+# The tests that run the pages' examples. `make test` runs those outside tests/docs too.
+DOCS_TESTS ?= tests/docs/test_get_started.py tests/client/integration/test_client_page.py tests/streams/test_docs.py \
+  tests/schemas/integration/test_pages.py tests/connect/integration/test_connect_page.py \
+  tests/testing/integration/test_pytest_plugin.py
+
+docs: $(NATIVE) $(TEST_DEPS) .venv/.group-docs
+	$(BIN)/python -m scripts.docs
+	$(BIN)/python -m pytest --numprocesses 2 $(PYTEST_ARGS) $(DOCS_TESTS)
+
+# Needs `chromium` on the PATH.
+test-site: $(NATIVE) $(TEST_DEPS) $(COMPAT_DEPS) .venv/.group-docs
+	$(BIN)/python -m scripts.docs
+	$(BIN)/python -m pytest $(PYTEST_ARGS) tests/docs/test_site.py
 
 # Download and build what the third-party clients need. Runs no tests.
 compat-tools: $(TEST_DEPS) $(COMPAT_DEPS)

@@ -19,7 +19,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [check, test, check-wheel, test-wheel]
+        target: [check, test, check-wheel, test-wheel, docs]
     steps:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6

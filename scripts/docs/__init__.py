@@ -1,0 +1,1 @@
+"""Builds the documentation site. See docs/documentation.md."""

@@ -1,0 +1,86 @@
+"""The reference of commands, from the definitions that `--help` shows."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Iterator
+from importlib import import_module
+from typing import Any
+
+import typer
+from typer.core import TyperCommand
+
+from ottla.cli.main import COMMANDS
+from scripts.docs.markup import Pages, code, escape, join, table
+
+
+def _text(text: str | None) -> str:
+    """Convert a help text. An indented paragraph is an example."""
+    text = re.sub(r"\[/?bold\]", "`", inspect.cleandoc(text or "")).replace("\\[", "[").replace("\b\n", "")
+    return join(
+        *(
+            f"```text\n{inspect.cleandoc(chr(10) + part)}\n```" if part.startswith((" ", "ottla ")) else _prose(part)
+            for part in text.split("\n\n")
+        )
+    ).rstrip()
+
+
+def _prose(text: str) -> str:
+    if example := re.fullmatch(r"Example: (.*?)(?:, (then\b.*))?", " ".join(text.split())):
+        return f"Example: `{example[1]}`" + (f", {escape(example[2])}" if example[2] else "")
+    parts = re.split(r"(`[^`]+`)", text)
+    marked = (part if i % 2 else re.sub(r"(?<![\w-])--[a-z][\w-]*", r"`\g<0>`", part) for i, part in enumerate(parts))
+    return escape("".join(marked))
+
+
+def _argument(parameter: Any) -> str:
+    name: str = parameter.metavar or parameter.name.upper() + "..." * (parameter.nargs == -1)
+    return name
+
+
+def _row(parameter: Any) -> tuple[str, str]:
+    is_option = parameter.param_type_name == "option"
+    names = code((*parameter.opts, *parameter.secondary_opts) if is_option else [_argument(parameter)])
+    facts = []
+    if is_option and not parameter.is_flag:
+        kind = parameter.display_type_rich(ctx=typer.Context(TyperCommand(None))).strip("<>").removesuffix(" range")
+        facts.append(f"one of {code(kind.split('|'))}" if "|" in kind else escape(re.sub(r"list\[(.*)\]", r"\1", kind)))
+    default = getattr(parameter.default, "value", parameter.default)
+    if parameter.required:
+        facts.append("required")
+    elif isinstance(parameter.show_default, str):
+        facts.append(f"default: {escape(parameter.show_default)}")
+    elif default not in (None, "", (), []) and default is not False and not callable(default):
+        facts.append(f"default `{default}`")
+    if parameter.multiple:
+        facts.append("repeatable")
+    if parameter.envvar:
+        facts.append(f"variable `{parameter.envvar}`")
+    details = f"<br>*{' · '.join(facts)}*{{ .facts }}" if facts else ""
+    return names, (_text(parameter.help).replace("\n\n", " ") + details).removeprefix("<br>")
+
+
+def _blocks(words: str, command: Any, level: int) -> Iterator[str]:
+    yield f"{'#' * level} {words}"
+    yield _text(command.help)
+    subcommands = getattr(command, "commands", {})
+    parameters = [parameter for parameter in command.params if not parameter.hidden]
+    if parameters or not subcommands:
+        arguments = [each for each in parameters if each.param_type_name == "argument"]
+        shown = [_argument(each) if each.required else f"[{_argument(each)}]" for each in arguments]
+        yield f"```text\n{' '.join((words, '[OPTIONS]', *shown))}\n```"
+    if parameters:
+        yield table(("Argument or option", "Description"), map(_row, parameters))
+    for name, subcommand in subcommands.items():
+        if not subcommand.hidden:
+            yield from _blocks(f"{words} {name}", subcommand, level + 1)
+
+
+def pages() -> Pages:
+    rows = [(f"[`ottla {name}`]({name}.md)", about) for name, about in COMMANDS.items()]
+    about = "See also [how commands find the cluster, and their exit statuses](../../operations.md#command-line-tools)."
+    yield "commands/index.md", join("# Commands", about, table(("Command", "Purpose"), rows))
+    for name in sorted(COMMANDS):
+        command = typer.main.get_command(import_module(f"ottla.cli.{name}").app)
+        yield f"commands/{name}.md", join(*_blocks(f"ottla {name}", command, 1))
