@@ -174,3 +174,25 @@ def test_confluents_class_names_bring_their_defaults() -> None:
     )
     with pytest.raises(InvalidConfig, match=r"s3\.compression\.type is not supported"):
         connector(s3, s3_compression_type="gzip")
+
+
+@pytest.mark.parametrize(("suffix", "name"), [("avro", "a b"), ("avro", "\ud800"), ("parquet", "\ud800")])
+def test_a_field_name_that_cannot_be_written_rejects_only_its_record(tmp_path: Path, suffix: str, name: str) -> None:
+    files, rejected = written(tmp_path, records_of([{"a": 1}, {"a": 2, name: 1}, {"a": 3}]), format=suffix)
+    assert (rows_of(files), len(files), rejected) == ([{"a": 1}, {"a": 3}], 1, [1])
+
+
+@pytest.mark.parametrize("suffix", ["avro", "parquet"])
+def test_lists_of_wide_structs_are_bounded(tmp_path: Path, suffix: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.footprint.CELLS_MAX", 1000)
+    wide = {f"f{number}": 1 for number in range(50)}
+    long = [{"f0": 1}] * 100
+    values = [{"a": [wide, *long]}, {"a": long}, {"a": [wide] * 15}, {"a": [wide] * 15}]
+    files, rejected = written(tmp_path, records_of(values), format=suffix)
+    assert (rows_of(files), len(files), rejected) == (values[1:], 2, [0])
+
+
+def test_field_names_that_never_repeat_are_bounded(tmp_path: Path) -> None:
+    values = [{"a": [[{f"f{number}": 1}] for number in range(20_000)]}, {"a": [[{"x": 1}], None, [{"y": 2}, None]]}]
+    files, rejected = written(tmp_path, records_of(values), format="avro")
+    assert (rows_of(files), rejected) == ([{"a": [[{"x": 1, "y": None}], None, [{"x": None, "y": 2}, None]]}], [0])

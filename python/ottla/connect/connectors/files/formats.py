@@ -5,20 +5,22 @@ from __future__ import annotations
 import csv
 import io
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import date, datetime, time
+from itertools import chain
 from typing import Any, Final
 
 from ottla.connect import schema as schemas
 from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord, array, optional, struct
+from ottla.connect.connectors.footprint import Footprint, Outline, Step, too_large
 from ottla.connect.convert.json_values import write_json
 from ottla.connect.convert.text import text_of
 
 _UNKNOWN: Final = optional(schemas.STRING)
 """The schema of a field that has only been null so far. It differs from the string schema by identity."""
 _COLUMNS_MAX: Final = 10_000
-"""The number of column types that are remembered, for records whose field names never repeat."""
+"""The limit for the inferred columns of a file, and for the remembered ones, in case field names never repeat."""
 _INFERRED: Final[dict[type, Schema]] = {
     bool: optional(schemas.BOOLEAN),
     int: optional(schemas.INT64),
@@ -47,13 +49,36 @@ def widened(schema: Schema, value: Any) -> Schema:
     if isinstance(value, dict) and (schema is _UNKNOWN or schema.type is SchemaType.STRUCT):
         fields = schema.field_schemas
         changed = {k: s for k, v in value.items() if (s := widened(fields.get(k, _UNKNOWN), v)) is not fields.get(k)}
-        return optional(struct(fields | changed)) if changed or schema is _UNKNOWN else schema
+        return _with_fields(schema, changed)
     if isinstance(value, list) and (schema is _UNKNOWN or schema.type is SchemaType.ARRAY):
-        element = schema.element or _UNKNOWN
-        for part in value:
-            element = widened(element, part)
+        element = _widened_by_all(schema.element or _UNKNOWN, value)
         return schema if element is schema.element else optional(array(element))
     raise DataError(f"a {type(value).__name__} does not fit a column of type {schema.type}: format jsonl can hold it")
+
+
+def _widened_by_all(schema: Schema, values: Sequence[Any]) -> Schema:
+    """Widen a schema column by column. Doing it for each value would rebuild a wide struct for each new field."""
+    kinds = set(map(type, values)) - {type(None)} if len(values) > 1 else None
+    if kinds == {list}:
+        return widened(schema, list(chain.from_iterable(filter(None, values))))
+    if kinds == {dict} and (schema is _UNKNOWN or schema.type is SchemaType.STRUCT):
+        fields, columns = schema.field_schemas, dict[str, list[Any]]()
+        for name, part in chain.from_iterable(value.items() for value in values if value):
+            columns.setdefault(name, []).append(part)
+        found = {name: _widened_by_all(fields.get(name, _UNKNOWN), parts) for name, parts in columns.items()}
+        return _with_fields(schema, {name: each for name, each in found.items() if each is not fields.get(name)})
+    for value in values:
+        schema = widened(schema, value)
+    return schema
+
+
+def _with_fields(schema: Schema, changed: Mapping[str, Schema]) -> Schema:
+    return optional(struct({**schema.field_schemas, **changed})) if changed or schema is _UNKNOWN else schema
+
+
+def _column_count(schema: Schema) -> int:
+    own = (field.schema for field in schema.fields if field.schema.fields or field.schema.element)
+    return len(schema.fields) + sum(map(_column_count, own)) + (_column_count(schema.element) if schema.element else 0)
 
 
 def _completed(schema: Schema, earlier: Schema | None) -> Schema | None:
@@ -103,25 +128,38 @@ class Content:
             if record.value_schema is not first.value_schema and record.value_schema != first.value_schema:
                 raise DataError("the schema has changed")
             if record.value_schema is None:
-                self._inferred = widened(self._inferred, record.value)
+                inferred = widened(self._inferred, record.value)
+                if inferred is not self._inferred and _column_count(inferred) > _COLUMNS_MAX:
+                    raise DataError(f"the value has more than {_COLUMNS_MAX} fields: format jsonl can hold it")
+                self._inferred = inferred
         self.records.append(record)
 
-    def complete_types(self, earlier: dict[str, Schema]) -> None:
-        """Make the inferred column types agree with those of earlier files, by topic, and add this file's to them."""
-        if self._inferred is _UNKNOWN:
-            return
-        topic = self.records[0].topic
-        if found := _completed(self._inferred, earlier.get(topic)):
-            self._inferred, earlier[topic] = found, _union(earlier.get(topic), found)
-        elif self._inferred.type is SchemaType.STRUCT:
-            self._inferred = struct({})
+    def only(self, records: Sequence[SinkRecord]) -> Content:
+        """Return a file with some of the records, and only their columns."""
+        content = Content(self._suffix)
+        for record in records:
+            content.add(record)
+        return content
 
-    def encode(self, records: Sequence[SinkRecord]) -> bytes:
-        """Encode previously added records as a file.
+    def remember_types(self, earlier: dict[str, Schema]) -> None:
+        """Add the inferred column types to those of earlier files, by topic."""
+        topic = self.records[0].topic
+        if self._inferred is not _UNKNOWN and (found := _completed(self._inferred, earlier.get(topic))):
+            earlier[topic] = _union(earlier.get(topic), found)
+
+    def _schema(self, earlier: Mapping[str, Schema]) -> Schema:
+        first = self.records[0]
+        if found := first.value_schema or _completed(self._inferred, earlier.get(first.topic)):
+            return found
+        return struct({}) if self._inferred.type is SchemaType.STRUCT else self._inferred
+
+    def encode(self, earlier: Mapping[str, Schema]) -> bytes:
+        """Encode the records as a file, whose inferred column types agree with those of `earlier` files.
 
         Raises:
             DataError: The format cannot represent a value.
         """
+        records = self.records
         values = [record.value for record in records]
         try:
             if self._suffix in ("json", "jsonl"):
@@ -130,10 +168,11 @@ class Content:
                 return "".join(text_of(r.value, r.value_schema) + "\n" for r in records).encode()
             if self._suffix == "csv":
                 return _csv(values)
-            schema = records[0].value_schema or self._inferred
+            schema = self._schema(earlier)
             if schema.type is not SchemaType.STRUCT:
                 schema, values = struct({"value": schema}), [{"value": value} for value in values]
-            return (_avro if self._suffix == "avro" else _parquet)(replace(schema, optional=False), values)
+            groups = list(_groups(values, Footprint(_outline(schema))))
+            return (_avro if self._suffix == "avro" else _parquet)(replace(schema, optional=False), groups)
         except (ValueError, TypeError, ArithmeticError, NotImplementedError) as error:
             raise DataError(f"format {self._suffix} cannot hold the value: {error}") from None
 
@@ -143,6 +182,23 @@ def _csv(rows: Sequence[dict[str, Any]]) -> bytes:
     lines = (["" if value is None else text_of(value) for value in row.values()] for row in rows)
     csv.writer(out, lineterminator="\n").writerows([list(rows[0]), *lines])
     return out.getvalue().encode()
+
+
+def _outline(schema: Schema) -> Outline:
+    if schema.element is not None:
+        return {Step.LIST if schema.type is SchemaType.ARRAY else Step.MAP: _outline(schema.element)}
+    return {field.name: _outline(field.schema) for field in schema.fields}
+
+
+def _groups(rows: Sequence[Any], footprint: Footprint) -> Iterator[Sequence[Any]]:
+    """Split rows into groups that are small enough to convert at once, or raise `DataError` for a single row."""
+    if footprint.fits(rows):
+        yield rows
+    elif middle := len(rows) // 2:
+        yield from _groups(rows[:middle], footprint)
+        yield from _groups(rows[middle:], footprint)
+    else:
+        raise too_large()
 
 
 def _check_avro_names(schema: Schema) -> None:
@@ -155,14 +211,14 @@ def _check_avro_names(schema: Schema) -> None:
         _check_avro_names(schema.element)
 
 
-def _avro(schema: Schema, rows: Sequence[Any]) -> bytes:
+def _avro(schema: Schema, groups: Sequence[Sequence[Any]]) -> bytes:
     import fastavro
 
     from ottla.connect.convert.avro import to_avro
 
     _check_avro_names(schema)
     out = io.BytesIO()
-    fastavro.writer(out, to_avro(schema), rows, codec="deflate")
+    fastavro.writer(out, to_avro(schema), chain.from_iterable(groups), codec="deflate")
     return out.getvalue()
 
 
@@ -192,10 +248,12 @@ def _arrow_type(schema: Schema | None) -> Any:
     return logical.get(schema.name or "", pa.type_for_alias(plain))
 
 
-def _parquet(schema: Schema, rows: Sequence[Any]) -> bytes:
+def _parquet(schema: Schema, groups: Sequence[Sequence[Any]]) -> bytes:
     import pyarrow as pa
     import pyarrow.parquet as pq
 
-    out = io.BytesIO()
-    pq.write_table(pa.Table.from_struct_array(pa.array(rows, _arrow_type(schema))), out)
+    out, kind = io.BytesIO(), _arrow_type(schema)
+    with pq.ParquetWriter(out, pa.schema(kind)) as writer:
+        for rows in groups:
+            writer.write_table(pa.Table.from_struct_array(pa.array(rows, kind)))
     return out.getvalue()

@@ -112,30 +112,34 @@ class FilesTask(SinkTask[C]):
             self._size_bytes -= batch.size_bytes
             for directory, contents in batch.contents.items():
                 for content in contents:
-                    files |= self._file(directory, content)
+                    files |= self._files(directory, content)
             self._sealed.append(_Sealed(partition, files, self._next_offsets[partition]))
             self.context.request_commit()
 
-    def _file(self, directory: str, content: Content) -> dict[str, bytes]:
+    def _files(self, directory: str, content: Content) -> dict[str, bytes]:
+        """Encode a file without the records that it cannot hold. Split it if they fail only under common columns."""
         records = content.records
-        content.complete_types(self._inferred)
         try:
-            data = content.encode(records)
+            data = content.encode(self._inferred)
         except DataError:
-            if not (records := self._encodable(content, records)):
-                return {}
-            data = content.encode(records)
+            kept, middle = self._encodable(content), len(records) // 2
+            files: dict[str, bytes] = {}
+            for part in filter(None, [kept] if len(kept) < len(records) else [kept[:middle], kept[middle:]]):
+                files |= self._files(directory, content.only(part))
+            return files
+        content.remember_types(self._inferred)
         (topic, partition), first, last = records[0].origin, records[0].offset, records[-1].offset
         name = f"{topic}+{partition}+{first:010}+{last:010}{self._commits[records[0].origin].name_suffix}"
         return {f"{directory}/{name}.{self.config.suffix}".lstrip("/"): data}
 
-    def _encodable(self, content: Content, records: list[SinkRecord]) -> list[SinkRecord]:
+    def _encodable(self, content: Content) -> list[SinkRecord]:
         """Bisect to find the records that cannot be encoded, report them, and return the others."""
+        records = content.records
         try:
-            content.encode(records)
+            content.encode(self._inferred)
         except DataError as error:
             if middle := len(records) // 2:
-                return self._encodable(content, records[:middle]) + self._encodable(content, records[middle:])
+                return self._encodable(content.only(records[:middle])) + self._encodable(content.only(records[middle:]))
             self.context.report(records[0], error)
             return []
         return records
