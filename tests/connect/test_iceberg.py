@@ -287,3 +287,36 @@ def test_the_location_must_be_an_allowed_path(topic: Topic, tmp_path: Path) -> N
         with pytest.raises(ConnectError, match=r"ottla\.allowed\.paths"):
             sync(topic, allowed)
     assert list(tmp_path.iterdir()) == [allowed]
+
+
+WIDE = {f"f{number}": 1 for number in range(200)}
+
+
+@pytest.mark.parametrize("in_map", [False, True])
+def test_a_list_of_wide_structs_is_rejected_before_it_expands(topic: Topic, tmp_path: Path, in_map: bool) -> None:
+    element = struct(dict.fromkeys(WIDE, api.optional(api.INT64)))
+    schema = struct({"a": api.map_of(api.INT32, element)}) if in_map else None
+    for elements in ([WIDE], [WIDE, *[{}] * 100_000], [WIDE, WIDE]):
+        topic.add({"a": dict(enumerate(elements)) if in_map else elements}, schema=schema)
+    ((offset, error),) = sync(topic, tmp_path)
+    assert offset == 1
+    assert "expand to more than" in error
+    assert [len(row["a"]) for row in tables.values(tables.by_pyiceberg(tmp_path))] == [1, 2]
+
+
+def test_new_fields_do_not_expand_earlier_lists_without_bound(topic: Topic, tmp_path: Path) -> None:
+    long = {"n": 1, "a": [{"f0": 1}] * 100_000}
+    for value in (long, {"a": [WIDE]}):
+        topic.add(value)
+    assert [offset for offset, _ in sync(topic, tmp_path)] == [1]
+    topic.add({"a": [WIDE]})
+    assert sync(topic, tmp_path) == []  # Iceberg adds the fields without a rewrite
+    topic.add({"n": 0.5})
+    ((_, error),) = sync(topic, tmp_path)
+    assert "an earlier row is too large" in error
+
+
+def test_a_list_whose_field_names_never_repeat_is_rejected(topic: Topic, tmp_path: Path) -> None:
+    topic.add({"a": [{f"f{number}": 1} for number in range(20_000)]})
+    ((_, error),) = sync(topic, tmp_path)
+    assert "more than 2000 columns" in error

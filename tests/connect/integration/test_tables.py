@@ -240,3 +240,19 @@ def test_the_connector_follows_the_topic_and_replays_its_dead_letters(lab: Lab, 
         lab.write({"n": 4}, {"n": 5}, {"n": 6})
         wait_for(1, 2, 3, 4, 5, 6)
     assert "was deleted and created again" in (tmp_path / "worker.log").read_text()
+
+
+def test_records_that_expand_are_committed_before_the_end_of_their_batch(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("footprint.CELLS_MAX", "iceberg.rows.CELLS_MAX"):
+        monkeypatch.setattr(f"ottla.connect.connectors.{name}", 10_000)
+    monkeypatch.setattr("ottla.connect.connectors.iceberg.task.EXPANDED_BYTES_MAX", 0)
+    lab.write({"a": [{f"f{number}": 1 for number in range(50)}]})
+    lab.synced()
+    lab.write(*({"a": [{}] * count} for count in (150, 151, 300, 152, 153, 154)))
+    rows = lab.synced("--config", "max.bytes=100000", "--dead-letter-topic", f"{lab.topic}-dead")
+    assert [len(row["a"]) for row in rows] == [1, 150, 151, 152, 153, 154]
+    assert [letter["__connect.errors.offset"] for letter in lab.dead_letters()] == [b"3"]
+    appends = [each.summary for each in tables.table_at(lab.location).snapshots() if each.summary]
+    assert max(int(summary["added-records"] or 0) for summary in appends) == 2

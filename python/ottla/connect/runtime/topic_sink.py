@@ -50,10 +50,12 @@ class TopicSinkTask(SinkTask[C]):
     Attributes:
         stops_at_error: Whether `put` must ignore the records after one that it reports, because the task will fail.
         must_reopen: Set by `flush` if it has discarded records. Reading resumes at the offsets that `open` returns.
+        postponed: Set by `put` to the records for which it has no space. It receives them again after a `flush`.
     """
 
     stops_at_error = False
     must_reopen = False
+    postponed: Sequence[SinkRecord] = ()
 
     def stored_topic_id(self, topic: str) -> str | None:
         """Return the id of the topic to which the stored offsets refer."""
@@ -186,7 +188,8 @@ class TopicSinkRunner:
             return 0
         positions = self._positions()
         if records:
-            await self._put(records)
+            if not await self._put(records):
+                return 0
             if self._worker is not None:
                 await self._worker.on_topics({self._topic})
         await self._call(self._task.advance, positions)
@@ -266,10 +269,10 @@ class TopicSinkRunner:
             self._task.on_data_loss(str(error))
         self._seek(resumed or positions)
 
-    async def _put(self, batch: RecordSlice) -> None:
-        """Pass records to the task. Before a record fails the task, commit those before it."""
+    async def _put(self, batch: RecordSlice) -> bool:
+        """Pass records to the task. Return False if a commit in between has voided the rest of them."""
         if self._key_prefixes is not None and await self._call(self._task.put_json, batch, self._key_prefixes):
-            return
+            return True
         records: list[SinkRecord] = []
         failure: tuple[StageError, Any] | None = None
         for record in batch.records():
@@ -286,13 +289,26 @@ class TopicSinkRunner:
                     continue
             if made is not None:
                 records.append(made)
+        await self._put_converted(records)
+        while self._task.postponed:
+            await self._commit()
+            if not self._partitions:
+                return False
+            await self._put_converted(self._task.postponed)
+        await self._on_failures([failure] if failure else [])
+        return True
+
+    async def _put_converted(self, records: Sequence[SinkRecord]) -> None:
         await self._call(self._task.put, records)
         name = f"{type(self._task).__module__}.{type(self._task).__qualname__}"
         reported, self._context.reported = self._context.reported, []
-        failures = [(StageError("TASK_PUT", name, cause), rejected.consumed) for rejected, cause in reported]
-        if self._task.stops_at_error and (failures or failure):
+        await self._on_failures([(StageError("TASK_PUT", name, cause), each.consumed) for each, cause in reported])
+
+    async def _on_failures(self, failures: Sequence[tuple[StageError, Any]]) -> None:
+        """Handle failed records. Before one fails the task, commit those before it."""
+        if self._task.stops_at_error and failures:
             await self._commit()
-        for each in [*failures, *filter(None, [failure])]:
+        for each in failures:
             await self._on_error(*each)
 
     def _process(self, record: Any) -> SinkRecord | None:

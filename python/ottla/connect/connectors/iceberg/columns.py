@@ -10,6 +10,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from ottla.connect.api import ConnectError, DataError
+from ottla.connect.connectors.footprint import CELLS_MAX, Footprint, Outline, Path, Step, too_large
 
 KEY: Final = "_kafka_key"
 KAFKA_COLUMNS: Final = pa.struct(
@@ -192,6 +193,60 @@ def conformed(batch: Any, schema: Any) -> Any:
     names = set(batch.schema.names)
     arrays = [batch.column(f.name).cast(f.type) if f.name in names else pa.nulls(len(batch), f.type) for f in schema]
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
+
+
+def _outline(kind: Any) -> Outline:
+    if pa.types.is_struct(kind):
+        return {field.name: _outline(field.type) for field in kind}
+    if pa.types.is_map(kind):
+        return {Step.MAP: _outline(kind.item_type)}
+    return {Step.LIST: _outline(kind.value_type)} if pa.types.is_list(kind) else {}
+
+
+def footprint_of(columns: Any) -> Footprint:
+    """Return the footprint of a row, given its fields."""
+    return Footprint({field.name: _outline(field.type) for field in columns})
+
+
+def _count(array: Any, path: Path) -> int:
+    """Return the number of elements at a path, or 0 if the array's type lacks it."""
+    for step in path:
+        if pa.types.is_null(array.type):
+            return 0
+        if isinstance(step, Step):
+            first, last = array.offsets[0].as_py(), array.offsets[-1].as_py()
+            array = array.values[first:last] if step is Step.LIST else array.values[first:last].field(1)
+        elif (index := array.type.get_field_index(step)) < 0:
+            return 0
+        else:
+            array = array.field(index)
+    return len(array)
+
+
+def slices(batch: Any, footprint: Footprint) -> Iterator[Any]:
+    """Split a record batch so that each part stays small under columns that may have gained fields.
+
+    The limit is twice that for a new record, which is counted without Kafka's columns.
+
+    Raises:
+        DataError: A single row is too large.
+    """
+    cells = len(batch) * footprint.width
+    if footprint.lists and len(batch):
+        rows = batch.to_struct_array()
+        cells += sum(_count(rows, path) * width for path, width in footprint.lists)
+    if cells <= 2 * CELLS_MAX:
+        yield batch
+    elif middle := len(batch) // 2:
+        yield from slices(batch.slice(0, middle), footprint)
+        yield from slices(batch.slice(middle), footprint)
+    else:
+        raise DataError(f"an earlier row is too large for the columns: {too_large()}")
+
+
+def conformed_slices(batch: Any, schema: Any) -> Iterator[Any]:
+    """Yield the `slices` of a record batch, each `conformed`."""
+    return (conformed(part, schema) for part in slices(batch, footprint_of(schema)))
 
 
 def id_of(field: Any) -> int:

@@ -31,7 +31,7 @@ from pyiceberg.typedef import Record
 
 from ottla._objects.store import Store
 from ottla.connect.api import ConnectError
-from ottla.connect.connectors.iceberg.columns import conformed, field_with_id, id_of, renamed
+from ottla.connect.connectors.iceberg.columns import conformed_slices, field_with_id, id_of, renamed
 from ottla.connect.paths import allowed_path
 
 DELETES_SCHEMA: Final = pa.schema(
@@ -74,10 +74,9 @@ def encode(batches: Iterable[Any], schema: Any, *, bound_bytes_max: int = _BOUND
     """Write record batches as Parquet, with the columns and the field ids of `schema`."""
     out, group, group_bytes = pa.BufferOutputStream(), [], 0
     with pq.ParquetWriter(out, schema, compression="zstd", store_schema=False, dictionary_pagesize_limit=1 << 17) as w:
-        for batch in batches:
-            if len(batch):
-                group.append(conformed(batch, schema))
-                group_bytes += group[-1].nbytes
+        for part in (part for batch in batches if len(batch) for part in conformed_slices(batch, schema)):
+            group.append(part)
+            group_bytes += part.nbytes
             if group_bytes >= ROW_GROUP_BYTES:
                 w.write_table(pa.Table.from_batches(group))
                 group, group_bytes = [], 0
@@ -227,7 +226,7 @@ class Files:
             group = parquet.read_row_group(number, [field.name for field in stored], use_threads=False)
             for batch in (group if row is None else group.slice(row, 1)).to_batches(20_000):
                 arrays = [batch.column(old.name).view(new.type) for old, new in zip(stored, current, strict=True)]
-                yield conformed(pa.RecordBatch.from_arrays(arrays, [field.name for field in current]), schema)
+                yield from conformed_slices(pa.RecordBatch.from_arrays(arrays, [f.name for f in current]), schema)
             if row is not None:
                 return
 

@@ -12,7 +12,8 @@ import pyarrow.compute as pc
 from ottla._native import RecordSlice
 from ottla.client.lowlevel import record_batch
 from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord, struct
-from ottla.connect.connectors.iceberg.columns import KAFKA_COLUMNS, KEY, merged
+from ottla.connect.connectors.footprint import CELLS_MAX, too_large
+from ottla.connect.connectors.iceberg.columns import KAFKA_COLUMNS, KEY, check_names, footprint_of, merged
 from ottla.connect.connectors.iceberg.keys import Version
 from ottla.connect.connectors.iceberg.values import Typed, declared, inferred, shape_of
 from ottla.connect.schema import PerSchema
@@ -90,7 +91,7 @@ def converted(changes: Sequence[Change], columns: Any, kept: Mapping[str, Any] |
         DataError: A row does not fit the columns.
     """
     try:
-        rows, seen = [], set[object]()
+        rows, seen, before = [], set[object](), columns
         for change in changes:
             row, schema = change.row or {}, change.schema if change.row else None
             if (shape := shape_of(row) if schema is None else id(schema)) not in seen:
@@ -99,6 +100,10 @@ def converted(changes: Sequence[Change], columns: Any, kept: Mapping[str, Any] |
             if schema is not None and (convert := _declared(schema)[1]) is not None:
                 row = convert(row)
             rows.append({**row, **kept} if kept else row)
+        if columns != before:
+            check_names(columns)
+        if not footprint_of(columns).fits(rows):
+            raise too_large()
         values = pa.array(rows, columns).flatten()
     except (ValueError, TypeError, ArithmeticError, LookupError, NotImplementedError) as error:
         raise DataError(f"a value does not fit its column: {error}") from None
@@ -136,6 +141,16 @@ def _may_be_rounded(array: Any) -> bool:
     return bool(pa.types.is_floating(array.type) and (pc.max(pc.abs(array)).as_py() or 0) >= EXACT_MAX)
 
 
+def _may_be_too_large(values: Any, schema: Any) -> bool:
+    """Estimate from above what the lists of JSON texts expand to. A null element takes the space of a struct too."""
+    widest = max((width for _, width in footprint_of(schema).lists), default=0)
+    if values.nbytes * widest <= 2 * CELLS_MAX:
+        return False
+    elements = pc.add(pc.count_substring(values, "{"), pc.count_substring(values, "null"))
+    most, total = pc.max(elements).as_py() or 0, pc.sum(elements).as_py() or 0
+    return most * widest > CELLS_MAX or total * widest > 4 * CELLS_MAX
+
+
 def from_json(records: RecordSlice, schema: Any, key_prefixes: Sequence[bytes]) -> tuple[Any, Any] | None:
     """Convert records without a Python object for each. None means that one of them needs `converted`.
 
@@ -143,9 +158,11 @@ def from_json(records: RecordSlice, schema: Any, key_prefixes: Sequence[bytes]) 
         The record batch, and a boolean array that marks the tombstones.
     """
     try:
+        raw = record_batch(records)
+        if _may_be_too_large(raw.column("value"), schema):
+            return None
         values = record_batch(records, schema, unknown_fields="error")
         values.validate(full=True)  # the reader does not check UTF-8
-        raw = record_batch(records)
         times = raw.column("timestamp").cast(pa.int64())
         first, last = pc.min_max(times).as_py().values()
         if first < 0 or last > TIMESTAMP_MS_MAX:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import time
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final
@@ -30,7 +31,7 @@ from pyroaring import BitMap64
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.iceberg import core
 from ottla.connect.connectors.iceberg.catalogs import Catalog
-from ottla.connect.connectors.iceberg.columns import Evolution, arrow_type, conformed
+from ottla.connect.connectors.iceberg.columns import Evolution, arrow_type, conformed_slices, footprint_of
 from ottla.connect.connectors.iceberg.files import (
     DELETES_SCHEMA,
     OWN_NAME,
@@ -200,12 +201,18 @@ class Table:
         return Evolution(core.current_schema(self.metadata), self.metadata["last-column-id"], columns)
 
     def check_rewrite(self, evolution: Evolution) -> None:
-        """Raise `ValueError` if a stored value would change under the new types. Reads the replaced columns."""
-        old = pa.schema([field for field in self.schema if field.name in evolution.replaced])
-        new = pa.schema([field for field in arrow_type(evolution.schema) if field.name in evolution.replaced])
+        """Read the replaced columns and the lists of structs, as their rewrite would.
+
+        Raises:
+            ValueError: A stored value would change under the new types.
+            DataError: A stored row is too large under them.
+        """
+        wanted = arrow_type(evolution.schema)
+        names = evolution.replaced | {path[0] for path, _ in footprint_of(wanted).lists}
+        old, new = (pa.schema([field for field in fields if field.name in names]) for fields in (self.schema, wanted))
         for live in self.data:
             for batch in live_batches(self.files, live, self.deleted, old):
-                conformed(batch, new)
+                deque(conformed_slices(batch, new), 0)
 
     def row(self, serial: int, names: Sequence[str]) -> dict[str, Any]:
         """Read some columns of one row."""

@@ -17,11 +17,20 @@ from pyroaring import BitMap64
 
 from ottla._native import RecordSlice
 from ottla._objects.store import ObjectMissing, StoreError, StoreRejected
+from ottla._schemas.values import EXPANDED_BYTES_MAX
 from ottla.connect.api import ConnectError, DataError, RetriableError, SinkContext, SinkRecord, TopicPartition
 from ottla.connect.connectors.iceberg import core, rows
 from ottla.connect.connectors.iceberg.catalogs import Conflict, FileCatalog, RestCatalog
 from ottla.connect.connectors.iceberg.cleanup import clean_up
-from ottla.connect.connectors.iceberg.columns import KEY, Evolution, arrow_type, check_names, conformed, value_columns
+from ottla.connect.connectors.iceberg.columns import (
+    KEY,
+    Evolution,
+    arrow_type,
+    conformed,
+    footprint_of,
+    slices,
+    value_columns,
+)
 from ottla.connect.connectors.iceberg.config import IcebergConfig
 from ottla.connect.connectors.iceberg.files import Files, encode
 from ottla.connect.connectors.iceberg.keys import KeyIndex
@@ -67,6 +76,8 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         """A replay of dead letters never calls `advance`, and cannot seek."""
         self._handled: set[int] = set()
         """The ids of the records that a retry of `put` must skip."""
+        self._is_full = False
+        """Whether `_put` has stopped early, because records can take far more space as rows than in their topic."""
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
@@ -184,8 +195,17 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         return True
 
     def put(self, records: Sequence[SinkRecord]) -> None:
-        with self._explained():
-            self._put([record for record in records if id(record) not in self._handled])
+        def unhandled() -> list[SinkRecord]:
+            return [record for record in records if id(record) not in self._handled]
+
+        while True:
+            self._is_full = False
+            with self._explained():
+                self._put(unhandled())
+            if not (self._is_full and self._is_replay):
+                break
+            self.flush()
+        self.postponed = unhandled() if self._is_full else []
         self._handled.clear()
 
     def _put(self, records: Sequence[SinkRecord]) -> None:
@@ -212,6 +232,9 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
 
     def _add(self, changes: Sequence[Change]) -> bool:
         """Buffer changes, and bisect to find those that do not fit. Return whether later records may be added."""
+        if self._buffer.size_bytes >= self.config.max_bytes + EXPANDED_BYTES_MAX:
+            self._is_full = True
+            return False
         try:
             if changes:
                 self._buffer_rows(changes)
@@ -236,7 +259,6 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         """Buffer all changes, or raise `DataError` and change nothing."""
         batch, columns = rows.converted(changes, self._columns, kept)
         if columns != self._columns:
-            check_names(columns)
             self._check_widening(columns)
             self._set_columns(columns)
         self._buffer.add(batch, [change.row is None for change in changes] if self.config.upsert else None)
@@ -251,8 +273,9 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
             return
         try:
             if columns not in self._lossy:
-                for batch in self._buffer.batches:
-                    conformed(batch, changed)
+                footprint = footprint_of(columns)
+                for part in (part for batch in self._buffer.batches for part in slices(batch, footprint)):
+                    conformed(part, changed)
                 if (evolution := self.table.evolution(changed)).replaced:
                     self.table.check_rewrite(evolution)
                 return

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Mapping
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
-from functools import lru_cache, reduce
+from functools import lru_cache
+from itertools import zip_longest
 from typing import Any, Final, cast
 
 import pyarrow as pa
@@ -134,5 +135,8 @@ def inferred(shape: Any, path: str = "") -> Any:
         return _INFERRED.get(shape, shape)
     names, parts = shape
     if names is None:
-        return pa.list_(reduce(lambda kind, part: merged(kind, inferred(part, path), path), parts, pa.null()))
+        kinds = [inferred(part, path) for part in parts] or [pa.null()]
+        while len(kinds) > 1:  # in pairs, since merging each into one growing struct takes quadratic time
+            kinds = [merged(old, new, path) for old, new in zip_longest(kinds[::2], kinds[1::2], fillvalue=pa.null())]
+        return pa.list_(kinds[0])
     return pa.struct([(name, inferred(part, f"{path}.{name}")) for name, part in zip(names, parts, strict=True)])
