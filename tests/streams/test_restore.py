@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from ottla._native import source_records
 from ottla.client.sync import Admin, Producer
 from ottla.streams import (
     JoinWindows,
@@ -30,6 +31,27 @@ def counted(source: str, target: str, **options: Any) -> Topology:
     grouped = builder.stream(source, **TEXT).group_by_key()
     grouped.aggregate(int, lambda _, value, n: None if value == "delete" else n + 1, store).to_stream().to(target)
     return builder.build()
+
+
+def test_a_restore_of_several_partitions_creates_few_objects_at_a_time(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys, counts, steps = lab.topic("keys", 3), lab.topic("counts"), []
+    wanted = {str(number): 1 for number in range(3_000)}
+    lab.write(keys, *((key, "x") for key in wanted))
+    with Streams(counted(keys, counts), lab.config()):
+        lab.totals(counts, wanted)
+
+    def build(records: list[Any]) -> Any:
+        steps.append(len(records))
+        return source_records(records)
+
+    monkeypatch.setattr("ottla.streams.runtime.client.source_records", build)
+    with Streams(counted(keys, counts), lab.config(state_dir=lab.directory / "elsewhere")) as streams:
+        streams.wait(timeout_s=TIMEOUT_S)
+        assert contents(streams) == wanted
+    assert sum(steps) == len(wanted)
+    assert 2 * max(steps) < 700  # two objects for each record, and the threshold of Python 3.11's garbage collector
 
 
 def test_a_restore_reads_past_an_open_transaction(lab: Lab) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
 from itertools import groupby
 from operator import attrgetter
@@ -24,7 +24,6 @@ from ottla.client import (
     LATEST,
     ConfigsClient,
     Consumer,
-    ConsumerRecord,
     NewTopic,
     OffsetAndMetadata,
     OffsetsClient,
@@ -48,7 +47,8 @@ RECORDS_MAX: Final = 100_000
 A poll should drain everything that was fetched. The next fetch then covers all partitions, instead of waiting at the
 broker for only the idle ones.
 """
-_STEP_RECORDS: Final = 512
+_RESTORE_STEP_RECORDS: Final = 256
+"""A restore creates this many record objects at a time. More would trigger Python's collector of reference cycles."""
 BEST_EFFORT_TIMEOUT_S: Final = 2.0
 DELETE_RETENTION_MS: Final = 24 * 60 * 60 * 1000
 """Kafka's default, for an application that may not read a topic's configuration."""
@@ -58,8 +58,8 @@ logger = logging.getLogger("ottla.streams")
 
 class Polled(NamedTuple):
     inputs: dict[TopicPartition, list[SourceRecord]]
-    changes: dict[TopicPartition, list[ConsumerRecord]]
-    """Changelog records, for `in_steps`."""
+    changes: dict[TopicPartition, list[RecordSlice]]
+    """Changelog records, in short slices for `converted`."""
     lagging: set[TopicPartition]
     """Input partitions with records that have not been read yet."""
     restored: dict[TopicPartition, int]
@@ -201,7 +201,7 @@ class ThreadClient:
         restoring = changes.assignment()
         readers = [(inputs, records), (changes, changelog)] if restoring else [(inputs, records)]
         for consumer, slices in readers:
-            await _take(consumer, slices, 0)
+            await self._take(consumer, slices, 0)
         if not (records or changelog or self._error or self._woken.is_set()) and timeout_ms > 0:
             await self._wait(readers, timeout_ms)
         self._woken = anyio.Event()
@@ -214,12 +214,19 @@ class ThreadClient:
             {partition: lag for partition in restoring if (lag := changes.lag(partition)) is not None},
         )
 
+    async def _take(self, consumer: Consumer, slices: list[RecordSlice], timeout_ms: int) -> None:
+        """Append what the consumer has fetched, one topic per slice. Cancellation loses no records."""
+        left, step = RECORDS_MAX, RECORDS_MAX if consumer is self._inputs else _RESTORE_STEP_RECORDS
+        while left and (taken := await consumer.poll_raw(0 if slices else timeout_ms, max_records=min(left, step))):
+            slices.append(taken)
+            left -= len(taken)
+
     async def _wait(self, readers: list[tuple[Consumer, list[RecordSlice]]], timeout_ms: int) -> None:
         async with anyio.create_task_group() as tasks:
 
             async def read(consumer: Consumer, slices: list[RecordSlice]) -> None:
                 try:
-                    await _take(consumer, slices, timeout_ms)
+                    await self._take(consumer, slices, timeout_ms)
                 except KafkaError as error:
                     self._error = error
                 tasks.cancel_scope.cancel()
@@ -352,35 +359,26 @@ class ThreadClient:
         )
 
 
-async def _take(consumer: Consumer, slices: list[RecordSlice], timeout_ms: int) -> None:
-    """Append what the consumer has fetched, one topic per slice. Cancellation loses no records."""
-    left = RECORDS_MAX
-    while left and (taken := await consumer.poll_raw(0 if slices else timeout_ms, max_records=left)):
-        slices.append(taken)
-        left -= len(taken)
-
-
 def _by_partition(slices: list[RecordSlice]) -> dict[TopicPartition, list[SourceRecord]]:
     found: dict[TopicPartition, list[SourceRecord]] = {}
     for each in slices:
-        for run in source_records(each.records()):
-            found.setdefault(TopicPartition(run[0].topic, run[0].partition), []).extend(cast("list[SourceRecord]", run))
+        for run in converted(each):
+            found.setdefault(TopicPartition(each.topic, run[0].partition), []).extend(run)
     return found
 
 
-def _unconverted(slices: list[RecordSlice]) -> dict[TopicPartition, list[ConsumerRecord]]:
-    found: dict[TopicPartition, list[ConsumerRecord]] = {}
+def _unconverted(slices: list[RecordSlice]) -> dict[TopicPartition, list[RecordSlice]]:
+    found: dict[TopicPartition, list[RecordSlice]] = {}
     for each in slices:
         records = each.records()  # those of a partition are consecutive
-        has_one = records[0].partition == records[-1].partition
-        runs: Iterable[tuple[int, Iterable[ConsumerRecord]]]
-        runs = [(records[0].partition, records)] if has_one else groupby(records, attrgetter("partition"))
-        for partition, run in runs:
-            found.setdefault(TopicPartition(each.topic, partition), []).extend(run)
+        runs = {records[0].partition: each}
+        if records[-1].partition not in runs:
+            runs = {number: RecordSlice(list(run)) for number, run in groupby(records, attrgetter("partition"))}
+        for partition, run in runs.items():
+            found.setdefault(TopicPartition(each.topic, partition), []).append(run)
     return found
 
 
-def in_steps(records: list[ConsumerRecord]) -> Iterator[list[SourceRecord]]:
-    """Convert the records of one partition, so few at a time that they stay in the CPU's cache."""
-    for first in range(0, len(records), _STEP_RECORDS):
-        yield from cast("list[list[SourceRecord]]", source_records(records[first : first + _STEP_RECORDS]))
+def converted(records: RecordSlice) -> list[list[SourceRecord]]:
+    """Create the record objects, with one list for each partition."""
+    return cast("list[list[SourceRecord]]", source_records(records.records()))

@@ -6,6 +6,7 @@ import logging
 import sqlite3
 import time
 from collections.abc import Callable, Mapping
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -17,7 +18,7 @@ from ottla.streams.core.task import Task
 from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
 from ottla.streams.queries import Query, Row, execute_query
 from ottla.streams.runtime.bridge import EventLoop
-from ottla.streams.runtime.client import Changelog, Polled, in_steps
+from ottla.streams.runtime.client import Changelog, Polled, converted
 from ottla.streams.runtime.disk import TaskDatabase
 from ottla.streams.runtime.environment import Environment, Restoration
 from ottla.streams.runtime.layout import TaskId
@@ -164,6 +165,7 @@ class StreamTask:
         self.is_standby = False
         self.ends = {partition: found.end for partition, found in changelogs.items()}
         self._began_ms, self._restored_records = now_ms(), 0
+        self._save_at_ms = self._began_ms + RESTORE_SAVE_INTERVAL_MS
         for partition in self.inputs:
             if (offset := committed.get(partition)) is not None:
                 self.committed[partition] = offset.offset
@@ -182,15 +184,15 @@ class StreamTask:
         """Apply the polled changelog records. Returns whether a position advanced. Raises StreamsError."""
         before, was_unsaved, self._is_unsaved = dict(self.positions), self._is_unsaved, False
         for partition in self.to_read().keys() & polled.restored.keys():
-            records, position = polled.changes.get(partition, []), polled.restored[partition]
+            slices, position = polled.changes.get(partition, []), polled.restored[partition]
             if partition in self.inputs:  # records from the committed offset on are processed, not restored
                 position = min(position, self.ends[partition])
-                records = [record for record in records if record.offset < position]
+                slices = [each.split(offset=position)[0] for each in slices]
             elif self.is_standby and partition in polled.missing:
                 self.ends[partition] = position + polled.missing[partition]
-            for step in in_steps(records):
-                self.task.state.restore(partition.topic, step)
-            self._restored_records += len(records)
+            for records in chain.from_iterable(map(converted, slices)):
+                self.task.state.restore(partition.topic, records)
+                self._restored_records += len(records)
             self.positions[partition] = position
         self._is_unsaved = was_unsaved
         if self.positions == before:
