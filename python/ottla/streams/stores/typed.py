@@ -52,38 +52,21 @@ def _serialize(serde: Serde[Any], value: Any) -> bytes | None:
     return None if value is None else serde.serialize(value)
 
 
-class _KeyValues(Generic[K, V]):
-    """The part of a key-value store that does not depend on how values are encoded."""
+class CachingStore(Generic[K]):
+    """What the stores share that may have a record cache."""
 
-    __slots__ = (
-        "_cache",
-        "_context",
-        "_engine",
-        "_forwards",
-        "_log",
-        "_send_old",
-        "expiry",
-        "key_serde",
-        "name",
-        "on_expired",
-    )
+    __slots__ = ("_cache", "_context", "_forwards", "_log", "_send_old", "key_serde", "name")
 
     def __init__(
         self,
         name: str,
-        engine: KeyValueEngine,
         key_serde: Serde[K],
         *,
         context: StoreContext,
         log: ChangeLog | None = None,
         budget: CacheBudget | None = None,
-        expiry: ExpiryIndex | None = None,
     ) -> None:
         self.name = name
-        self.expiry = expiry
-        self.on_expired: Callable[[K, int], None] | None = None
-        """If set, called instead of deleting an expired key, so that a table can forward the tombstone."""
-        self._engine = engine
         self.key_serde = key_serde
         self._context = context
         self._log = log
@@ -106,6 +89,24 @@ class _KeyValues(Generic[K, V]):
         """Discard the cache. The task calls this when it closes."""
         if self._cache is not None:
             self._cache.clear()
+
+    def _flush_entries(self, cache_keys: list[Any], entries: list[Entry], /) -> Changes | None:
+        raise NotImplementedError
+
+
+class _KeyValues(CachingStore[K], Generic[K, V]):
+    """The part of a key-value store that does not depend on how values are encoded."""
+
+    __slots__ = ("_engine", "expiry", "on_expired")
+
+    def __init__(
+        self, name: str, engine: KeyValueEngine, key_serde: Serde[K], expiry: ExpiryIndex | None = None, **options: Any
+    ) -> None:
+        super().__init__(name, key_serde, **options)
+        self.expiry = expiry
+        self.on_expired: Callable[[K, int], None] | None = None
+        """If set, called instead of deleting an expired key, so that a table can forward the tombstone."""
+        self._engine = engine
 
     def approximate_num_entries(self) -> int:
         """Return the number of keys, ignoring updates that are still in the cache."""

@@ -10,8 +10,8 @@ from typing import Any, Final, Generic, TypeVar
 from ottla.streams.records import NO_HEADERS, Headers, ValueAndTimestamp, new_tuple
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.aggregating import Aggregate, Reject, Tumbling, cached_aggregator
-from ottla.streams.stores.cache import Cache, CacheBudget, Entry, without_absent_deletes
-from ottla.streams.stores.changes import ChangeLog, Changes, FlushListener
+from ottla.streams.stores.cache import Cache, Entry, without_absent_deletes
+from ottla.streams.stores.changes import Changes
 from ottla.streams.stores.engine import SessionEngine, WindowEngine
 from ottla.streams.stores.timestamped import (
     decode_timestamped,
@@ -21,7 +21,7 @@ from ottla.streams.stores.timestamped import (
     split_timestamped,
     timestamped_changes,
 )
-from ottla.streams.stores.typed import StoreContext
+from ottla.streams.stores.typed import CachingStore
 from ottla.streams.windows import MAX_TIME, Window, Windowed
 
 K = TypeVar("K")
@@ -31,60 +31,17 @@ _START_AND_NUMBER: Final = Struct(">qi")
 _END_AND_START: Final = Struct(">qq")
 
 
-class _Windows(Generic[K, V]):
+class _Windows(CachingStore[K], Generic[K, V]):
     """What window and session stores share. A cache key is (serialized key, start) or (that key, end, start)."""
 
-    __slots__ = (
-        "_cache",
-        "_context",
-        "_forwards",
-        "_log",
-        "_send_old",
-        "key_serde",
-        "name",
-        "value_serde",
-    )
+    __slots__ = ("value_serde",)
 
     _window_bytes = 20
     """The bytes that Kafka adds to a cache key: segment, window start and sequence number."""
 
-    def __init__(
-        self,
-        name: str,
-        key_serde: Serde[K],
-        value_serde: Serde[V],
-        *,
-        context: StoreContext,
-        log: ChangeLog | None = None,
-        budget: CacheBudget | None = None,
-    ) -> None:
-        self.name = name
-        self.key_serde = key_serde
+    def __init__(self, name: str, key_serde: Serde[K], value_serde: Serde[V], **options: Any) -> None:
+        super().__init__(name, key_serde, **options)
         self.value_serde = value_serde
-        self._context = context
-        self._log = log
-        self._cache = None if budget is None else budget.create_cache(self._flush_entries)
-        self._forwards = False
-        self._send_old = False
-
-    def on_flush(self, listener: FlushListener, *, send_old: bool) -> bool:
-        """Register a listener for cache flushes. Returns False if there is no cache, so the caller must forward."""
-        if self._cache is not None:
-            self._cache.listener, self._forwards, self._send_old = listener, True, send_old
-        return self._cache is not None
-
-    def flush(self) -> None:
-        """Write cached updates. This may forward records downstream."""
-        if self._cache is not None:
-            self._cache.flush()
-
-    def close(self) -> None:
-        """Discard the cache. The task calls this when it closes."""
-        if self._cache is not None:
-            self._cache.clear()
-
-    def _flush_entries(self, cache_keys: list[Any], entries: list[Entry]) -> Changes | None:
-        raise NotImplementedError
 
 
 class WindowStore(_Windows[K, V]):
