@@ -2,7 +2,8 @@
 
 The applications alternate. In each round one of them is paused, its input is written, and it resumes. The round ends
 when it has committed all input and written all results. It is then paused again, so that deferred work counts
-towards its next round. The first rounds are warm-up. Figures are medians.
+towards its next round. Warm-up rounds continue until the JVM has almost stopped compiling. Figures are medians of the
+rounds after those, and the peak of resident memory. The cost of each round is printed too, to show that it is flat.
 
 `--against eos` adds Ottla with exactly-once processing, and `--baseline` another copy of the `ottla` package.
 """
@@ -20,6 +21,7 @@ from contextlib import ExitStack
 from itertools import cycle, islice
 from pathlib import Path
 from statistics import geometric_mean, median
+from typing import NamedTuple
 
 import psutil
 
@@ -41,6 +43,17 @@ SMALLER = {"ottla": 1, "kafka": 1, "eos": 1, "baseline": 1, "quix": 10, "faust":
 """The slower libraries get fewer records, so that all rounds take seconds."""
 OTHERS = ["kafka", "eos", "quix", "faust"]
 ROUND_SECONDS_MAX = 180
+COMPILING_MAX = 0.05
+"""A JVM is warm once its JIT compilers take less than this share of its CPU time."""
+
+
+class Round(NamedTuple):
+    """Seconds per record."""
+
+    cpu: float
+    compiling: float
+    """The part of `cpu` that JIT compilers took."""
+    wall: float
 
 
 class Application:
@@ -61,8 +74,9 @@ class Application:
         self.library, self.load, self.name = library, load, f"{library}-{load}"
         self.servers, self.admin, self.written = servers, admin, 0
         self.events = events
-        self.rounds: list[tuple[float, float]] = []
-        """CPU seconds and wall-clock seconds per record."""
+        self.warm_ups: list[Round] = []
+        self.rounds: list[Round] = []
+        self.peak_bytes = 0
         admin.topics.create([NewTopic(name=f"{self.name}-{topic}", partitions=2) for topic in ("in", "table", "out")])
         self.log = directory / f"{self.name}.log"
         with self.log.open("wb") as log:
@@ -89,6 +103,7 @@ class Application:
         ends, until_s = self.ends(topic), time.monotonic() + ROUND_SECONDS_MAX
         ends |= self.ends("table") if self.load == "stream-join" else {}
         while True:
+            self.peak_bytes = max(self.peak_bytes, self.process.memory_info().rss)
             committed = {p: found.offset for p, found in self.admin.offsets.committed(self.name, list(ends)).items()}
             if committed == ends and sum(self.ends("out").values()) >= results:
                 return
@@ -96,7 +111,14 @@ class Application:
                 raise RuntimeError(f"{self.name} is at {committed} of {ends}: {self.log.read_text()[-2000:]}")
             time.sleep(0.05)
 
-    def round(self, records: int) -> tuple[float, float]:
+    def clocks(self) -> tuple[float, float, float]:
+        """The seconds so far, in the order of `Round`."""
+        threads = self.process.threads() if self.library == "kafka" else []
+        compilers = [each for each in threads if "Compiler" in Path(f"/proc/{each.id}/comm").read_text()]
+        compiling_s = sum(each.user_time + each.system_time for each in compilers)
+        return sum(self.process.cpu_times()[:2]), compiling_s, time.monotonic()
+
+    def round(self, records: int) -> Round:
         records = max(1, records // SMALLER[self.library] // len(self.keys)) * len(self.keys)
         if self.load.startswith("join") and not self.written:
             self.write("table", ROW, len(self.keys))
@@ -108,12 +130,12 @@ class Application:
             with Producer(self.servers) as producer:
                 producer.send_many(self.events.take(self.written, records, f"{self.name}-in", f"{self.name}-table"))
         self.written += records
-        cpu_s, began_s = sum(self.process.cpu_times()[:2]), time.monotonic()
+        before = self.clocks()
         self.process.send_signal(signal.SIGCONT)
         has_cache = self.load == "count" and self.library not in ("quix", "faust")
         self.wait("in", 0 if has_cache or self.events else self.written)
         self.process.send_signal(signal.SIGSTOP)
-        return (sum(self.process.cpu_times()[:2]) - cpu_s) / records, (time.monotonic() - began_s) / records
+        return Round(*((now - then) / records for now, then in zip(self.clocks(), before, strict=True)))
 
     def check(self) -> None:
         """Raises RuntimeError unless the last result of each partition is right, or the total of a JSON load."""
@@ -133,8 +155,21 @@ class Application:
                 if (found := consumer.poll(30_000)[0].value) != wanted:
                     raise RuntimeError(f"{self.name} wrote {found!r}, not {wanted!r}")
 
-    def medians(self) -> tuple[float, float]:
-        return median(cpu for cpu, _ in self.rounds), median(wall for _, wall in self.rounds)
+    def medians(self) -> Round:
+        return Round(*map(median, zip(*self.rounds, strict=True)))
+
+
+def measure(applications: list[Application], options: argparse.Namespace) -> None:
+    """All applications get the same rounds, so that their stores have the same size."""
+    for _ in range(options.warm_ups):
+        for each in applications:
+            each.warm_ups.append(each.round(options.records))
+        if all(each.warm_ups[-1].compiling < COMPILING_MAX * each.warm_ups[-1].cpu for each in applications):
+            break
+    for each in applications * options.rounds:
+        each.rounds.append(each.round(options.records))
+    for each in applications:
+        each.check()
 
 
 def commands(options: argparse.Namespace, directory: Path) -> dict[str, list[str]]:
@@ -164,21 +199,23 @@ def report(ours: Application, others: list[Application]) -> None:
         is_met = ratio <= goal if at_most else ratio >= goal
         return f"   {text.format(f'{ratio:.2f}')}, goal {goal:g}{'' if is_met else ' MISSED'}"
 
-    our_cpu, our_wall = ours.medians()
+    our_cpu, _, our_wall = ours.medians()
     for each in (ours, *others):
-        (cpu, wall), memory = each.medians(), each.process.memory_info().rss
+        (cpu, compiling, wall), memory = each.medians(), each.peak_bytes
         line = f"{each.load:15} {each.library:8} {cpu * 1e6:7.2f} µs of CPU per record {1 / wall:9.0f} records/s"
         line += f" {memory >> 20:5} MiB"
         if each.library == "kafka":
             line += verdict("Ottla: {} times the records per CPU second", cpu / our_cpu, GOALS[each.load])
-            line += verdict("{} of the memory", ours.process.memory_info().rss / memory, MEMORY_GOAL, at_most=True)
+            line += verdict("{} of the memory", ours.peak_bytes / memory, MEMORY_GOAL, at_most=True)
+            line += verdict("{} of its CPU for compiling", compiling / cpu, COMPILING_MAX, at_most=True)
         elif each.library == "eos":
             line += verdict("{} times the CPU", cpu / our_cpu, EOS_GOAL, at_most=True)
         elif each.library == "baseline":
             line += f"   Ottla: {cpu / our_cpu:.2f} times the records per CPU second"
         elif each is not ours:
             line += verdict("Ottla: {} times the records per second", wall / our_wall, PYTHON_GOAL)
-        print(line, flush=True)
+        warm_ups, rounds = (" ".join(f"{r.cpu * 1e6:.1f}" for r in part) for part in (each.warm_ups, each.rounds))
+        print(f"{line}\n{'':26}warm-up {warm_ups}, then {rounds}", flush=True)
 
 
 def main() -> None:
@@ -189,7 +226,7 @@ def main() -> None:
     parser.add_argument("--records", type=int, default=1_000_000, help="in one round")
     parser.add_argument("--keys", type=int, default=10_000, help="of the text loads")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--warm-ups", type=int, default=3, help="rounds before those that count")
+    parser.add_argument("--warm-ups", type=int, default=10, help="the most rounds before those that count")
     parser.add_argument("--jars", type=Path, default=Path(".tools/java/lib"), help="Kafka's: make compat-tools")
     parser.add_argument("--environment", type=Path, default=Path(".tools/streams"), help="for Quix Streams and Faust")
     options = parser.parse_args()
@@ -212,14 +249,9 @@ def main() -> None:
                         Application(library, load, how[library], servers, admin, directory, options.keys, events)
                     )
                     stack.callback(applications[-1].end)
-                    for _ in range(options.warm_ups):  # the same for all, so that their stores have the same size
-                        applications[-1].round(options.records)
-                for each in applications * options.rounds:
-                    each.rounds.append(each.round(options.records))
-                for each in applications:
-                    each.check()
+                measure(applications, options)
                 report(applications[0], applications[1:])
-                cpu = {each.library: each.medians()[0] for each in applications}
+                cpu = {each.library: each.medians().cpu for each in applications}
                 ratios += [cpu["kafka"] / cpu["ottla"]] if load in KEYS and "kafka" in cpu else []
     if len(ratios) == len(KEYS):
         print(f"geometric mean of the JSON loads: {geometric_mean(ratios):.2f}, goal {MEAN_GOAL:g}")
