@@ -51,6 +51,12 @@ def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
     assert simulate(int(replay[1]), "--count", "1", *harsh).returncode == 0, "the seed fails without the bug too"
 
 
+def test_a_missed_wake_up_among_quiet_partitions_is_caught() -> None:
+    options = "--count", "1", "--condition", "quiet_partitions"
+    assert "missed wake-up on" in simulate(0, *options, "--bug", "missed_wake_up").stdout
+    assert simulate(0, *options).returncode == 0
+
+
 @pytest.mark.parametrize(
     ("bug", "condition", "symptom"),
     [

@@ -303,7 +303,7 @@ class DataPlane(ReplicatedPlane):
         """
 
     def tick(self, now_ms: int, wall_ms: int) -> None:
-        """Run the partitions' timed work (flush.ms, producer expiry). Call about once per second. Non-blocking."""
+        """Run the timed work that is due (flush.ms, producer expiry, ISR checks). Call each second. Non-blocking."""
 
     def write_checkpoints(self, log_dir: int) -> None:
         """Write a log directory's checkpoints. Call every few seconds. Blocking.

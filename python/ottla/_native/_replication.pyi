@@ -106,6 +106,15 @@ class ReplicatedPlane:
     def set_throttle(self, bytes_per_second: float, replicas: Sequence[tuple[bytes, int]], *, is_leader: bool) -> None:
         """Throttle replication of these (topic id, partition) pairs while a replica is out of sync. Non-blocking."""
 
+    def audit(self) -> str | None:
+        """Compare the sets of changed partitions with a scan of all partitions, and describe the first missed wake-up.
+
+        Only for a data plane on a simulated disk, where no other thread changes a partition meanwhile.
+        """
+
+    def lose_changes(self) -> None:
+        """Drop the pending notifications of changed partitions. A simulation plants a missed wake-up with it."""
+
     def replication_fileno(self) -> int:
         """Return a descriptor that is readable when `take_isr_changes` has changes. Non-blocking.
 

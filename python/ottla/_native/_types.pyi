@@ -55,6 +55,10 @@ class DataPlaneMetrics(TypedDict):
     answered: dict[int, int]
     """Requests served from cached responses, by API key."""
     fetches_parked: int
+    fetch_partition_visits: int
+    """Partitions that fetches have read. The quiet partitions of a fetch session are not read."""
+    periodic_partition_visits: int
+    """Partitions that ticks, ISR checks, retention and the cleaner have examined."""
     stalls: int
     """Times that a connection had to wait because a log directory's tail was full."""
     refused_connections: int

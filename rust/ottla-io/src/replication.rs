@@ -175,6 +175,12 @@ impl ReplicaFetchers {
         state.stepped.iter_mut().filter_map(FetcherThread::step).min()
     }
 
+    /// Runs `Fetcher::audit` on the fetchers that have no threads.
+    pub fn audit(&self) -> Result<(), String> {
+        let state = lock(&self.state);
+        state.stepped.iter().try_for_each(|thread| thread.fetcher.audit())
+    }
+
     /// Returns the warnings since the last call.
     pub fn warnings(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.warnings))
@@ -355,7 +361,7 @@ impl FetcherThread {
         {
             if due_ms > now_ms {
                 wait = Some(Duration::from_millis(due_ms.abs_diff(now_ms)));
-            } else if self.fetcher.remove_unfollowed() {
+            } else if self.fetcher.remove_unfollowed(now_ms) {
                 lock(&requests.wanted).push((self.shared.leader_id, host.clone(), *port));
                 requests.signal.notify();
                 self.requested.clone_from(&self.address);

@@ -477,6 +477,11 @@ impl ProducerState {
         self.producers.get(producer_id).map(|entry| entry.last_timestamp)
     }
 
+    /// Returns whether there is any producer or verification that `expire` could remove.
+    pub fn may_expire(&self) -> bool {
+        !self.producers.is_empty() || !self.verifications.is_empty()
+    }
+
     /// Expires producers that were idle for `expiration_ms` and have no open transaction. Also expires transaction
     /// verifications that have been pending for that long.
     pub fn expire(&mut self, now_ms: i64, wall_ms: i64, expiration_ms: i64) {

@@ -56,6 +56,11 @@ pub struct Verifications {
 }
 
 impl Verifications {
+    /// Returns whether no verification is pending.
+    pub fn is_empty(&self) -> bool {
+        self.by_producer.is_empty()
+    }
+
     /// Returns the producer's pending verification, if any.
     pub fn get(&self, producer_id: i64) -> Option<&Verification> {
         self.by_producer.get(&producer_id)

@@ -5,6 +5,7 @@
 //! then accesses the files without it.
 
 mod batches;
+mod changes;
 mod follower;
 mod followers;
 mod latest;
@@ -12,6 +13,7 @@ mod lifecycle;
 mod lookup;
 mod maintenance;
 mod moving;
+mod quiet;
 mod read;
 mod remote;
 mod role;
@@ -23,11 +25,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 pub use batches::{BatchExtent, BatchesRead};
+pub use changes::Changes;
 pub use follower::{FollowerPosition, LeaderOffsets};
 pub use followers::{BrokerEpochs, Follower, IsrChange, LeaderContext, Silence};
 pub(crate) use maintenance::CleanCandidate;
 pub use moving::{LogMove, MOVED_IN};
-use ottla_log::cache::lock;
 use ottla_log::config::LogConfig;
 use ottla_log::error::{Error, Result};
 use ottla_log::log::{self, Incoming, Log, LogPosition, batch_info, end_txn_marker};
@@ -46,6 +48,7 @@ pub use types::{
     MAX_TIMESTAMP, PartitionOffsets, Progress, ReadResult,
 };
 
+use self::changes::{StateLock, lock};
 use self::followers::Followers;
 use self::moving::Replaceable;
 use self::role::Leadership;
@@ -74,7 +77,7 @@ pub struct Partition {
     path: Replaceable<Arc<Path>>,
     /// Whether the topic is internal (offset commits, metadata), and so may use the reserved space on a full disk.
     is_internal: bool,
-    state: Mutex<State>,
+    state: StateLock,
     /// Held while the log's files are replaced. Acquired before `state`.
     maintenance: Mutex<()>,
     unfinished_swap: Mutex<Option<maintenance::UnfinishedSwap>>,
@@ -521,7 +524,7 @@ impl Partition {
         lock(&self.state).log.size_bytes()
     }
 
-    /// Queues a sync if `flush.ms` requires one, and expires idle producers. Non-blocking; call about once per second.
+    /// Queues a sync if `flush.ms` requires one, and expires idle producers. Non-blocking; see `tick_due_ms`.
     pub fn on_tick(&self, now_ms: i64, wall_ms: i64) {
         let mut state = lock(&self.state);
         if state.status != Status::Online {
@@ -536,14 +539,14 @@ impl Partition {
                 state.log.request_sync();
             }
         }
-        // Do not expire producers on the first tick after opening: a producer that got no response may still retry
-        // records with old timestamps.
+        // Do not expire a producer on its first tick: if it got no response, it may retry records with old timestamps.
         let checked_ms = *state.producers_checked_ms.get_or_insert(now_ms);
         if now_ms - checked_ms >= state.log.config.producer_id_expiration_check_interval_ms {
             state.producers_checked_ms = Some(now_ms);
             let expiration_ms = state.log.config.producer_id_expiration_ms;
             state.log.producers.expire(now_ms, wall_ms, expiration_ms);
         }
+        state.producers_checked_ms = state.producers_checked_ms.filter(|_| state.log.producers.may_expire());
     }
 
     /// Returns what recovery found and repaired, for the broker to log. Non-blocking.

@@ -350,10 +350,7 @@ impl DataPlane {
             config: log_config,
         };
         let opened = py.detach(|| {
-            let partition_count = |dir| match self.log_dirs.len() {
-                1 => 0, // with one log directory there is no choice, and counting holds the lock for a long time
-                _ => self.plane.lock().core.partition_count(dir),
-            };
+            let partition_count = |dir| self.plane.lock().core.partition_count(dir);
             let (opened, log_dir) = self
                 .placement
                 .open(&self.log_dirs, &options, wall_ms, partition_count)?;
@@ -425,22 +422,9 @@ impl DataPlane {
     }
 
     fn tick(&self, py: Python<'_>, now_ms: i64, wall_ms: i64) {
-        let partitions: Vec<_> = locked(py, &self.plane, |all| {
-            let entries = all.core.partitions();
-            entries.map(|(_, entry)| Arc::clone(&entry.partition)).collect()
-        });
-        for dir in &self.log_dirs {
-            dir.queue_anchor_check();
-        }
-        for partition in partitions {
-            if let Some(reason) = partition.log_dir().anchor.detached_reason() {
-                partition.take_offline(&reason);
-            }
-            partition.on_tick(now_ms, wall_ms);
-        }
         let has_progress = locked(py, &self.plane, |all| {
             let now = all.at(now_ms, wall_ms);
-            all.core.check_in_sync(now)
+            all.core.tick(now)
         });
         if has_progress {
             self.plane.wake();

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ottla_io::Plane;
 use ottla_log::log_dir::LogDir;
+use ottla_plane::data_plane::{DataPlane as Core, Now};
 use ottla_plane::log_cleaner::{CleanProgress, CleanStats, LogCleaner};
 use ottla_plane::partition::Partition;
 use pyo3::exceptions::PyIndexError;
@@ -16,6 +17,8 @@ use crate::locked::locked;
 
 /// Topic, partition and a value.
 type Named<T> = (String, i32, T);
+/// Selects the partitions for which a kind of maintenance is due.
+type Due = fn(&mut Core, Now) -> Vec<Arc<Partition>>;
 
 #[pyclass(frozen, module = "ottla._native")]
 pub struct LogMaintenance {
@@ -25,14 +28,14 @@ pub struct LogMaintenance {
 }
 
 impl LogMaintenance {
-    fn partitions(&self, py: Python<'_>) -> Vec<Arc<Partition>> {
-        locked(py, &self.plane, |all| {
-            let served = all.core.partitions().map(|(_, entry)| &entry.partition);
-            served
-                .filter(|partition| Arc::ptr_eq(partition.log_dir(), &self.dir))
-                .map(Arc::clone)
-                .collect()
-        })
+    /// Returns this directory's partitions among those that `due` selects.
+    fn partitions(&self, py: Python<'_>, wall_ms: i64, due: Due) -> Vec<Arc<Partition>> {
+        let mut due = locked(py, &self.plane, |all| {
+            let now = Now { wall_ms, ..all.now() };
+            due(&mut all.core, now)
+        });
+        due.retain(|partition| Arc::ptr_eq(partition.log_dir(), &self.dir));
+        due
     }
 
     /// Runs `work` without the GIL, because a cleaner step can be slow.
@@ -57,7 +60,7 @@ impl LogMaintenance {
     }
 
     fn delete_old_segments(&self, py: Python<'_>, wall_ms: i64) -> (Vec<Named<usize>>, Vec<Named<String>>) {
-        let partitions = self.partitions(py);
+        let partitions = self.partitions(py, wall_ms, Core::due_for_retention);
         py.detach(|| {
             let (mut deleted, mut failed) = (Vec::new(), Vec::new());
             for partition in partitions {
@@ -75,7 +78,7 @@ impl LogMaintenance {
     }
 
     fn pick(&self, py: Python<'_>, wall_ms: i64) -> PyResult<Option<(String, i32)>> {
-        let partitions = self.partitions(py);
+        let partitions = self.partitions(py, wall_ms, Core::due_for_cleaning);
         let picked = self.with_cleaner(py, |cleaner| cleaner.pick(&partitions, wall_ms));
         let picked = picked.map_err(|error| into_py(py, &error))?;
         Ok(picked.map(|named| (named.topic.to_string(), named.partition)))

@@ -202,6 +202,15 @@ impl ReplicatedPlane {
         }
     }
 
+    fn audit(&self, py: Python<'_>) -> Option<String> {
+        let audited = locked(py, &self.plane, |all| all.core.audit(all.now()));
+        audited.and_then(|()| self.fetchers.audit()).err()
+    }
+
+    fn lose_changes(&self, py: Python<'_>) {
+        locked(py, &self.plane, |all| all.core.changes().take());
+    }
+
     fn replication_fileno(&self) -> RawFd {
         self.isr_signal.as_fd().as_raw_fd()
     }
@@ -231,8 +240,8 @@ impl ReplicatedPlane {
 
     fn replicas(&self, py: Python<'_>, topic: &str, partition: i32) -> PyResult<Vec<(i32, i64, i64, bool)>> {
         let found = locked(py, &self.plane, |all| {
-            let (_, entry) = all.core.find(topic, partition)?;
-            Some(entry.partition.followers())
+            let (now, (id, _)) = (all.now(), all.core.find(topic, partition)?);
+            Some(all.core.followers(id, now))
         });
         let followers = found.ok_or_else(|| missing(topic, partition))?.into_iter();
         let tuples = followers.map(|follower| {

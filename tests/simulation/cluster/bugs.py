@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from ottla._native import ReplicatedPlane
+from ottla._native import DataPlane, ReplicatedPlane
 from ottla._objects.store import ConditionFailed
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.controller.core.partition_control import PartitionControl
@@ -86,6 +86,17 @@ def isr_without_the_controller(_: World) -> None:
     _replace(ReplicatedPlane, "follow", spread)
     _replace(IsrChanges, "_propose", propose)
     _replace(ReplicaManager, "_log_config", lambda config, *a: config(*a) | {"min.insync.replicas": "1"})
+
+
+def missed_wake_up(world: World) -> None:
+    """A broker sometimes loses the notifications of changed partitions."""
+
+    def step(step: Any, plane: DataPlane, *arguments: Any) -> None:
+        if world.conditions.random() < 0.2:
+            plane.lose_changes()
+        step(plane, *arguments)
+
+    _replace(DataPlane, "step", step)
 
 
 def unreported_full_disk(_: World) -> None:

@@ -1,7 +1,8 @@
 """Invariants checked after every event of a simulated cluster.
 
 The first replica whose high watermark passes a batch defines the committed log. Every other replica, acknowledgement
-and read must agree with it. At the end each replica must hold the whole committed log.
+and read must agree with it. At the end each replica must hold the whole committed log. The data plane's sets of changed
+partitions must agree with a scan of all partitions.
 """
 
 from __future__ import annotations
@@ -94,6 +95,8 @@ class Checks:
             self._on_role(opening.topic, opening.partition, opening.role)
 
     def on_step(self, process: ServerProcess, plane: DataPlane) -> None:
+        missed = plane.audit()
+        self.expect(missed is None, f"missed wake-up on {process.host}: {missed}")
         for at, compared in list(self._replicas[process].items()):
             partition = plane.partition(*at)
             if partition is None:

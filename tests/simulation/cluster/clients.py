@@ -150,11 +150,11 @@ class Client:
     async def rest(self, seconds_max: float) -> None:
         await trio.sleep(self.world.random.uniform(0, seconds_max))
 
-    async def create(self, *names: str, configs: Mapping[str, str] | None = None) -> None:
+    async def create(self, *names: str, configs: Mapping[str, str] | None = None, partitions: int = PARTITIONS) -> None:
         configs = configs or ({} if self.world.compacts else {"segment.ms": str(SEGMENT_MS)})
         listed = tuple(CreatableTopicConfig(name=name, value=value) for name, value in configs.items())
         for name in names:
-            topic = CreatableTopic(name=name, num_partitions=PARTITIONS, replication_factor=3, configs=listed)
+            topic = CreatableTopic(name=name, num_partitions=partitions, replication_factor=3, configs=listed)
             request = CreateTopicsRequest(topics=(topic,), timeout_ms=1_500)
             outcomes = ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.INVALID_REPLICATION_FACTOR
             while (

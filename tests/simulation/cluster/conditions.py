@@ -25,6 +25,8 @@ from tests.simulation.cluster.node import Node
 from tests.simulation.cluster.troubles import swap_addresses, unplug_log_dir
 
 PLAIN: Final = "plain", 0
+QUIET_TOPIC: Final = "quiet"
+QUIET_PARTITIONS: Final = 40
 DELETING: Final = "deleting", 0
 DELETING_CONFIGS: Final = {"cleanup.policy": "compact", "delete.retention.ms": "100", "segment.ms": "300"}
 
@@ -165,6 +167,22 @@ async def replaced_coordinator(client: Client) -> None:
         repair()
 
 
+async def quiet_partitions(client: Client) -> None:
+    """Many partitions are quiet for longer than a follower may lag. Then some get a record, which commits at once."""
+    world = client.world
+    await client.create(QUIET_TOPIC, partitions=QUIET_PARTITIONS)
+    await client.init_producer()
+    await world.wait_whole(client)
+    await trio.sleep(2)
+    for index in world.conditions.sample(range(QUIET_PARTITIONS), 4):
+        at = QUIET_TOPIC, index
+        await client.leader(at)
+        began_s = monotonic()
+        await client.produce(at, [FILLER])
+        took_s = monotonic() - began_s
+        world.checks.expect(took_s < 0.4, f"a write to the quiet partition {at} took {took_s:.2f} s")
+
+
 async def deposed_leader(client: Client) -> None:
     """A diskless leader is cut off from the other nodes, but not from its producers or the store, which is slow."""
     world = client.world
@@ -195,6 +213,6 @@ CONDITIONS: Final[dict[str, Callable[[Client], Awaitable[None]]]] = {
     each.__name__: each
     for each in (
         *(full_disk, failed_follower, swapped_addresses, unplugged_disk),
-        *(long_absence, recreated_topic, replaced_coordinator),
+        *(long_absence, recreated_topic, replaced_coordinator, quiet_partitions),
     )
 }

@@ -47,6 +47,9 @@ def network_families(metrics: Metrics, native: DataPlaneMetrics, *, connections:
     yield Family("ottla_fetches_parked_total", "counter", "Fetches that had to wait for records.").add(
         native["fetches_parked"]
     )
+    visits = Family("ottla_partition_visits_total", "counter", "Partitions examined. Quiet partitions add nothing.")
+    visits.add(native["fetch_partition_visits"], {"by": "fetch"})
+    yield visits.add(native["periodic_partition_visits"], {"by": "maintenance"})
     yield Family("ottla_stalls_total", "counter", "Times a connection waited for a log directory to write.").add(
         native["stalls"]
     )

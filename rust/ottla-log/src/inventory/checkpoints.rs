@@ -152,13 +152,12 @@ impl Inventory {
     pub(crate) fn write_if_changed(&self, name: &'static str) -> io::Result<()> {
         let state = lock(&self.state);
         let cells = state.cells.iter();
-        let rows: OffsetCheckpoint = cells
-            .filter_map(|(topic_partition, cell)| Some((cell.row(name)?, topic_partition)))
-            .map(|(offset, topic_partition)| (topic_partition.clone(), offset))
-            .collect();
-        if state.checkpoints[name] == rows {
+        let rows = cells.filter_map(|(topic_partition, cell)| Some((topic_partition, cell.row(name)?)));
+        let written = state.checkpoints[name].iter();
+        if rows.clone().eq(written.map(|(named, offset)| (named, *offset))) {
             return Ok(());
         }
+        let rows: OffsetCheckpoint = rows.map(|(named, offset)| (named.clone(), offset)).collect();
         drop(state);
         let text = checkpoint::encode_offsets(&rows);
         self.fs.replace(&self.path.join(name), text.as_bytes(), true)?;

@@ -53,7 +53,14 @@ impl DataPlane {
                 return;
             }
         };
-        if let Some(query) = self.query_for_fetch(session_id, &decoded) {
+        self.collect_changes(now);
+        let principal = self.principal(session_id);
+        let limits = FetchLimits {
+            principal,
+            ..self.limits(&decoded, version)
+        };
+        let view = self.view(limits);
+        if let Some(query) = self.query_for_fetch(session_id, &decoded, view) {
             self.hold_for_permission(session_id, request, query);
             return;
         }
@@ -64,7 +71,7 @@ impl DataPlane {
             started_us: now.stopwatch_us,
             size_bytes: request.frame.len(),
         };
-        let principal = self.principal(session_id);
+        let is_follower = decoded.replica_id >= 0 && self.may_follow(principal);
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;
         };
@@ -73,12 +80,15 @@ impl DataPlane {
             session_id: decoded.session_id,
             epoch: decoded.session_epoch,
             uses_topic_ids: uses_topic_ids(version),
+            is_privileged: is_follower,
         };
         let (wanted, forgotten) = self.keys(&decoded);
-        match self
+        self.fetch_sessions.set_view(decoded.session_id, view);
+        let begun = self
             .fetch_sessions
-            .begin(session_request, wanted, &forgotten, now.now_ms)
-        {
+            .begin(session_request, wanted, &forgotten, now.now_ms);
+        self.apply_activations(now);
+        match begun {
             // As in Kafka, an invalid isolation level fails the whole request, but only if at least one of the
             // requested partitions exists.
             Ok(_) if decoded.isolation.is_none() && self.reads_any(&decoded) => {
@@ -89,15 +99,7 @@ impl DataPlane {
                 self.respond_to_fetch(session_id, slot_id, call, response, now);
             }
             Ok(fetch) => {
-                let isolation = match decoded.isolation {
-                    _ if decoded.replica_id >= 0 => Isolation::LogEnd,
-                    isolation => isolation.unwrap_or(Isolation::ReadUncommitted),
-                };
-                let limits = FetchLimits {
-                    principal,
-                    ..self.limits(&decoded, version, isolation)
-                };
-                if decoded.replica_id >= 0 && self.may_follow(principal) {
+                if is_follower {
                     // Replication is not charged to a client quota.
                     self.charge_to(session_id, 0, 0);
                     self.on_follower_fetch(&fetch, limits, now);
@@ -151,7 +153,11 @@ impl DataPlane {
         }
     }
 
-    fn limits(&self, request: &FetchRequest<'_>, version: i16, isolation: Isolation) -> FetchLimits {
+    fn limits(&self, request: &FetchRequest<'_>, version: i16) -> FetchLimits {
+        let isolation = match request.isolation {
+            _ if request.replica_id >= 0 => Isolation::LogEnd,
+            isolation => isolation.unwrap_or(Isolation::ReadUncommitted),
+        };
         let max_bytes = usize::try_from(request.max_bytes)
             .unwrap_or(0)
             .min(self.options.fetch_max_bytes);
@@ -182,11 +188,9 @@ impl DataPlane {
         let is_cold = !look.cold.is_empty();
         let has_left = self.sessions.get(&session_id).is_none_or(Session::input_ended);
         let has_enough = look.is_urgent || look.bytes >= limits.min_bytes.max(u64::from(is_cold));
-        let waits = is_cold || (max_wait_ms > 0 && !fetch.wanted.is_empty() && !has_enough);
+        let waits = is_cold || (max_wait_ms > 0 && fetch.has_partitions() && !has_enough);
         if !waits || has_left {
-            self.record_replicated(&fetch, &look.responses, limits.replica_id, now);
-            self.count_fetched(&fetch, &look.responses, limits.replica_id);
-            let response = self.fetch_sessions.finish(fetch, look.responses, now.now_ms);
+            let response = self.finish_fetch(fetch, look.responses, limits, now);
             self.respond_to_fetch(session_id, slot_id, call, response, now);
             return;
         }
@@ -262,6 +266,17 @@ impl DataPlane {
             look.responses.push(response);
         }
         look
+    }
+
+    /// Reads one partition as a fetch would, without any effect.
+    pub(super) fn read_for_audit(
+        &self,
+        wanted: &(TopicKey, FetchPartition),
+        limits: FetchLimits,
+        now: Now,
+    ) -> PartitionResponse {
+        let mut look = self.read_partitions(std::slice::from_ref(wanted), limits, &mut HashMap::new(), now);
+        look.responses.remove(0)
     }
 
     /// Returns a partition response with the current offsets and no records.
@@ -403,7 +418,8 @@ impl DataPlane {
                 continue;
             };
             let max_bytes = if is_throttled { 0 } else { wanted_bytes(wanted) as u64 };
-            let is_cold = cold.iter().any(|cold| cold.place == place);
+            let is_cold = cold.binary_search_by_key(&place, |cold| cold.place).is_ok();
+            parked.cold_count += usize::from(is_cold);
             let available_bytes = if is_cold {
                 0
             } else {
@@ -422,6 +438,7 @@ impl DataPlane {
             });
         }
         self.metrics.fetches_parked += 1;
+        self.fetch_sessions.on_parked(&parked.fetch, (session_id, slot_id));
         self.deadlines.insert((parked.deadline_ms, session_id, slot_id));
         self.look_up(&parked, cold, (session_id, slot_id));
         let has_enough = cold.is_empty() && parked.has_enough();
@@ -458,6 +475,7 @@ impl DataPlane {
     /// After an append to a partition, completes the fetches that wait for the partition and now have enough bytes.
     /// With `at_once`, completes all fetches that wait for the partition.
     pub(super) fn wake_fetchers(&mut self, id: PartitionId, at_once: bool, now: Now) {
+        self.activate(id, now);
         let Some(entry) = self.table.get(id) else { return };
         let mut ready = Vec::new();
         for (&session_id, &index) in &entry.attached.fetchers {
@@ -520,9 +538,10 @@ impl DataPlane {
 
     /// Responds to a waiting fetch with the available data.
     pub(super) fn complete_fetch(&mut self, session_id: SessionId, slot_id: u64, now: Now) {
-        let Some(parked) = self.unpark(session_id, slot_id) else {
+        let Some(mut parked) = self.unpark(session_id, slot_id) else {
             return;
         };
+        parked.restore_order();
         let ParkedFetch {
             call,
             fetch,
@@ -542,9 +561,7 @@ impl DataPlane {
                 response.records.clear();
             }
         }
-        self.record_replicated(&fetch, &look.responses, limits.replica_id, now);
-        self.count_fetched(&fetch, &look.responses, limits.replica_id);
-        let response = self.fetch_sessions.finish(fetch, look.responses, now.now_ms);
+        let response = self.finish_fetch(fetch, look.responses, limits, now);
         self.respond_to_fetch(session_id, slot_id, call, response, now);
         self.touch(session_id);
     }

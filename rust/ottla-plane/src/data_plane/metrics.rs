@@ -76,6 +76,10 @@ pub struct Metrics {
     pub answered: BTreeMap<i16, u64>,
     /// Fetches that had to wait.
     pub fetches_parked: u64,
+    /// Partitions that fetches have read, summed over all fetches. The quiet partitions of a session are not read.
+    pub fetch_partition_visits: u64,
+    /// Partitions that ticks, ISR checks, retention and the cleaner have examined.
+    pub periodic_partition_visits: u64,
     /// Number of times that a connection had to wait because a log directory's write buffer was full.
     pub stalls: u64,
     /// Connections that the broker closed because it rejected the client's input.

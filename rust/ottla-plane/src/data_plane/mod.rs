@@ -6,6 +6,7 @@
 //! completions, and returns the sessions that have output to send.
 
 mod acknowledging;
+mod agenda;
 mod fetch;
 pub mod lookups;
 pub mod metrics;
@@ -13,6 +14,7 @@ mod options;
 pub mod permissions;
 mod polling;
 mod produce;
+mod quiet;
 pub mod quotas;
 mod replication;
 pub mod rules;
@@ -29,6 +31,7 @@ use ottla_log::log_dir::{LogDir, PartitionId};
 use ottla_record::clock_shift::ClockShift;
 use ottla_record::types::{TopicId, TopicPartition};
 
+use self::agenda::Agenda;
 use self::lookups::Lookups;
 use self::metrics::Metrics;
 pub use self::options::Options;
@@ -38,7 +41,7 @@ use self::replication::Replication;
 use self::rules::ProduceRules;
 pub use self::transactions::{RejectedPartition, Unverified};
 use self::validation::Validator;
-use crate::partition::{Appended, Partition};
+use crate::partition::{Appended, Changes, Partition};
 use crate::partition_table::{Entry, PartitionTable};
 use crate::session::fetch_session::FetchSessionCache;
 use crate::session::header::PRODUCE;
@@ -94,7 +97,12 @@ pub struct DataPlane {
     sessions: HashMap<SessionId, Session>,
     next_session_id: SessionId,
     table: PartitionTable<ServedPartition>,
+    /// The partitions that have changed since the last call of `collect_changes`.
+    changes: Arc<Changes>,
+    agenda: Agenda,
     log_dirs: Vec<Arc<LogDir>>,
+    /// The number of partitions in each log directory.
+    partition_counts: Vec<usize>,
     /// For each log directory, the sessions that wait for free space in the directory's write buffer.
     stalled: Vec<Vec<SessionId>>,
     fetch_sessions: FetchSessionCache,
@@ -136,6 +144,9 @@ impl DataPlane {
             sessions: HashMap::new(),
             next_session_id: 1,
             table: PartitionTable::default(),
+            changes: Arc::default(),
+            agenda: Agenda::default(),
+            partition_counts: vec![0; log_dirs.len()],
             stalled: vec![Vec::new(); log_dirs.len()],
             log_dirs,
             permissions: Permissions::default(),
@@ -323,6 +334,9 @@ impl DataPlane {
     pub fn serve(&mut self, partition: Arc<Partition>, log_dir: usize, rules: ProduceRules) {
         let (id, topic_partition) = (partition.id(), partition.topic_partition().clone());
         let topic_id = partition.topic_id();
+        partition.subscribe(&self.changes);
+        self.agenda.on_changed(id);
+        self.partition_counts[log_dir] += 1;
         let attached = ServedPartition {
             rules,
             log_dir,
@@ -341,7 +355,12 @@ impl DataPlane {
 
     /// Stops serving a partition and fails its pending requests. The caller closes or deletes the partition.
     pub fn stop_serving(&mut self, id: PartitionId, now: Now) -> Option<Arc<Partition>> {
-        let partition = Arc::clone(&self.table.get(id)?.partition);
+        let entry = self.table.get(id)?;
+        let partition = Arc::clone(&entry.partition);
+        self.partition_counts[entry.attached.log_dir] -= 1;
+        partition.unsubscribe(&self.changes);
+        self.agenda.forget(id);
+        self.activate(id, now);
         let fetchers = self.take_fetchers(id);
         self.abandon(id, now);
         self.replication.forget(id);
@@ -372,7 +391,9 @@ impl DataPlane {
             .log_dirs
             .iter()
             .position(|dir| Arc::ptr_eq(dir, entry.partition.log_dir()));
+        self.partition_counts[entry.attached.log_dir] -= 1;
         entry.attached.log_dir = holder.unwrap_or(entry.attached.log_dir);
+        self.partition_counts[entry.attached.log_dir] += 1;
         self.on_progress(id, true, now);
     }
 
@@ -389,10 +410,7 @@ impl DataPlane {
 
     /// Returns the number of partitions in a log directory.
     pub fn partition_count(&self, log_dir: usize) -> usize {
-        self.table
-            .iter()
-            .filter(|(_, entry)| entry.attached.log_dir == log_dir)
-            .count()
+        self.partition_counts[log_dir]
     }
 
     /// Returns the partition with this id.

@@ -13,6 +13,7 @@ use super::{DataPlane, Now, SessionId};
 use crate::partition_table::TopicKey;
 use crate::session::admission::{Admission, PrincipalId};
 use crate::session::fetch::FetchRequest;
+use crate::session::fetch_session::View;
 use crate::session::header::{FETCH, PRODUCE};
 use crate::session::pipeline::{ControlRequest, NativeRequest, Session};
 use crate::session::produce::ProduceRequest;
@@ -70,15 +71,24 @@ const GRANTED: usize = 4;
 struct Decisions {
     by_action: [HashMap<Arc<str>, bool>; GRANTED],
     size_bytes: usize,
+    /// See `Permissions::version`.
+    version: u64,
 }
 
 /// The cache of Python's authorization decisions.
 #[derive(Debug, Default)]
 pub struct Permissions {
     decided: HashMap<PrincipalId, Decisions>,
+    last_version: u64,
 }
 
 impl Permissions {
+    /// Returns a number that changes whenever a decision about the principal is evicted or reversed.
+    pub(super) fn version(&self, principal: Option<PrincipalId>) -> u64 {
+        let decisions = principal.and_then(|principal| self.decided.get(&principal));
+        decisions.map_or(0, |decisions| decisions.version)
+    }
+
     fn find(&self, principal: PrincipalId, action: Action, name: &str) -> Option<bool> {
         let decisions = self.decided.get(&principal)?;
         decisions.by_action[action as usize].get(name).copied()
@@ -86,9 +96,14 @@ impl Permissions {
 
     fn keep(&mut self, principal: PrincipalId, decided: Vec<(Action, String, bool)>) {
         let decisions = self.decided.entry(principal).or_default();
+        let mut is_new = decisions.version == 0;
         for (action, name, is_allowed) in decided.into_iter().filter(|(action, ..)| (*action as usize) < GRANTED) {
             decisions.size_bytes += DECISION_BYTES + name.len();
-            decisions.by_action[action as usize].insert(Arc::from(name), is_allowed);
+            is_new |= decisions.by_action[action as usize].insert(Arc::from(name), is_allowed) == Some(!is_allowed);
+        }
+        if is_new {
+            self.last_version += 1;
+            decisions.version = self.last_version;
         }
     }
 
@@ -150,7 +165,7 @@ impl DataPlane {
 
     /// Clears all cached decisions after an ACL change.
     pub fn clear_permissions(&mut self) {
-        self.permissions = Permissions::default();
+        self.permissions.decided = HashMap::new();
     }
 
     /// Evicts the decisions of a principal that has no connections left.
@@ -255,8 +270,13 @@ impl DataPlane {
     }
 
     /// Returns the query that Python must resolve before a Fetch request is served, if any. It also covers the
-    /// partitions in the fetch session.
-    pub(super) fn query_for_fetch(&self, session_id: SessionId, request: &FetchRequest<'_>) -> Option<BytesMut> {
+    /// partitions of the fetch session that the request will read.
+    pub(super) fn query_for_fetch(
+        &self,
+        session_id: SessionId,
+        request: &FetchRequest<'_>,
+        view: View,
+    ) -> Option<BytesMut> {
         let mut query = self.query_for_client(session_id);
         let Some(principal) = self.principal(session_id) else {
             return query.finish();
@@ -266,7 +286,7 @@ impl DataPlane {
             return query.finish();
         }
         let mut last: Option<&TopicKey> = None;
-        for topic in self.fetch_sessions.topics(request.session_id) {
+        for topic in self.fetch_sessions.topics(request.session_id, view) {
             if last.replace(topic) != Some(topic)
                 && let Some(name) = self.table.name(topic)
             {

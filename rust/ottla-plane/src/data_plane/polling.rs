@@ -10,6 +10,7 @@ impl DataPlane {
     /// Processes completions and expired deadlines. Returns the sessions to `advance` and to send output for.
     pub fn poll(&mut self, now: Now) -> Vec<SessionId> {
         self.collect_completions(now);
+        self.collect_changes(now);
         for index in 0..self.log_dirs.len() {
             self.resume_stalled(index, now);
         }

@@ -33,6 +33,8 @@ pub(super) struct Replication {
     waker: Option<Waker>,
     /// Brokers by rack, for redirecting consumers to the nearest replica.
     racks: Vec<(String, Vec<i32>)>,
+    /// The number of changes of `racks`.
+    pub racks_version: u64,
     /// `leader.replication.throttled.rate`.
     throttle: Throttle,
 }
@@ -59,6 +61,7 @@ impl Replication {
             last_fetch_ms: BTreeMap::new(),
             waker: None,
             racks: Vec::new(),
+            racks_version: 0,
             throttle: Throttle::default(),
         }
     }
@@ -84,6 +87,11 @@ impl Replication {
         self.racks.get(rack).map_or(&[], |(_, brokers)| brokers)
     }
 
+    /// Returns whether this broker leads the partition, and it has followers.
+    pub fn is_led(&self, id: PartitionId) -> bool {
+        self.led.contains(&id)
+    }
+
     pub fn forget(&mut self, id: PartitionId) {
         self.led.remove(&id);
         self.changing.remove(&id);
@@ -107,7 +115,10 @@ impl DataPlane {
         for (node_id, rack) in racks {
             by_rack.entry(rack).or_default().push(node_id);
         }
-        self.replication.racks = by_rack.into_iter().collect();
+        by_rack.values_mut().for_each(|brokers| brokers.sort_unstable());
+        let racks: Vec<_> = by_rack.into_iter().collect();
+        self.replication.racks_version += u64::from(racks != self.replication.racks);
+        self.replication.racks = racks;
     }
 
     /// Returns `node.id`.
@@ -168,16 +179,24 @@ impl DataPlane {
 
     /// Checks for followers that have lagged too long or stopped fetching. Call it about once per second.
     /// Returns whether a high watermark has moved.
+    ///
+    /// Only partitions that have changed or have a lagging follower are visited.
     pub fn check_in_sync(&mut self, now: Now) -> bool {
+        self.update_agenda(now);
+        self.metrics.periodic_partition_visits += self.agenda.in_sync_checks.len() as u64;
         let silence = Silence {
             since_ms: now.now_ms - self.options.replica_fetch_wait_max_ms - self.options.broker_session_timeout_ms,
             last_fetch_ms: &self.replication.last_fetch_ms,
         };
-        let check = |id: &PartitionId| {
-            let (progress, is_changing) = self.table.get(*id)?.partition.check_in_sync(silence, now.now_ms);
-            (is_changing || progress.high_watermark_moved).then_some((*id, progress, is_changing))
-        };
-        let changed: Vec<_> = self.replication.led.iter().filter_map(check).collect();
+        let mut changed = Vec::new();
+        self.agenda.in_sync_checks.retain(|id| {
+            let Some(entry) = self.table.get(*id) else { return false };
+            let (progress, is_changing) = entry.partition.check_in_sync(silence, now.now_ms);
+            if is_changing || progress.high_watermark_moved {
+                changed.push((*id, progress, is_changing));
+            }
+            entry.partition.has_lagging_followers()
+        });
         let mut has_moved = false;
         for (id, progress, is_changing) in changed {
             if is_changing {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use ottla_log::cache::lock;
 use ottla_log::error::{Error, Result};
 use ottla_log::log::{Incoming, batch_info, end_txn_marker};
 use ottla_log::log_dir::{Completion, Outcome};
@@ -12,6 +11,7 @@ use ottla_log::producer_state::Checks;
 use ottla_log::repair;
 use ottla_record::batch::{BatchError, Batches};
 
+use super::changes::lock;
 use super::{EpochEndOffset, Partition, State, Status};
 
 /// The position from which a follower fetches next.

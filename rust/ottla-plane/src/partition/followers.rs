@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use super::FollowerFetch;
+
 /// The epochs of the registered brokers (KIP-903), used to ignore replication progress from before a broker's restart.
 #[derive(Debug, Default)]
 pub struct BrokerEpochs(RwLock<HashMap<i32, i64>>);
@@ -251,6 +253,60 @@ impl Followers {
         follower.broker_epoch = broker_epoch;
         follower.leader_end_offset = leader_end_offset;
         follower.last_fetch_ms = now_ms;
+    }
+
+    /// Returns whether a follower is in the maximal ISR, and was last seen caught up with exactly this fetch.
+    pub fn is_recorded_in_sync(&self, fetch: FollowerFetch) -> bool {
+        self.all.iter().any(|follower| {
+            follower.node_id == fetch.node_id
+                && self.is_in_maximal_isr(follower)
+                && follower.broker_epoch == fetch.broker_epoch
+                && follower.log_start_offset == fetch.log_start_offset
+                && follower.log_end_offset == fetch.fetch_offset
+                && follower.leader_end_offset == fetch.fetch_offset
+                && follower.clean_offset == fetch.clean_offset.min(fetch.fetch_offset)
+        })
+    }
+
+    /// Records that a follower's fetch session skipped this partition until `at_ms`, because both logs ended at
+    /// `offset`. That counts like a fetch at that time.
+    pub fn on_heartbeat(&mut self, node_id: i32, offset: i64, at_ms: i64) {
+        let is_it = |follower: &&mut Follower| {
+            follower.node_id == node_id && follower.log_end_offset == offset && follower.leader_end_offset == offset
+        };
+        if let Some(follower) = self.all.iter_mut().find(is_it) {
+            follower.last_caught_up_ms = follower.last_caught_up_ms.max(at_ms);
+            follower.last_fetch_ms = follower.last_fetch_ms.max(at_ms);
+        }
+    }
+
+    /// Returns whether a follower could leave the ISR, or stop being awaited, only because time passes.
+    pub fn is_any_lagging(&self, leader_end_offset: i64) -> bool {
+        self.all.iter().any(|follower| {
+            if follower.is_in_isr {
+                follower.log_end_offset != leader_end_offset
+            } else {
+                self.now_ms <= follower.awaited_until_ms
+            }
+        })
+    }
+
+    /// Returns a value that changes with the followers' membership and offsets, but not with the times of their fetches.
+    pub fn digest(&self) -> u64 {
+        let values = self.all.iter().flat_map(|follower| {
+            [
+                i64::from(follower.node_id),
+                i64::from(follower.is_in_isr) + 2 * i64::from(self.is_in_maximal_isr(follower)),
+                follower.broker_epoch,
+                follower.log_start_offset,
+                follower.log_end_offset,
+                follower.clean_offset,
+            ]
+        });
+        // Each step is a bijection, so a change of one value always changes the result.
+        values.fold(1 + u64::from(self.proposal.is_some()), |digest, value| {
+            (digest.rotate_left(23) ^ value.cast_unsigned()).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        })
     }
 
     /// Records the offset below which a follower has compacted its log.

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use ottla_log::cache::lock;
 use ottla_log::config::LogConfig;
 use ottla_log::error::{Error, Result};
 use ottla_log::log::{Log, LogParts, LogPosition};
@@ -17,6 +16,7 @@ use ottla_log::walk::Reach;
 use ottla_log::writer::LogIo;
 use ottla_record::types::TopicId;
 
+use super::changes::{StateLock, lock};
 use super::remote::Remote;
 use super::{Leadership, Partition, PartitionOptions, Replaceable, State, Status};
 
@@ -131,12 +131,12 @@ impl Partition {
         };
         Ok(Arc::new(Self {
             id,
+            state: StateLock::new(state, id, (topic_id, topic_partition.partition)),
             topic_partition,
             topic_id,
             dir: Replaceable::new(Arc::clone(dir)),
             path: Replaceable::new(path),
             is_internal,
-            state: Mutex::new(state),
             maintenance: Mutex::default(),
             unfinished_swap: Mutex::default(),
         }))

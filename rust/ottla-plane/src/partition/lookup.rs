@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use ottla_log::cache::lock;
 use ottla_log::error::{Error, Result};
 use ottla_log::fs::LogFile;
 use ottla_log::segment::{Files, MaxTimestamp, Segment};
@@ -15,6 +14,7 @@ use ottla_record::legacy::all_to_v2;
 use ottla_record::records::Records;
 use ottla_record::types::Isolation;
 
+use super::changes::lock;
 use super::read::{ATTEMPTS_MAX, Place, place_of};
 use super::{
     EARLIEST_LOCAL_TIMESTAMP, EARLIEST_PENDING_UPLOAD_TIMESTAMP, EARLIEST_TIMESTAMP, EpochEndOffset,

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
-use ottla_log::cache::lock;
 use ottla_log::cleaner::{CleanPlan, CleanedGroup, LastRecord, SourceSegment};
 use ottla_log::config::LogConfig;
 use ottla_log::error::{Error, Result};
@@ -15,6 +14,7 @@ use ottla_log::segment::Segment;
 use ottla_log::txn_index::AbortedTxnRow;
 use ottla_log::walk::Walk;
 
+use super::changes::lock;
 use super::{Partition, State, Status};
 
 /// The dirty range of a log.
@@ -222,7 +222,9 @@ impl Partition {
 
     /// Sets the clean offset after a round of cleaning. The next checkpoint persists it.
     pub(crate) fn set_clean_offset(&self, offset: i64) {
-        lock(&self.state).log.io.cell.set_clean_offset(offset);
+        let mut state = lock(&self.state);
+        state.log.io.cell.set_clean_offset(offset);
+        state.mark_modified();
     }
 
     /// Returns the dirty range if the topic is compacted. Blocking.

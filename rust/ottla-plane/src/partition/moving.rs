@@ -12,7 +12,6 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use ottla_log::cache::lock;
 use ottla_log::error::{Error, Result};
 use ottla_log::fs::{LogFile, OpenMode};
 use ottla_log::log::GAPS_FILE;
@@ -23,6 +22,7 @@ use ottla_log::walk::{Walk, WalkError};
 use ottla_log::writer::LogIo;
 use ottla_record::batch::BatchError;
 
+use super::changes::lock;
 use super::{Partition, Status};
 
 /// The marker file in a copied partition directory whose original may still exist.

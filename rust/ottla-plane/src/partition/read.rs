@@ -7,7 +7,6 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use ottla_log::cache::lock;
 use ottla_log::error::{Error, Result};
 use ottla_log::fs::LogFile;
 use ottla_log::index::IndexTail;
@@ -17,6 +16,7 @@ use ottla_log::txn_index::AbortedTxnRow;
 use ottla_log::walk::{BadBatch, Reach, Walk, WalkError};
 use ottla_record::types::Isolation;
 
+use super::changes::lock;
 use super::{AbortedTxn, EpochEndOffset, FileSlice, Partition, ReadResult, State};
 
 /// Maximum attempts of a read. It is planned again if a segment is removed between planning and reading.

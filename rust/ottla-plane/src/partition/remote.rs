@@ -11,7 +11,6 @@ mod storing;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use ottla_log::cache::lock;
 use ottla_log::config::LogConfig;
 use ottla_log::epoch_cache::EpochCache;
 use ottla_log::error::{Error, Result};
@@ -21,6 +20,7 @@ use ottla_log::{remote, repair};
 use ottla_record::types::Isolation;
 pub use reading::{CachedChunk, Waiter, Want, find_time_in};
 
+use super::changes::lock;
 use super::{FollowerFetch, Partition, State, Status};
 
 /// A diskless partition reports its unstored records again after each step of this many bytes.

@@ -1,9 +1,9 @@
 //! This broker's role for a partition: leader, follower, or none yet. The role changes under the partition's lock, so
 //! no append made under the previous role can succeed afterwards.
 
-use ottla_log::cache::lock;
 use ottla_log::error::{Error, Result};
 
+use super::changes::lock;
 use super::followers::{Follower, Followers, IsrChange, LeaderContext, Silence};
 use super::{EpochEndOffset, Partition, Progress, State, Status};
 

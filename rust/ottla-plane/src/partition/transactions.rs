@@ -1,12 +1,12 @@
 //! Transactions in a partition: verification of the first batch, markers and active producers.
 
-use ottla_log::cache::lock;
 use ottla_log::error::Result;
 use ottla_log::producer_state::Checks;
 use ottla_log::verification::Guard;
 use ottla_record::control::TransactionMarker;
 use ottla_record::validate::ValidatedBatch;
 
+use super::changes::lock;
 use super::{Appended, LogEnd, Partition};
 
 /// A producer's state as reported to admin clients (KIP-664).

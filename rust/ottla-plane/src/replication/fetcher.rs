@@ -1,6 +1,8 @@
 //! The state machine that replicates from one leader (Kafka: `ReplicaFetcherThread`).
+//!
+//! A request examines only the partitions that were in the last response, have changed, or have finished backing off.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -9,7 +11,7 @@ use ottla_record::wire::WireError;
 
 use super::Throttle;
 use super::wire::{self, FetchedPartition, Key, Sender};
-use crate::partition::{EpochEndOffset, FollowerPosition, LeaderOffsets, Partition};
+use crate::partition::{Changes, EpochEndOffset, FollowerPosition, LeaderOffsets, Partition};
 use crate::session::fetch::FetchPartition;
 
 const OFFSET_OUT_OF_RANGE: i16 = 1;
@@ -111,6 +113,20 @@ struct Followed {
     is_behind: bool,
 }
 
+impl Followed {
+    fn fetch_from(&self, position: FollowerPosition, options: &FetcherOptions) -> FetchPartition {
+        FetchPartition {
+            partition: self.partition.topic_partition().partition,
+            current_leader_epoch: self.leader_epoch,
+            fetch_offset: position.fetch_offset,
+            last_fetched_epoch: position.last_fetched_epoch,
+            log_start_offset: position.log_start_offset,
+            max_bytes: options.partition_max_bytes,
+            clean_offset: position.clean_offset,
+        }
+    }
+}
+
 /// A request that is waiting for its response.
 #[derive(Debug)]
 struct InFlight {
@@ -126,8 +142,16 @@ pub struct Fetcher {
     partitions: BTreeMap<Key, Followed>,
     /// The fetch session (KIP-227): id and the epoch of the next request.
     session: (i32, i32),
-    /// The partition state that the leader has cached in the session.
+    /// The partition state that the leader has cached in the session, once it has received `unsent`.
     sent: BTreeMap<Key, FetchPartition>,
+    /// The keys that were added to, changed in or removed from `sent` since the last request.
+    unsent: BTreeSet<Key>,
+    changes: Arc<Changes>,
+    /// The partitions that the next request must examine, in addition to `changes`.
+    due: BTreeSet<Key>,
+    /// When each backoff ends. An entry may be obsolete, which costs one needless examination.
+    retries: BTreeSet<(i64, Key)>,
+    visits: u64,
     in_flight: Vec<InFlight>,
     correlation_id: i32,
     connecting: Backoff,
@@ -144,6 +168,11 @@ impl Fetcher {
             partitions: BTreeMap::new(),
             session: (0, 0),
             sent: BTreeMap::new(),
+            unsent: BTreeSet::new(),
+            changes: Arc::default(),
+            due: BTreeSet::new(),
+            retries: BTreeSet::new(),
+            visits: 0,
             in_flight: Vec::new(),
             correlation_id: 0,
             connecting: Backoff::default(),
@@ -157,6 +186,8 @@ impl Fetcher {
         let is_known =
             |known: &Followed| known.leader_epoch >= leader_epoch && Arc::ptr_eq(&known.partition, &partition);
         if !self.partitions.get(&key).is_some_and(is_known) {
+            partition.subscribe(&self.changes);
+            self.due.insert(key);
             let followed = Followed {
                 partition,
                 leader_epoch,
@@ -177,15 +208,94 @@ impl Fetcher {
         !self.in_flight.is_empty()
     }
 
+    /// Returns how many partitions were examined for all requests so far.
+    pub fn visits(&self) -> u64 {
+        self.visits
+    }
+
     /// Removes the partitions whose role has changed, and returns whether any remain. May block like `next_request`.
-    pub fn remove_unfollowed(&mut self) -> bool {
-        self.partitions.retain(|_, followed| {
-            !matches!(
-                position_of(followed),
-                Err(Error::FencedLeaderEpoch { .. } | Error::LogClosed { .. })
-            )
-        });
+    /// No request may be in flight.
+    pub fn remove_unfollowed(&mut self, now_ms: i64) -> bool {
+        self.examine_due(now_ms);
         !self.partitions.is_empty()
+    }
+
+    /// Brings `sent` up to date.
+    fn examine_due(&mut self, now_ms: i64) {
+        let mut due = std::mem::take(&mut self.due);
+        due.extend(self.changes.take().into_values());
+        while let Some((until_ms, key)) = self.retries.first().copied()
+            && until_ms <= now_ms
+        {
+            self.retries.pop_first();
+            due.insert(key);
+        }
+        self.visits += due.len() as u64;
+        for key in due {
+            let wanted = self.examine(key, now_ms);
+            let before = match wanted {
+                Some(wanted) => self.sent.insert(key, wanted),
+                None => self.sent.remove(&key),
+            };
+            if before != wanted {
+                self.unsent.insert(key);
+            }
+        }
+    }
+
+    /// Returns what to fetch from a partition, or `None` if it backs off or is no longer followed.
+    fn examine(&mut self, key: Key, now_ms: i64) -> Option<FetchPartition> {
+        let followed = self.partitions.get_mut(&key)?;
+        let position = position_of(followed);
+        if matches!(position, Err(Error::FencedLeaderEpoch { .. } | Error::LogClosed { .. })) {
+            followed.partition.unsubscribe(&self.changes);
+            self.partitions.remove(&key);
+            return None;
+        }
+        match position {
+            _ if followed.backoff.until_ms.is_some_and(|until_ms| until_ms > now_ms) => {}
+            _ if followed.is_behind && self.options.throttle.is_exceeded(key, now_ms) => {
+                followed.backoff.until_ms = Some(now_ms + THROTTLED_MS);
+            }
+            Ok(Some(position)) => {
+                followed.backoff.until_ms = None;
+                if followed.is_behind {
+                    self.due.insert(key); // other partitions may use up the quota
+                }
+                return Some(followed.fetch_from(position, &self.options));
+            }
+            Ok(None) | Err(_) => followed.backoff.begin(self.options.backoff_ms, now_ms),
+        }
+        self.retries
+            .extend(followed.backoff.until_ms.map(|until_ms| (until_ms, key)));
+        None
+    }
+
+    /// Compares the partitions that the next request would examine with a scan of all partitions. For simulations: no
+    /// other thread may change a partition meanwhile.
+    ///
+    /// # Errors
+    /// A description of the first missed change.
+    pub fn audit(&self) -> Result<(), String> {
+        for (key, followed) in &self.partitions {
+            let (partition, until_ms) = (&followed.partition, followed.backoff.until_ms);
+            let will_retry = until_ms.is_some_and(|until_ms| self.retries.contains(&(until_ms, *key)));
+            if will_retry || self.due.contains(key) || self.changes.contains(partition.id()) {
+                continue;
+            }
+            let position = partition.follower_position(followed.leader_epoch).ok().flatten();
+            let (wanted, sent) = (
+                position.map(|at| followed.fetch_from(at, &self.options)),
+                self.sent.get(key),
+            );
+            if wanted.is_none() || wanted.as_ref() != sent {
+                let named = partition.topic_partition();
+                return Err(format!(
+                    "the fetcher asks for {sent:?} of {named} instead of {wanted:?}"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the next request, with its size prefix. On `None`, wait for the response or until `next_deadline_ms`.
@@ -194,65 +304,25 @@ impl Fetcher {
         if !self.in_flight.is_empty() || self.connecting.until_ms.is_some_and(|until_ms| until_ms > now_ms) {
             return None;
         }
-        let mut wanted = BTreeMap::new();
-        let mut gone = Vec::new();
-        for (key, followed) in &mut self.partitions {
-            if followed.backoff.until_ms.is_some_and(|until_ms| until_ms > now_ms) {
-                continue;
-            }
-            if followed.is_behind && self.options.throttle.is_exceeded(*key, now_ms) {
-                followed.backoff.until_ms = Some(now_ms + THROTTLED_MS);
-                continue;
-            }
-            followed.backoff.until_ms = None;
-            match position_of(followed) {
-                Ok(Some(position)) => {
-                    let fetch = FetchPartition {
-                        partition: key.1,
-                        current_leader_epoch: followed.leader_epoch,
-                        fetch_offset: position.fetch_offset,
-                        last_fetched_epoch: position.last_fetched_epoch,
-                        log_start_offset: position.log_start_offset,
-                        max_bytes: self.options.partition_max_bytes,
-                        clean_offset: position.clean_offset,
-                    };
-                    wanted.insert(*key, fetch);
-                }
-                Err(Error::FencedLeaderEpoch { .. } | Error::LogClosed { .. }) => gone.push(*key),
-                Ok(None) | Err(_) => followed.backoff.begin(self.options.backoff_ms, now_ms),
-            }
-        }
-        for key in gone {
-            self.partitions.remove(&key);
-        }
-        if wanted.is_empty() {
+        self.examine_due(now_ms);
+        if self.sent.is_empty() {
             return None;
         }
-        let retries_ms = self
-            .partitions
-            .values()
-            .filter_map(|followed| followed.backoff.until_ms);
-        self.max_wait_ms = retries_ms
-            .map(|at_ms| (at_ms - now_ms) as i32)
-            .fold(self.options.max_wait_ms, i32::min);
-        let is_full = self.session.1 == 0;
-        if is_full {
-            self.sent.clear();
+        let retry_ms = self.retries.first().map(|(at_ms, _)| (at_ms - now_ms) as i32);
+        self.max_wait_ms = retry_ms.unwrap_or(i32::MAX).min(self.options.max_wait_ms);
+        let unsent = std::mem::take(&mut self.unsent);
+        let (mut changed, mut forgotten) = (Vec::new(), Vec::new());
+        if self.session.1 == 0 {
+            changed.extend(self.sent.iter().map(|(key, fetch)| (*key, *fetch)));
+        } else {
+            for key in unsent {
+                match self.sent.get(&key) {
+                    Some(fetch) => changed.push((key, *fetch)),
+                    None => forgotten.push(key),
+                }
+            }
         }
-        let changed: Vec<_> = wanted
-            .iter()
-            .filter(|(key, fetch)| self.sent.get(key) != Some(fetch))
-            .map(|(key, fetch)| (*key, *fetch))
-            .collect();
-        let forgotten: Vec<_> = self
-            .sent
-            .keys()
-            .filter(|key| !wanted.contains_key(key))
-            .copied()
-            .collect();
-        let request = self.write(broker_epoch, self.session, &changed, &forgotten, false);
-        self.sent = wanted;
-        Some(request)
+        Some(self.write(broker_epoch, self.session, &changed, &forgotten, false))
     }
 
     fn write(
@@ -287,19 +357,21 @@ impl Fetcher {
 
     /// Returns the earliest time at which `next_request` can return a request, given the current backoffs.
     pub fn next_deadline_ms(&self) -> Option<i64> {
-        if !self.in_flight.is_empty() {
+        if !self.in_flight.is_empty() || self.partitions.is_empty() {
             return None;
         }
-        let ready_ms = |followed: &Followed| followed.backoff.until_ms.unwrap_or(i64::MIN);
-        let first_ms = self.partitions.values().map(ready_ms).min()?;
+        let first_ms = if self.sent.is_empty() && self.due.is_empty() {
+            self.retries.first()?.0
+        } else {
+            i64::MIN
+        };
         Some(first_ms.max(self.connecting.until_ms.unwrap_or(i64::MIN)))
     }
 
     /// Resets the session and backs off after the connection was lost or could not be established.
     pub fn on_disconnected(&mut self, now_ms: i64) {
         self.in_flight.clear();
-        self.session = (0, 0);
-        self.sent.clear();
+        self.session.1 = 0; // the next request closes the old session, which would otherwise fill the leader's cache
         self.connecting.begin(self.options.backoff_ms, now_ms);
     }
 
@@ -333,6 +405,7 @@ impl Fetcher {
         let mut appended: Vec<(Key, LeaderOffsets)> = Vec::new();
         let mut is_all_taken = true;
         for answer in response.answers {
+            self.due.insert(answer.key);
             // Skip data that was requested in an older epoch: the partition would reject it.
             let known = self.partitions.get_mut(&answer.key).zip(self.sent.get(&answer.key));
             let current = known.filter(|(followed, asked)| asked.current_leader_epoch == followed.leader_epoch);

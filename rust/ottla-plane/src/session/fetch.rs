@@ -268,6 +268,11 @@ impl PartitionResponse {
         }
     }
 
+    /// Returns whether the response has no records, error, diverging epoch or redirection.
+    pub fn has_only_offsets(&self) -> bool {
+        self.records_bytes() == 0 && self.error_code == 0 && self.diverging.is_none() && self.preferred_read_replica < 0
+    }
+
     /// Returns the size of the records in bytes.
     pub fn records_bytes(&self) -> usize {
         self.records.iter().map(|slice| slice.len).sum()

@@ -1,10 +1,16 @@
 //! Fetch sessions (KIP-227): a client lists its partitions once, then sends only changes.
 //!
 //! The rules follow Kafka's `FetchSession`. Instead of a context object, `FetchSessionCache::begin` returns the
-//! resolved request, and `finish` builds the response from the read results.
+//! resolved request, and `finish` builds the response from the read results. Unlike in Kafka, an incremental
+//! fetch reads only the session's active partitions: see `quiet`.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+mod quiet;
 
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+
+use ottla_log::log_dir::PartitionId;
+
+pub use self::quiet::{Activated, ParkedAt, View};
 use super::fetch::{FetchPartition, FetchResponse, PartitionResponse};
 use crate::partition_table::TopicKey;
 
@@ -38,8 +44,10 @@ fn next_epoch(epoch: i32) -> i32 {
 
 #[derive(Debug)]
 struct Cached {
-    key: SessionKey,
+    topic: TopicKey,
     request: FetchPartition,
+    /// Set while the partition is quiet.
+    quiet: Option<PartitionId>,
     /// The high watermark last sent to the client; -1 initially and after an error.
     high_watermark: i64,
     log_start_offset: i64,
@@ -48,10 +56,10 @@ struct Cached {
 
 impl Cached {
     fn new(topic: TopicKey, request: FetchPartition) -> Self {
-        let key = (topic, request.partition);
         Self {
-            key,
+            topic,
             request,
+            quiet: None,
             high_watermark: -1,
             log_start_offset: -1,
             compacted_by_all: -1,
@@ -60,13 +68,10 @@ impl Cached {
 
     /// Returns whether `response` must be sent to the client, and records its offsets as sent.
     fn must_respond(&mut self, response: &PartitionResponse) -> bool {
-        let changed = response.records_bytes() > 0
+        let changed = !response.has_only_offsets()
             || self.high_watermark != response.high_watermark
             || self.log_start_offset != response.log_start_offset
-            || self.compacted_by_all != response.compacted_by_all
-            || response.error_code != 0
-            || response.diverging.is_some()
-            || response.preferred_read_replica >= 0;
+            || self.compacted_by_all != response.compacted_by_all;
         self.high_watermark = if response.error_code == 0 {
             response.high_watermark
         } else {
@@ -84,11 +89,18 @@ impl Cached {
 struct FetchSession {
     epoch: i32,
     uses_topic_ids: bool,
+    /// Whether a follower created the session.
+    is_privileged: bool,
     created_ms: i64,
     last_used_ms: i64,
     partitions: BTreeMap<u64, Cached>,
     positions: HashMap<SessionKey, u64>,
     next_position: u64,
+    /// The positions of the partitions that are not quiet.
+    active: BTreeSet<u64>,
+    /// The view of the latest incremental fetch.
+    view: Option<View>,
+    parked_at: Option<ParkedAt>,
     /// The partition count under which this session is stored in `FetchSessionCache::by_size`.
     ranked_size: usize,
 }
@@ -97,25 +109,29 @@ impl FetchSession {
     fn put(&mut self, cached: Cached) {
         let position = self.next_position;
         self.next_position += 1;
-        self.positions.insert(cached.key.clone(), position);
+        self.positions
+            .insert((cached.topic.clone(), cached.request.partition), position);
+        self.active.insert(position);
         self.partitions.insert(position, cached);
     }
 
+    /// Applies an incremental request. The partitions that it names must be active.
     fn update(&mut self, wanted: Vec<(TopicKey, FetchPartition)>, forgotten: &[SessionKey]) {
         for (topic, request) in wanted {
-            let new = Cached::new(topic, request);
+            let key = (topic, request.partition);
             match self
                 .positions
-                .get(&new.key)
+                .get(&key)
                 .and_then(|position| self.partitions.get_mut(position))
             {
                 Some(cached) => cached.request = request,
-                None => self.put(new),
+                None => self.put(Cached::new(key.0, request)),
             }
         }
         for key in forgotten {
             if let Some(position) = self.positions.remove(key) {
                 self.partitions.remove(&position);
+                self.active.remove(&position);
             }
         }
     }
@@ -129,6 +145,7 @@ impl FetchSession {
         if response.records_bytes() > 0
             && let Some(cached) = self.partitions.remove(&position)
         {
+            self.active.remove(&position);
             self.put(cached);
         }
         told
@@ -144,6 +161,8 @@ pub enum Kind {
     Full {
         /// Whether topics are named by id.
         uses_topic_ids: bool,
+        /// See `SessionRequest::is_privileged`.
+        is_privileged: bool,
     },
     /// Only the changes since the session's last response.
     Incremental {
@@ -165,6 +184,13 @@ pub struct Fetch {
     pub wanted: Vec<(TopicKey, FetchPartition)>,
 }
 
+impl Fetch {
+    /// Returns whether the fetch has any partition to wait for, active or quiet.
+    pub fn has_partitions(&self) -> bool {
+        !self.wanted.is_empty() || matches!(self.kind, Kind::Incremental { .. })
+    }
+}
+
 /// The session fields of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionRequest {
@@ -174,6 +200,8 @@ pub struct SessionRequest {
     pub epoch: i32,
     /// Whether topics are named by id.
     pub uses_topic_ids: bool,
+    /// The request is from a follower. Its session may evict any consumer's, and is evicted only when it is idle.
+    pub is_privileged: bool,
 }
 
 /// All sessions of a broker.
@@ -186,6 +214,9 @@ pub struct FetchSessionCache {
     by_use: BTreeSet<(i64, i32)>,
     /// (partition count, id) of sessions older than `EVICTION_MS`. A larger session may evict a smaller one.
     by_size: BTreeSet<(usize, i32)>,
+    /// (partition, session id, position) of every quiet partition.
+    quiet: BTreeSet<(PartitionId, i32, u64)>,
+    activated: VecDeque<Activated>,
     id_state: u64,
     evictions: u64,
     partition_count: usize,
@@ -200,6 +231,8 @@ impl FetchSessionCache {
             sessions: HashMap::new(),
             by_use: BTreeSet::new(),
             by_size: BTreeSet::new(),
+            quiet: BTreeSet::new(),
+            activated: VecDeque::new(),
             id_state: seed,
             evictions: 0,
             partition_count: 0,
@@ -226,12 +259,6 @@ impl FetchSessionCache {
         self.evictions
     }
 
-    /// Returns the topic of each partition in a session.
-    pub fn topics(&self, session_id: i32) -> impl Iterator<Item = &TopicKey> {
-        let session = self.sessions.get(&session_id).into_iter();
-        session.flat_map(|session| session.partitions.values().map(|cached| &cached.key.0))
-    }
-
     /// Resolves a request's session.
     ///
     /// # Errors
@@ -252,6 +279,7 @@ impl FetchSessionCache {
             } else {
                 Kind::Full {
                     uses_topic_ids: request.uses_topic_ids,
+                    is_privileged: request.is_privileged,
                 }
             };
             return Ok(Fetch {
@@ -276,6 +304,16 @@ impl FetchSessionCache {
             self.remove(session_id);
             return Err(FetchResponse::error(ID_NOT_FOUND, 0));
         }
+        session.parked_at = None;
+        let updated = wanted.iter().map(|(topic, wanted)| (topic.clone(), wanted.partition));
+        let named = updated.chain(forgotten.iter().cloned());
+        let named: Vec<u64> = named.filter_map(|key| session.positions.get(&key).copied()).collect();
+        for position in named {
+            self.activate_at(session_id, position);
+        }
+        let Some(session) = self.sessions.get_mut(&session_id) else {
+            return Err(FetchResponse::error(ID_NOT_FOUND, 0));
+        };
         session.update(wanted, forgotten);
         self.partition_count = self.partition_count - before + session.partitions.len();
         if session.partitions.is_empty() {
@@ -285,12 +323,9 @@ impl FetchSessionCache {
                 wanted: Vec::new(),
             });
         }
-        let positions = session.partitions.keys().copied().collect();
-        let wanted = session
-            .partitions
-            .values()
-            .map(|cached| (cached.key.0.clone(), cached.request))
-            .collect();
+        let positions = session.active.iter().copied().collect();
+        let active = session.active.iter().map(|position| &session.partitions[position]);
+        let wanted = active.map(|cached| (cached.topic.clone(), cached.request)).collect();
         session.epoch = next_epoch(session.epoch);
         let epoch = session.epoch;
         self.touch(session_id, now_ms);
@@ -309,8 +344,11 @@ impl FetchSessionCache {
         debug_assert_eq!(fetch.wanted.len(), read.len());
         match fetch.kind {
             Kind::Sessionless => respond(0, fetch.wanted, read),
-            Kind::Full { uses_topic_ids } => {
-                let session_id = self.create(uses_topic_ids, &fetch.wanted, &read, now_ms);
+            Kind::Full {
+                uses_topic_ids,
+                is_privileged,
+            } => {
+                let session_id = self.create(uses_topic_ids, is_privileged, &fetch.wanted, &read, now_ms);
                 respond(session_id, fetch.wanted, read)
             }
             Kind::Incremental {
@@ -344,27 +382,34 @@ impl FetchSessionCache {
     fn create(
         &mut self,
         uses_topic_ids: bool,
+        is_privileged: bool,
         wanted: &[(TopicKey, FetchPartition)],
         read: &[PartitionResponse],
         now_ms: i64,
     ) -> i32 {
         let size = wanted.len();
-        while self.partition_count + size > CACHED_PARTITIONS_MAX && self.evict(size, now_ms) {}
+        while self.partition_count + size > CACHED_PARTITIONS_MAX && self.evict(size, is_privileged, now_ms) {}
         if self.partition_count + size > CACHED_PARTITIONS_MAX {
             return 0;
         }
-        if size > SESSION_PARTITIONS_MAX || !(self.sessions.len() < self.slots_max || self.evict(size, now_ms)) {
+        if size > SESSION_PARTITIONS_MAX
+            || !(self.sessions.len() < self.slots_max || self.evict(size, is_privileged, now_ms))
+        {
             return 0;
         }
         let session_id = self.new_id();
         let mut session = FetchSession {
             epoch: next_epoch(INITIAL_EPOCH),
             uses_topic_ids,
+            is_privileged,
             created_ms: now_ms,
             last_used_ms: now_ms,
             partitions: BTreeMap::new(),
             positions: HashMap::with_capacity(size),
             next_position: 0,
+            active: BTreeSet::new(),
+            view: None,
+            parked_at: None,
             ranked_size: size,
         };
         for ((topic, request), response) in wanted.iter().zip(read) {
@@ -379,7 +424,7 @@ impl FetchSessionCache {
     }
 
     /// Evicts a session in favor of one with `size` partitions. Returns `false` if none can be evicted.
-    fn evict(&mut self, size: usize, now_ms: i64) -> bool {
+    fn evict(&mut self, size: usize, is_privileged: bool, now_ms: i64) -> bool {
         let stale = self
             .by_use
             .first()
@@ -390,7 +435,11 @@ impl FetchSessionCache {
                 .filter(|(smallest, _)| *smallest <= size)
                 .map(|(_, id)| *id)
         };
-        let Some(session_id) = stale.map(|(_, id)| *id).or_else(smaller) else {
+        let of_consumer = || {
+            let mut ids = self.by_use.iter().map(|(_, id)| *id);
+            is_privileged.then(|| ids.find(|id| !self.sessions[id].is_privileged))?
+        };
+        let Some(session_id) = stale.map(|(_, id)| *id).or_else(smaller).or_else(of_consumer) else {
             return false;
         };
         self.remove(session_id);
@@ -407,12 +456,13 @@ impl FetchSessionCache {
         session.last_used_ms = now_ms;
         session.ranked_size = session.partitions.len();
         self.by_use.insert((now_ms, session_id));
-        if now_ms - session.created_ms > EVICTION_MS {
+        if now_ms - session.created_ms > EVICTION_MS && !session.is_privileged {
             self.by_size.insert((session.ranked_size, session_id));
         }
     }
 
     fn remove(&mut self, session_id: i32) {
+        self.activate_all(session_id);
         if let Some(session) = self.sessions.remove(&session_id) {
             self.partition_count -= session.partitions.len();
             self.by_use.remove(&(session.last_used_ms, session_id));

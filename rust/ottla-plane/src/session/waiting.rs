@@ -8,7 +8,7 @@ use ottla_record::types::Isolation;
 use ottla_record::validate::{ProduceRejection, ValidatedBatch};
 
 use super::admission::PrincipalId;
-use super::fetch_session::Fetch;
+use super::fetch_session::{Fetch, Kind};
 use super::produce::{PartitionResponse, TopicResponse};
 use crate::partition::{Appended, ReadResult};
 
@@ -178,6 +178,8 @@ pub struct ParkedFetch {
     pub limits: FetchLimits,
     /// The partitions in which the fetch waits for data.
     pub watched: Vec<Watched>,
+    /// The number of `watched` partitions that wait for a disk lookup.
+    pub cold_count: usize,
     /// Sum of `available_bytes` over `watched`.
     pub available_bytes: u64,
     /// Completed disk lookups, by index in the fetch.
@@ -199,6 +201,7 @@ impl ParkedFetch {
             fetch,
             limits,
             watched: Vec::new(),
+            cold_count: 0,
             available_bytes: 0,
             found: HashMap::new(),
             refused: Vec::new(),
@@ -224,7 +227,7 @@ impl ParkedFetch {
             Err(_) => true,
         };
         for watched in self.watched.iter_mut().filter(|watched| watched.place == place) {
-            watched.is_cold = false;
+            self.cold_count -= usize::from(std::mem::take(&mut watched.is_cold));
             if found_bytes > 0 {
                 watched.available_bytes = found_bytes.max(available_bytes.min(watched.max_bytes));
                 self.available_bytes += watched.available_bytes;
@@ -235,7 +238,27 @@ impl ParkedFetch {
 
     /// Returns whether any disk lookup of this fetch is in flight.
     pub fn has_lookups_in_flight(&self) -> bool {
-        self.watched.iter().any(|watched| watched.is_cold)
+        self.cold_count > 0
+    }
+
+    /// Puts the partitions that became active during the wait into the session's order. Invalidates `watched`.
+    pub fn restore_order(&mut self) {
+        let Kind::Incremental { positions, .. } = &mut self.fetch.kind else {
+            return;
+        };
+        if positions.is_sorted() {
+            return;
+        }
+        let before = positions.clone();
+        positions.sort_unstable();
+        let moved = |place: usize| positions.partition_point(|position| *position < before[place]);
+        let mut wanted: Vec<_> = before.iter().zip(self.fetch.wanted.drain(..)).collect();
+        wanted.sort_unstable_by_key(|(position, _)| **position);
+        self.fetch.wanted.extend(wanted.into_iter().map(|(_, wanted)| wanted));
+        self.found = self.found.drain().map(|(place, found)| (moved(place), found)).collect();
+        for (place, _) in &mut self.refused {
+            *place = moved(*place);
+        }
     }
 
     /// Returns the deadline for the current state, or `None` to respond now.

@@ -8,6 +8,7 @@ mod fetching;
 mod input;
 mod permissions;
 mod producing;
+mod quiet;
 mod storms;
 mod support;
 mod transactions;

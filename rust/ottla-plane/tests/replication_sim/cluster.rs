@@ -17,7 +17,8 @@ use crate::controller::{Controller, Refusal};
 use crate::node::{Node, WALL_MS};
 
 const BROKERS: [i32; 3] = [1, 2, 3];
-const PARTITIONS: usize = 2;
+/// The number of partitions with steady traffic. Any further ones are quiet, except for a rare record.
+const BUSY_PARTITIONS: usize = 2;
 const SOCKET_TIMEOUT_MS: i64 = 400;
 const FENCE_AFTER_MS: i64 = 150;
 
@@ -32,14 +33,17 @@ pub enum Bug {
     IsrWithoutController,
     /// A broker that lost its last disk writes stays eligible to lead.
     ForgottenLoss,
+    /// A broker sometimes loses the notifications of changed partitions.
+    MissedWakeUp,
 }
 
 impl Bug {
-    pub const ALL: [Self; 4] = [
+    pub const ALL: [Self; 5] = [
         Self::EarlyAcknowledgement,
         Self::ForgottenEpoch,
         Self::IsrWithoutController,
         Self::ForgottenLoss,
+        Self::MissedWakeUp,
     ];
 }
 
@@ -94,13 +98,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(seed: u64, bug: Option<Bug>) -> Self {
+    pub fn new(seed: u64, bug: Option<Bug>, quiet_count: usize) -> Self {
+        let partition_count = BUSY_PARTITIONS + quiet_count;
         let mut chance = Chance::new(seed);
-        let controller = Controller::new(&BROKERS, PARTITIONS);
+        let controller = Controller::new(&BROKERS, partition_count);
         let mut machines = BTreeMap::new();
         for id in BROKERS {
             let fs = SimFs::new(chance.next());
-            let node = Node::start(id, &fs, PARTITIONS);
+            let node = Node::start(id, &fs, partition_count);
             let machine = Machine {
                 fs,
                 node: Some(node),
@@ -119,9 +124,9 @@ impl Cluster {
             cuts: Vec::new(),
             producers: Vec::new(),
             next_value: 0,
-            acked: vec![BTreeMap::new(); PARTITIONS],
-            seen: vec![BTreeMap::new(); PARTITIONS],
-            positions: vec![0; PARTITIONS],
+            acked: vec![BTreeMap::new(); partition_count],
+            seen: vec![BTreeMap::new(); partition_count],
+            positions: vec![0; partition_count],
             watermarks: BTreeMap::new(),
             is_healed: false,
             crashes: 0,
@@ -132,6 +137,12 @@ impl Cluster {
 
     pub fn acked_count(&self) -> usize {
         self.acked.iter().map(BTreeMap::len).sum()
+    }
+
+    fn pick_partition(&mut self) -> usize {
+        let is_rare = self.acked.len() > BUSY_PARTITIONS && self.chance.percent(5);
+        let count = if is_rare { self.acked.len() } else { BUSY_PARTITIONS };
+        self.chance.below(count as u64) as usize
     }
 
     fn node(&mut self, id: i32) -> Option<&mut Node> {
@@ -145,8 +156,11 @@ impl Cluster {
         }
         self.bring_back();
         for id in BROKERS {
-            self.learn(id);
-            self.ask_controller(id);
+            for _ in 0..self.acked.len().div_ceil(BUSY_PARTITIONS) {
+                self.learn(id);
+                self.ask_controller(id);
+            }
+            self.audit(id);
             self.fetch(id);
             if self.chance.percent(70)
                 && let Some(node) = self.node(id)
@@ -179,7 +193,7 @@ impl Cluster {
             }
             7..=14 => self.cuts.clear(),
             15..=20 => {
-                let index = self.chance.below(PARTITIONS as u64) as usize;
+                let index = self.pick_partition();
                 self.controller.move_leader(index, id);
             }
             21..=30 => {
@@ -240,7 +254,7 @@ impl Cluster {
             }
             if down_ms > 50 && (self.is_healed || self.chance.percent(3)) {
                 let has_lost = std::mem::take(&mut machine.has_lost) && self.bug != Some(Bug::ForgottenLoss);
-                machine.node = Some(Node::start(id, &machine.fs, PARTITIONS));
+                machine.node = Some(Node::start(id, &machine.fs, self.acked.len()));
                 self.controller.register(id, has_lost);
             }
         }
@@ -466,7 +480,7 @@ impl Cluster {
         if self.producers.len() > 8 || !self.chance.percent(if self.is_healed { 10 } else { 60 }) {
             return;
         }
-        let index = self.chance.below(PARTITIONS as u64) as usize;
+        let index = self.pick_partition();
         let known = self.controller.partitions[index].leader;
         // Some producers have stale metadata.
         let broker = if self.chance.percent(20) {
@@ -499,7 +513,7 @@ impl Cluster {
 
     /// Consumes from the leader according to the controller. A record that was read once must never change.
     fn read(&mut self) {
-        let index = self.chance.below(PARTITIONS as u64) as usize;
+        let index = self.pick_partition();
         let (leader, leader_epoch) = {
             let registration = &self.controller.partitions[index];
             (registration.leader, registration.leader_epoch)
@@ -524,7 +538,7 @@ impl Cluster {
     fn check_watermarks(&mut self) {
         for machine in self.machines.values() {
             let Some(node) = &machine.node else { continue };
-            for index in 0..PARTITIONS {
+            for index in 0..self.acked.len() {
                 let partition = node.partition(index);
                 let (leader_id, leader_epoch) = partition.leader();
                 if leader_id == node.id {

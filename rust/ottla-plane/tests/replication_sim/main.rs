@@ -19,6 +19,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use cluster::{Bug, Cluster};
 
 const STEPS_OF_TROUBLE: u64 = 1_500;
+/// Some runs have this many partitions that rarely change.
+const QUIET_PARTITIONS: usize = 30;
 const STEPS_TO_HEAL_MAX: u64 = 3_000;
 
 fn number(name: &str) -> Option<u64> {
@@ -37,7 +39,7 @@ fn seeds() -> Vec<u64> {
 }
 
 fn run(seed: u64, bug: Option<Bug>) -> Cluster {
-    let mut cluster = Cluster::new(seed, bug);
+    let mut cluster = Cluster::new(seed, bug, if seed % 25 == 3 { QUIET_PARTITIONS } else { 0 });
     for _ in 0..STEPS_OF_TROUBLE {
         cluster.step();
     }

@@ -6,7 +6,6 @@ use std::io;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use ottla_log::cache::lock;
 use ottla_log::error::{Error, Result};
 use ottla_log::log_dir::Outcome;
 use ottla_log::remote::Chunk;
@@ -14,6 +13,7 @@ use ottla_log::txn_index::AbortedTxnRow;
 use ottla_log::walk::{Reach, Walk};
 use ottla_record::types::Isolation;
 
+use crate::partition::changes::lock;
 use crate::partition::lookup::first_at_or_after;
 use crate::partition::read::AbortedPlan;
 use crate::partition::{

@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ottla_log::cache::lock;
 use ottla_log::error::{Error, Result};
 use ottla_log::log_dir::Outcome;
 use ottla_log::producer_state::ProducerState;
@@ -12,6 +11,7 @@ use ottla_log::walk::Reach;
 use ottla_record::types::Isolation;
 
 use crate::partition::Partition;
+use crate::partition::changes::lock;
 use crate::partition::read::Planned;
 
 /// Maximum number of segment files that one upload keeps open.

@@ -49,6 +49,7 @@ impl Client {
             session_id: session.0,
             epoch: session.1,
             uses_topic_ids: true,
+            is_privileged: false,
         };
         let forgotten: Vec<_> = forgotten.iter().map(|p| (TopicKey::Id(TopicId([1; 16])), *p)).collect();
         match self.cache.begin(request, wanted, &forgotten, self.now_ms) {
@@ -143,6 +144,7 @@ fn partitions_are_added_updated_and_removed() {
         session_id: id,
         epoch: 2,
         uses_topic_ids: true,
+        is_privileged: false,
     };
     let fetch = client.cache.begin(request, vec![], &[], 0).expect("a good epoch");
     let wanted: Vec<_> = fetch
@@ -178,6 +180,7 @@ fn unknown_session_ids_and_mixed_topic_names_and_ids_are_rejected() {
         session_id: id,
         epoch: 1,
         uses_topic_ids: false,
+        is_privileged: false,
     };
     let refused = client
         .cache
@@ -219,6 +222,7 @@ fn a_partition_named_twice_counts_once_with_its_last_entry() {
         session_id: 0,
         epoch: -1,
         uses_topic_ids: true,
+        is_privileged: false,
     };
     let fetch = client
         .cache
@@ -252,6 +256,24 @@ fn an_old_session_is_evicted_only_for_one_of_at_least_its_size() {
     assert_eq!(client.fetch((old, 1), vec![], &[], at(5)).error_code, 0, "in use");
     assert_eq!(client.open(2), 0);
     assert_ne!(client.open(3), 0);
+}
+
+#[test]
+fn a_follower_evicts_a_consumer_but_is_not_evicted_by_one() {
+    let mut client = Client::with_slots(1);
+    client.open(3);
+    let request = SessionRequest {
+        session_id: 0,
+        epoch: 0,
+        uses_topic_ids: true,
+        is_privileged: true,
+    };
+    let fetch = client.cache.begin(request, vec![want(0, 0)], &[], 0).expect("new");
+    let id = client.cache.finish(fetch, vec![at(5)(0)], 0).session_id;
+    assert_ne!(id, 0);
+    client.now_ms = EVICTION_MS + 1;
+    assert_eq!(client.fetch((id, 1), vec![], &[], at(5)).error_code, 0);
+    assert_eq!(client.open(3), 0);
 }
 
 #[test]

@@ -1,12 +1,26 @@
-//! The invariants that must hold after the faults have stopped.
+//! The invariants that must hold at every step, and after the faults have stopped.
 
 use std::collections::BTreeMap;
 
-use super::{BROKERS, Cluster, PARTITIONS};
+use super::{BROKERS, Bug, Cluster};
 use crate::clients::read_from;
 use crate::node::Node;
 
 impl Cluster {
+    /// Compares a broker's sets of changed partitions with a scan of all partitions.
+    pub fn audit(&mut self, id: i32) {
+        let now = crate::node::now(self.now_ms);
+        let loses_changes = self.bug == Some(Bug::MissedWakeUp) && self.chance.percent(2);
+        let Some(node) = self.node(id) else { return };
+        if loses_changes {
+            node.plane.changes().take();
+        }
+        assert_eq!(node.plane.audit(now), Ok(()), "on broker {id}");
+        for fetcher in node.fetchers.values() {
+            assert_eq!(fetcher.audit(), Ok(()), "on broker {id}");
+        }
+    }
+
     /// Returns whether all brokers are up, in sync, and have the same log end offsets.
     pub fn is_calm(&self) -> bool {
         let nodes: Vec<&Node> = self
@@ -16,7 +30,7 @@ impl Cluster {
             .collect();
         nodes.len() == BROKERS.len()
             && self.controller.fenced.is_empty()
-            && (0..PARTITIONS).all(|index| {
+            && (0..self.acked.len()).all(|index| {
                 let offsets = nodes.iter().map(|node| node.partition(index).offsets());
                 let ends: Vec<_> = offsets
                     .map(|offsets| (offsets.log_end_offset, offsets.high_watermark))
@@ -38,7 +52,7 @@ impl Cluster {
             return;
         }
         assert!(self.is_calm(), "no progress after healing: {:#?}", self.describe());
-        for index in 0..PARTITIONS {
+        for index in 0..self.acked.len() {
             let mut logs = Vec::new();
             for id in BROKERS {
                 let leader_epoch = self.controller.partitions[index].leader_epoch + 1;
@@ -88,7 +102,7 @@ impl Cluster {
             .collect();
         for (id, machine) in &self.machines {
             let Some(node) = &machine.node else { continue };
-            for index in 0..PARTITIONS {
+            for index in 0..self.acked.len() {
                 let partition = node.partition(index);
                 lines.push(format!(
                     "{id}: {:?} led by {:?} {:?} {:?}",
