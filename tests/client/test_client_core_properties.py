@@ -34,9 +34,21 @@ class Consuming(RuleBasedStateMachine):
         self.next: dict[TopicPartition, int] = {}
         self.safe: dict[TopicPartition, int] = {}
         self.under_way: list[tuple[TopicPartition, int]] = []
+        self.routed: dict[TopicPartition, int] = {}
         for at in PARTITIONS:
             self.seek(at, 0)
         self.fetch(answers=True)
+
+    def fetch_offsets(self) -> dict[TopicPartition, int]:
+        return {at: state.fetch_offset for at, state in self.subscription.partitions.items() if state.is_fetchable}
+
+    @invariant()
+    def the_sets_of_changes_agree_with_a_scan(self) -> None:
+        states, before, self.routed = self.subscription.partitions, self.routed, self.fetch_offsets()
+        changed = {at for at in PARTITIONS if before.get(at) != self.routed.get(at)}
+        assert changed <= self.subscription.take_touched().keys()
+        assert self.subscription.buffered == {at: state for at, state in states.items() if state.buffered is not None}
+        assert self.subscription.lacks_positions() == any(state.lacks_position for state in states.values())
 
     @rule(at=partitions, offset=st.integers(0, 8))
     def seek(self, at: TopicPartition, offset: int) -> None:
@@ -45,7 +57,7 @@ class Consuming(RuleBasedStateMachine):
 
     @rule(answers=st.booleans())
     def fetch(self, answers: bool) -> None:
-        self.under_way += [(at, self.subscription.partitions[at].fetch_offset) for at in self.subscription.fetchable()]
+        self.under_way += self.fetch_offsets().items()
         while answers and self.under_way:
             at, offset = self.under_way.pop(0)
             data = build_batch([(None, b"v", 0, [])] * 4, base_offset=offset - offset % 4)

@@ -188,3 +188,36 @@ async def test_records_that_a_new_leader_lost_are_not_skipped_silently() -> None
     assert await fetch(Brokers(truncated_at(3), leader_epoch=3), reading(5, leader_epoch=1)) == [3]
     with pytest.raises(KafkaError, match="t-0: the log was truncated at offset 3, and 5 was to be read next"):
         await fetch(Brokers(truncated_at(3), leader_epoch=3), reading(5, leader_epoch=1), OffsetReset.NONE)
+
+
+async def test_fetching_does_not_visit_quiet_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    requests: list[FetchRequest] = []
+    visited: list[int] = []
+    leader = ClusterView.leader
+    monkeypatch.setattr(ClusterView, "leader", lambda view, at: visited.append(at.partition) or leader(view, at))  # type: ignore[func-returns-value]
+
+    def answer(_: int, __: ApiKey, message: FetchRequest) -> FetchResponse:
+        requests.append(message)
+        rows = [PartitionData(partition_index=index, high_watermark=0) for index, _ in named(message) if index]
+        rows += [batch_from(offset).responses[0].partitions[0] for index, offset in named(message) if not index]
+        return FetchResponse(session_id=7, responses=(FetchableTopicResponse(topic="t", partitions=tuple(rows)),))
+
+    brokers, subscription = Brokers(answer), Subscription()
+    led = brokers.view.topics["t"].partitions
+    led.update(dict.fromkeys(range(500), led[0]))
+    subscription.assign([TopicPartition("t", index) for index in led])
+    for at in subscription.partitions:
+        subscription.seek(at, 0)
+    options = FetchOptions(**LIMITS, reset=OffsetReset.NONE)
+    with anyio.fail_after(10):
+        async with anyio.create_task_group() as tasks:
+            fetcher = Fetcher(brokers, tasks, subscription, options, on_event=lambda _: None, on_stale_metadata=list)  # type: ignore[arg-type]
+            for offset in range(6):
+                if offset == 2:
+                    visited.clear()
+                while not (records := subscription.take(records_max=10)):
+                    fetcher.start()
+                    await anyio.lowlevel.checkpoint()
+                assert [record.offset for record in records] == [offset]
+    assert set(visited) == {0}
+    assert [named(request) for request in requests[1:]] == [[(0, offset)] for offset in range(1, 6)]

@@ -39,11 +39,11 @@ def offsets(subscription: Subscription, records_max: int = 100) -> list[int]:
 def test_records_below_the_position_are_skipped() -> None:
     subscription = reading(3)
     fetched(subscription, 3, batch(0, 5), batch(5, 2))
-    assert subscription.fetchable() == []
+    assert not subscription.partitions[P].is_fetchable
     assert offsets(subscription, 2) == [3, 4]
     assert subscription.partitions[P].position == 5
     assert offsets(subscription) == [5, 6]
-    assert subscription.fetchable() == [P]
+    assert subscription.partitions[P].is_fetchable
     assert subscription.partitions[P].fetch_offset == 7
 
 
@@ -91,7 +91,7 @@ def test_corruption_is_raised_after_the_preceding_records_until_a_seek() -> None
         with pytest.raises(KafkaError, match=r"t-0: the batch at offset 2 is corrupt.*crc"):
             subscription.take(records_max=10)
     subscription.seek(P, 4)
-    assert subscription.fetchable() == [P]
+    assert subscription.partitions[P].is_fetchable
 
 
 def test_an_aborted_transaction_rewinds_to_the_committed_offsets() -> None:

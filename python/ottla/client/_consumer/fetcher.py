@@ -2,13 +2,18 @@
 
 Before reading from a new leader, the position is validated, because an unclean election may have truncated the log
 (KIP-320). Fetches identify topics by id (KIP-516), so that a position is never applied to a recreated topic.
+
+Each partition is routed to a broker when its state or the metadata changes. A fetch visits no other partition.
 """
 
 from __future__ import annotations
 
+import math
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+import uuid
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
 
 import anyio
 
@@ -23,7 +28,7 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
 )
 from ottla._protocol.versions import ApiKey
 from ottla.client._consumer.core.fetch_session import LOST, FetchPosition, FetchSession
-from ottla.client._consumer.core.subscription import OffsetReset, Subscription
+from ottla.client._consumer.core.subscription import OffsetReset, PartitionState, Subscription
 from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.network import RETRY_BACKOFF_MS, Network
 from ottla.client._network.thread import Tasks, log
@@ -55,6 +60,17 @@ class FetchOptions:
     rack: str | None = None
 
 
+@dataclass(slots=True)
+class _Source:
+    """A broker, and what to fetch from it."""
+
+    session: FetchSession = field(default_factory=FetchSession)
+    wanted: dict[TopicPartition, FetchPosition] = field(default_factory=dict)
+    """A partition that advances moves to the end, so that none starves if the broker has no capacity for a session."""
+    changed: dict[TopicPartition, None] = field(default_factory=dict)
+    """The partitions that were routed to or away from this broker since the last request."""
+
+
 class Fetcher:
     def __init__(
         self,
@@ -70,7 +86,14 @@ class Fetcher:
         self._subscription, self._options = subscription, options
         self._on_event, self._on_stale_metadata = on_event, on_stale_metadata
         self._fetching: set[int] = set()
-        self._sessions: dict[int, FetchSession] = {}
+        self._sources: defaultdict[int, _Source] = defaultdict(_Source)
+        self._routes: dict[TopicPartition, _Source] = {}
+        self._unresolved: dict[TopicPartition, None] = {}
+        """Partitions that wait for metadata or validation. They are examined at every start."""
+        self._routed_by: object = None
+        """The metadata from which the routes were computed."""
+        self._first_expiry_s = math.inf
+        """No preferred read replica expires before this time."""
         self._preferred: dict[TopicPartition, tuple[int, float]] = {}
         """Each partition's preferred read replica (KIP-392) and its expiry time."""
         self.trouble: KafkaError | None = None
@@ -84,56 +107,84 @@ class Fetcher:
         Such brokers are skipped unless `include_buffered` is set.
         """
         view = self._network.view
-        self._check_topic_ids()
+        unvalidated = self._update_routes()
         buffered: set[int | None] = set()
         held: set[int | None] = set()
-        for at, state in self._subscription.partitions.items():
-            if state.buffered is not None and not state.paused:
-                source = self._preferred[at][0] if at in self._preferred else view.leader(at)
-                (held if state.is_held else buffered).add(source)
-        by_node: dict[int, list[TopicPartition]] = {}
-        unvalidated: dict[int, list[TopicPartition]] = {}
-        for partition in self._subscription.fetchable():
-            leader = self._network.view.leader(partition)
-            deleted_id = self._subscription.partitions[partition].deleted_topic_id
-            if leader is None or (deleted_id is not None and deleted_id == view.topic_id(partition.topic)):
-                self._on_stale_metadata()
-                continue
-            leader_epoch = self._network.view.leader_epoch(partition)
-            node_id = self._node(partition, leader)
-            if self._subscription.partitions[partition].must_validate(leader_epoch):
-                if leader not in self._fetching:
-                    unvalidated.setdefault(leader, []).append(partition)
-            elif node_id not in self._fetching:
-                by_node.setdefault(node_id, []).append(partition)
+        for at, state in self._subscription.buffered.items():
+            if not state.paused:
+                source_id = self._preferred[at][0] if at in self._preferred else view.leader(at)
+                (held if state.is_held else buffered).add(source_id)
         for leader, partitions in unvalidated.items():
-            self._fetching.add(leader)
-            self._tasks.start_soon(self._validate, leader, partitions)
-        for node_id, partitions in by_node.items():
-            if node_id not in self._fetching and (include_buffered or node_id not in buffered):
+            if leader not in self._fetching:
+                self._fetching.add(leader)
+                self._tasks.start_soon(self._validate, leader, partitions)
+        for node_id, source in self._sources.items():
+            if source.wanted and node_id not in self._fetching and (include_buffered or node_id not in buffered):
                 self._fetching.add(node_id)
                 wait_ms = 0 if node_id in buffered else HELD_WAIT_MS if node_id in held else self._options.max_wait_ms
-                self._tasks.start_soon(self._fetch, node_id, partitions, min(wait_ms, self._options.max_wait_ms))
+                self._tasks.start_soon(self._fetch, node_id, min(wait_ms, self._options.max_wait_ms))
 
-    def _check_topic_ids(self) -> None:
-        """Reset the positions in topics that were recreated."""
-        reset = self._options.reset
-        for at, state in list(self._subscription.partitions.items()):
-            topic_id = self._network.view.topic_id(at.topic)
-            if state.topic_id is None and topic_id == state.deleted_topic_id and time.monotonic() > self._stale_until_s:
+    def _update_routes(self) -> dict[int, list[TopicPartition]]:
+        """Route the partitions that have changed. Return those whose position must be validated, by leader."""
+        view, states = self._network.view, self._subscription.partitions
+        due, self._unresolved = self._unresolved | self._subscription.take_touched(), {}
+        if view.topics is not self._routed_by:  # each Metadata response replaces the dictionary
+            self._routed_by = view.topics
+            due = dict.fromkeys(states) | due
+        if (now_s := time.monotonic()) >= self._first_expiry_s:
+            due |= dict.fromkeys(self._preferred)
+            expiries_s = (until_s for _, until_s in self._preferred.values() if until_s > now_s)
+            self._first_expiry_s = min(expiries_s, default=math.inf)
+        unvalidated: dict[int, list[TopicPartition]] = {}
+        for at in due:
+            if at in states:
+                self._check_topic_id(at, states[at])
+            state, leader, topic_id = states.get(at), view.leader(at), view.topic_id(at.topic)
+            if state is None or not state.is_fetchable:
+                self._route(at, None)
+            elif leader is None or (topic_id is not None and topic_id == state.deleted_topic_id):
+                self._route(at, None)
+                self._unresolved[at] = None
+                self._on_stale_metadata()
+            elif state.must_validate(leader_epoch := view.leader_epoch(at)):
+                self._route(at, None)
+                self._unresolved[at] = None
+                unvalidated.setdefault(leader, []).append(at)
+            else:
+                self._route(at, (self._node(at, leader), FetchPosition(state.fetch_offset, leader_epoch, topic_id)))
+        return unvalidated
+
+    def _route(self, at: TopicPartition, to: tuple[int, FetchPosition] | None) -> None:
+        """Set the broker and the position from which a partition is fetched; None: it is not fetched."""
+        before = self._routes.pop(at, None)
+        source, position = (None, None) if to is None else (self._sources[to[0]], to[1])
+        if before is not None and (before is not source or before.wanted[at] != position):
+            del before.wanted[at]
+            before.changed[at] = None
+        if source is not None and position is not None:
+            self._routes[at], source.wanted[at], source.changed[at] = source, position, None
+
+    def _check_topic_id(self, at: TopicPartition, state: PartitionState) -> None:
+        """Reset the position if the topic was recreated."""
+        reset, topic_id = self._options.reset, self._network.view.topic_id(at.topic)
+        if state.topic_id is None and state.deleted_topic_id is not None and topic_id == state.deleted_topic_id:
+            if time.monotonic() > self._stale_until_s:
                 state.deleted_topic_id = None  # the metadata that caused the reset was the stale one
-            if topic_id in (None, state.topic_id, state.deleted_topic_id):
-                continue
-            if state.topic_id is not None:
-                text = "%s was deleted and recreated (new topic id %s): resetting offset %s by auto_offset_reset=%s"
-                log.warning(text, at, topic_id, state.position, reset.value)
-                self._preferred.pop(at, None)
-                self._subscription.on_recreated(at, reset)
-                self._stale_until_s = time.monotonic() + STALE_METADATA_S
-                self._on_stale_metadata()
-            elif state.paused and state.position is not None:
-                # a paused partition is not fetched, so only metadata can confirm its topic id
-                self._on_stale_metadata()
+            else:
+                self._unresolved[at] = None
+        if topic_id in (None, state.topic_id, state.deleted_topic_id):
+            return
+        if state.topic_id is not None:
+            text = "%s was deleted and recreated (new topic id %s): resetting offset %s by auto_offset_reset=%s"
+            log.warning(text, at, topic_id, state.position, reset.value)
+            self._preferred.pop(at, None)
+            self._subscription.on_recreated(at, reset)
+            self._stale_until_s = time.monotonic() + STALE_METADATA_S
+            self._on_stale_metadata()
+        elif state.paused and state.position is not None:
+            # a paused partition is not fetched, so only metadata can confirm its topic id
+            self._unresolved[at] = None
+            self._on_stale_metadata()
 
     def _node(self, partition: TopicPartition, leader: int) -> int:
         """Return the node to fetch from."""
@@ -143,24 +194,21 @@ class Fetcher:
         self._preferred.pop(partition, None)
         return leader
 
-    async def _fetch(self, node_id: int, partitions: list[TopicPartition], wait_ms: int) -> None:
-        options = self._options
-        session = self._sessions.setdefault(node_id, FetchSession())
-        view, states = self._network.view, self._subscription.partitions
-        ids = {at.topic: view.topic_id(at.topic) for at in partitions}
-        ids |= {at.topic: topic_id for at in partitions if at in states and (topic_id := states[at].topic_id)}
-        wanted = {
-            at: FetchPosition(states[at].fetch_offset, view.leader_epoch(at), ids[at.topic])
-            for at in partitions
-            if at in states
-        }
-        version_max = FETCH_VERSION_MAX if None in ids.values() else FETCH_VERSION_BY_ID
-        if any(at in session.known and self._subscription.partitions[at].high_watermark < 0 for at in wanted):
+    async def _fetch(self, node_id: int, wait_ms: int) -> None:
+        options, source, states = self._options, self._sources[node_id], self._subscription.partitions
+        self._update_routes()  # the application may have sought since this task was started
+        if not source.wanted:
+            self._fetching.discard(node_id)
+            self._on_event(None)
+            return
+        session, changed, source.changed = source.session, source.changed, {}
+        if any(at in session.known and at in source.wanted and states[at].high_watermark < 0 for at in changed):
             # A partition was reassigned. Reset the session, because an incremental fetch omits an unchanged high
             # watermark.
             session.on_lost()
         request = session.request(
-            wanted,
+            source.wanted,
+            changed,
             max_wait_ms=wait_ms,
             min_bytes=options.min_bytes,
             max_bytes=options.max_bytes,
@@ -168,46 +216,57 @@ class Fetcher:
             read_committed=options.read_committed,
             rack=options.rack,
         )
+        wanted, names = session.known, session.names
+        version_max = FETCH_VERSION_MAX if None in names else FETCH_VERSION_BY_ID
         error: KafkaError | None = None
-        has_response = False
+        is_applied = False
         try:
             limit_ms = options.max_wait_ms + self._network.request_timeout_ms
             response = await self._network.send(
                 node_id, ApiKey.FETCH, request, version_max=version_max, timeout_ms=limit_ms
             )
             session.on_response(response)
-            has_response = True
-            if response.error_code not in LOST and not self._on_fetched(response, wanted):
+            has_only_errors = response.error_code not in LOST and not self._on_fetched(response, wanted, names)
+            is_applied = True
+            if has_only_errors:
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000)
         except ConnectionLost:
-            await self._after_disconnect(partitions)
+            await self._after_disconnect(wanted)
         except KafkaError as raised:
             error = raised
         finally:
-            if not has_response:
+            if not is_applied:
                 session.on_lost()
             self._fetching.discard(node_id)
             self._on_event(error)
 
-    async def _after_disconnect(self, partitions: list[TopicPartition]) -> None:
+    async def _after_disconnect(self, partitions: Iterable[TopicPartition]) -> None:
         for partition in partitions:
-            self._preferred.pop(partition, None)
+            if self._preferred.pop(partition, None):
+                self._subscription.touch(partition)
         self._on_stale_metadata()
         await anyio.sleep(RETRY_BACKOFF_MS / 1000)
 
-    def _on_fetched(self, response: FetchResponse, wanted: dict[TopicPartition, FetchPosition]) -> bool:
+    def _on_fetched(
+        self,
+        response: FetchResponse,
+        wanted: Mapping[TopicPartition, FetchPosition],
+        names: Mapping[uuid.UUID | None, str],
+    ) -> bool:
         """Buffer a response. Returns `False` if it has only errors. Raises non-retriable errors."""
         self.trouble, has_records = None, False
         if response.error_code is not ErrorCode.NONE:
             self.trouble = KafkaError(response.error_code, f"Fetch: {response.error_code.name}")
             if not self.trouble.retriable:
                 raise self.trouble
-        names = {position.topic_id: at.topic for at, position in wanted.items()}
         left_bytes = AHEAD_BYTES_MAX - self._subscription.expanded_bytes()
         for topic in response.responses:
             for data in topic.partitions:
                 partition = TopicPartition(topic.topic or names.get(topic.topic_id, ""), data.partition_index)
-                if partition not in wanted or not self._subscription.awaits(partition, wanted[partition].offset):
+                if partition not in wanted:
+                    continue
+                self._subscription.touch(partition)
+                if not self._subscription.awaits(partition, wanted[partition].offset):
                     continue
                 state, topic_id = self._subscription.partitions[partition], wanted[partition].topic_id
                 if topic_id is not None and topic_id == state.deleted_topic_id:
@@ -220,6 +279,7 @@ class Fetcher:
                 if data.preferred_read_replica >= 0:
                     until_s = time.monotonic() + PREFERRED_REPLICA_MS / 1000
                     self._preferred[partition] = data.preferred_read_replica, until_s
+                    self._first_expiry_s = min(self._first_expiry_s, until_s)
                     continue
                 aborted = data.aborted_transactions or () if self._options.read_committed else ()
                 transactions = sorted(((t.producer_id, t.first_offset) for t in aborted), key=lambda row: row[1])

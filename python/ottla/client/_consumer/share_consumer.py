@@ -24,7 +24,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.client._base import Client
 from ottla.client._configuration import SHARE_CONSUMER, accepts_config
 from ottla.client._consumer.core.share_membership import ShareMembership
-from ottla.client._consumer.core.share_session import Acknowledgement, Place, ShareSession
+from ottla.client._consumer.core.share_session import Acknowledgement, Place, ShareRoutes, ShareSession
 from ottla.client._consumer.decoding import Decoder, OnDecodeError
 from ottla.client._names import topic_names
 from ottla.client._network.errors import ConnectionLost
@@ -147,6 +147,7 @@ class ShareConsumer(Client, Generic[K, V]):
             group_id=group_id, member_id=f"m{member_id[1:]}", rack_id=client_rack
         )  # the id starts with "m", because Kafka's tools would parse a leading dash as an option
         self._leaders: dict[int, _Leader] = {}
+        self._known_routes = ShareRoutes()
         self._buffer: list[_Acquired] = []
         self._unread: deque[_Unread] = deque()
         self._expanded_bytes = 0
@@ -366,12 +367,7 @@ class ShareConsumer(Client, Generic[K, V]):
     # Requests to partition leaders
 
     def _start_fetching(self, network: Network, max_records: int) -> None:
-        names = self._names(network)
-        wanted: dict[int, list[Place]] = {}
-        for topic_id, index in self._membership.assignment:
-            leader = network.view.leader(TopicPartition(names.get(topic_id, ""), index))
-            if leader is not None:
-                wanted.setdefault(leader, []).append((topic_id, index))
+        wanted = self._routes(network).by_leader
         for node_id in wanted.keys() | self._leaders.keys():
             leader_ = self._leaders.get(node_id)
             if leader_ is None:
@@ -379,13 +375,13 @@ class ShareConsumer(Client, Generic[K, V]):
                 leader_ = self._leaders[node_id] = _Leader(node_id, membership.group_id, membership.member_id)
             if not leader_.is_fetching and (node_id in wanted or leader_.session.has_acknowledgements):
                 leader_.is_fetching = True
-                self._tasks.start_soon(self._fetch, network, leader_, wanted.get(node_id, []), max_records)
+                self._tasks.start_soon(self._fetch, network, leader_, wanted.get(node_id, ()), max_records)
 
-    @staticmethod
-    def _names(network: Network) -> dict[uuid.UUID, str]:
-        return {topic.topic_id: topic.name for topic in network.view.topics.values() if topic.topic_id is not None}
+    def _routes(self, network: Network) -> ShareRoutes:
+        self._known_routes.update(network.view, self._membership.assignment)
+        return self._known_routes
 
-    async def _fetch(self, network: Network, leader: _Leader, wanted: list[Place], max_records: int) -> None:
+    async def _fetch(self, network: Network, leader: _Leader, wanted: Collection[Place], max_records: int) -> None:
         max_wait_ms, min_bytes, max_bytes = self._limits
         try:
             async with leader.lock:
@@ -396,7 +392,7 @@ class ShareConsumer(Client, Generic[K, V]):
                 response: ShareFetchResponse = await self._request(network, leader, ApiKey.SHARE_FETCH, request)
             leader.acknowledged_s = now_s = time.monotonic()
             lock_ends_s = now_s + (response.acquisition_lock_timeout_ms or math.inf) / 1000
-            names, errors = self._names(network), []
+            names, errors = self._routes(network).names, []
             for topic in response.responses:
                 for data in topic.partitions:
                     assert topic.topic_id is not None
@@ -472,7 +468,7 @@ class ShareConsumer(Client, Generic[K, V]):
             response: ShareAcknowledgeResponse = await self._request(
                 self.network, leader, ApiKey.SHARE_ACKNOWLEDGE, request
             )
-        names = self._names(self.network)
+        names = self._routes(self.network).names
         for topic in response.responses:
             for data in topic.partitions:
                 if data.error_code is not ErrorCode.NONE and topic.topic_id is not None:
@@ -551,9 +547,7 @@ class ShareConsumer(Client, Generic[K, V]):
                 await self._subscribed.wait()
 
     async def _resolve_topic_ids(self, network: Network) -> None:
-        names = self._names(network)
-        assigned = [TopicPartition(names.get(topic_id, ""), index) for topic_id, index in self._membership.assignment]
-        if any(network.view.leader(at) is None for at in assigned):
+        if not self._routes(network).is_complete:
             await network.refresh(self._membership.topics)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -38,10 +38,14 @@ class FetchSession:
     """The session epoch. At 0, the next request opens a session and lists all partitions."""
     known: dict[TopicPartition, FetchPosition] = field(default_factory=dict)
     """The partitions in the session, including those of the request in flight."""
+    names: dict[uuid.UUID | None, str] = field(default_factory=dict)
+    """The topics that the session has had, by id. None is a key if any topic has no id."""
+    _ids: dict[str, uuid.UUID | None] = field(default_factory=dict)
 
     def request(
         self,
         wanted: Mapping[TopicPartition, FetchPosition],
+        changed: Collection[TopicPartition] | None = None,
         *,
         max_wait_ms: int,
         min_bytes: int,
@@ -50,14 +54,20 @@ class FetchSession:
         read_committed: bool,
         rack: str | None,
     ) -> FetchRequest:
-        old_ids = {at.topic: place.topic_id for at, place in self.known.items()}
-        ids = {at.topic: place.topic_id for at, place in wanted.items()}
-        if any(old_ids.get(topic, topic_id) != topic_id for topic, topic_id in ids.items()):
+        """Build the request for `wanted`. If `changed` is given, no other partition differs from the last request."""
+        if changed is None:
+            changed = {**wanted, **self.known}
+        named = {at: place for at in changed if (place := wanted.get(at)) and place != self.known.get(at)}
+        if any(self._ids.get(at.topic, place.topic_id) != place.topic_id for at, place in named.items()):
             self.on_lost()  # a topic was recreated, and the session still has its old partitions
-        is_new = self.epoch == 0
-        named = {at: place for at, place in wanted.items() if is_new or self.known.get(at) != place}
-        forgotten = [] if is_new else [at for at in self.known if at not in wanted]
-        self.known = dict(wanted)
+        if self.epoch == 0:
+            self.on_lost()
+            named = dict(wanted)
+        forgotten = [at for at in changed if at not in wanted and self.known.pop(at, None)]
+        self.known.update(named)
+        ids = {at.topic: place.topic_id for at, place in named.items()}
+        self._ids.update(ids)
+        self.names.update((topic_id, topic) for topic, topic_id in ids.items())
         return FetchRequest(
             replica_id=-1,
             max_wait_ms=max_wait_ms,
@@ -85,7 +95,7 @@ class FetchSession:
                 for topic, places in _by_topic(named).items()
             ),
             forgotten_topics_data=tuple(
-                ForgottenTopic(topic=topic, topic_id=old_ids[topic], partitions=tuple(at.partition for at in places))
+                ForgottenTopic(topic=topic, topic_id=self._ids[topic], partitions=tuple(at.partition for at in places))
                 for topic, places in _by_topic(forgotten).items()
             ),
             rack_id=rack or "",
@@ -101,7 +111,7 @@ class FetchSession:
 
     def on_lost(self) -> None:
         """Start over. The next request also closes the old session if the broker still has it."""
-        self.epoch, self.known = 0, {}
+        self.epoch, self.known, self.names, self._ids = 0, {}, {}, {}
 
 
 def _by_topic(places: Iterable[TopicPartition]) -> dict[str, list[TopicPartition]]:

@@ -12,9 +12,11 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Final
 
+from ottla._common.topic_partition import TopicPartition
 from ottla._protocol.messages import share_acknowledge, share_fetch
 from ottla._protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from ottla._protocol.messages.share_fetch import ShareFetchRequest
+from ottla.client._network.core.cluster import ClusterView
 
 LAST_EPOCH: Final = -1
 Place = tuple[uuid.UUID, int]
@@ -35,6 +37,30 @@ class Acknowledgement(IntEnum):
     """Extend the record's lock."""
 
 
+class ShareRoutes:
+    """The assigned partitions by leader. They are computed again only when the assignment or the metadata changes."""
+
+    def __init__(self) -> None:
+        self.names: dict[uuid.UUID, str] = {}
+        """Topic names by id."""
+        self.by_leader: dict[int, frozenset[Place]] = {}
+        self.is_complete = True
+        """Whether every assigned partition has a known leader."""
+        self._topics: object = None
+        self._assignment: object = None
+
+    def update(self, view: ClusterView, assignment: tuple[Place, ...]) -> None:
+        if view.topics is self._topics and assignment is self._assignment:
+            return
+        self._topics, self._assignment = view.topics, assignment
+        self.names = {topic.topic_id: topic.name for topic in view.topics.values() if topic.topic_id is not None}
+        found: dict[int | None, list[Place]] = {}
+        for place in assignment:
+            found.setdefault(view.leader(TopicPartition(self.names.get(place[0], ""), place[1])), []).append(place)
+        self.by_leader = {leader: frozenset(places) for leader, places in found.items() if leader is not None}
+        self.is_complete = None not in found
+
+
 @dataclass(slots=True, kw_only=True)
 class ShareSession:
     """The session with one leader. Each request carries the pending acknowledgements."""
@@ -43,7 +69,7 @@ class ShareSession:
     member_id: str
     epoch: int = 0
     """The session epoch of the next request. 0 opens a session."""
-    _fetched: set[Place] = field(default_factory=set)
+    _fetched: frozenset[Place] = frozenset()
     """The partitions in the leader's copy of the session."""
     _pending: dict[Place, dict[int, Acknowledgement]] = field(default_factory=dict)
 
@@ -57,11 +83,11 @@ class ShareSession:
     def fetch_request(
         self, wanted: Collection[Place], *, max_wait_ms: int, min_bytes: int, max_bytes: int, max_records: int
     ) -> ShareFetchRequest:
-        """Build a fetch for exactly these partitions."""
-        wanted = set(wanted)
+        """Build a fetch for exactly these partitions. Passing the same `frozenset` again avoids comparing them."""
+        wanted = frozenset(wanted)
         pending, self._pending = self._pending if self.epoch else {}, {}
-        new = wanted - self._fetched if self.epoch else wanted
-        gone = self._fetched - wanted if self.epoch else set()
+        before = self._fetched if self.epoch else frozenset()
+        new, gone = (frozenset[Place](),) * 2 if wanted is before else (wanted - before, before - wanted)
         self._fetched = wanted
         partitions = {
             (topic_id, index): share_fetch.FetchPartition(
@@ -121,7 +147,7 @@ class ShareSession:
 
     def on_lost(self) -> None:
         """Reset the session. Acquired records may already belong to other members."""
-        self.epoch, self._fetched, self._pending = 0, set(), {}
+        self.epoch, self._fetched, self._pending = 0, frozenset(), {}
 
 
 def _by_topic(rows: Mapping[Place, Any]) -> dict[uuid.UUID, list[Any]]:

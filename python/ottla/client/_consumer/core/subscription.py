@@ -1,4 +1,8 @@
-"""A consumer's assigned partitions: their positions, buffered records and pending fetches."""
+"""A consumer's assigned partitions: their positions, buffered records and pending fetches.
+
+Polling and fetching visit only the partitions that have records or have changed. Every change that can affect what is
+fetched from a partition must call `Subscription.touch`.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +57,16 @@ class PartitionState:
     paused: bool = False
     is_held: bool = False
     """Whether the last `take` skipped this partition's buffered records because `capacity` allowed none."""
+    rank: int = 0
+    """`take` serves lower ranks first. A partition whose buffer is drained moves to the end."""
+
+    @property
+    def lacks_position(self) -> bool:
+        return self.position is None or self.reset is not None
+
+    @property
+    def is_fetchable(self) -> bool:
+        return not self.lacks_position and self.buffered is None and not self.paused
 
     def must_validate(self, leader_epoch: int) -> bool:
         """Whether the log of a leader with this epoch may diverge from the records already read (KIP-320)."""
@@ -74,12 +88,38 @@ class Subscription:
     """Whether a partition may need a new fetch."""
     capacity: Callable[[TopicPartition], int] | None = None
     """How many buffered records of a partition may be taken now; None: all."""
-    _rotation: int = 0
+    buffered: dict[TopicPartition, PartitionState] = field(default_factory=dict)
+    """The partitions that have buffered records."""
+    _touched: dict[TopicPartition, None] = field(default_factory=dict)
+    _may_lack_position: set[TopicPartition] = field(default_factory=set)
+    _last_rank: int = 0
+
+    def touch(self, partition: TopicPartition) -> None:
+        """Record that a partition's state has changed, or that it was assigned or unassigned."""
+        self._touched[partition] = None
+        state = self.partitions.get(partition)
+        if state is not None and state.lacks_position:
+            self._may_lack_position.add(partition)
+        if state is None or state.buffered is None:
+            self.buffered.pop(partition, None)
+        else:
+            self.buffered[partition] = state
+
+    def take_touched(self) -> dict[TopicPartition, None]:
+        """Return the partitions that were touched since the last call."""
+        touched, self._touched = self._touched, {}
+        return touched
 
     def assign(self, partitions: list[TopicPartition]) -> None:
         """Replace the assignment; partitions that stay keep position and records."""
         self._drop_unread(self.partitions.keys() - set(partitions))
-        self.partitions = {p: self.partitions.get(p) or PartitionState() for p in partitions}
+        before = self.partitions
+        self.partitions = {p: before.get(p) or PartitionState() for p in partitions}
+        for rank, state in enumerate(self.partitions.values()):
+            state.rank = self._last_rank = rank
+        for at in before | self.partitions:
+            if before.get(at) is not self.partitions.get(at):
+                self.touch(at)
         self.revoked -= set(partitions)
 
     def revoke(self, partitions: Collection[TopicPartition]) -> None:
@@ -118,6 +158,7 @@ class Subscription:
         state.leader_epoch, state.taken_offset = leader_epoch, -1
         state.position = state.fetch_offset = state.safe_offset = offset
         state.reset = state.buffered = state.in_doubt = None
+        self.touch(partition)
         self._drop_unread({partition})
         self.is_changed = True
 
@@ -125,20 +166,23 @@ class Subscription:
         """Discard the position and the records of a partition whose topic was deleted and created again."""
         state = self.partitions[partition]
         self.partitions[partition] = PartitionState(reset=reset, paused=state.paused, deleted_topic_id=state.topic_id)
+        self.touch(partition)
         self._drop_unread({partition})
         self.is_changed = True
 
     def set_paused(self, partitions: Collection[TopicPartition], paused: bool) -> None:
         """Pause or resume partitions. Unread records of a paused partition are fetched again later."""
-        for state in [self.state(at) for at in partitions]:
-            self.is_changed |= state.paused != paused
-            state.paused = paused
+        for at, state in [(at, self.state(at)) for at in partitions]:
+            if state.paused != paused:
+                state.paused, self.is_changed = paused, True
+                self.touch(at)
         if paused and self.unread:
             for at, position in self.positions().items():
                 state = self.partitions[at]
                 if state.paused and state.position != position.offset:
                     state.position = state.fetch_offset = position.offset
                     state.buffered, state.leader_epoch = None, -1
+                    self.touch(at)
             self._drop_unread(set(partitions))
 
     def _drop_unread(self, partitions: Collection[tuple[str, int]]) -> None:
@@ -167,6 +211,7 @@ class Subscription:
                 self.seek(at, state.safe_offset)
                 if in_doubt and at in in_doubt:
                     state.position, state.in_doubt = None, in_doubt[at].offset
+                    self.touch(at)
 
     def on_committed_found(self, at: TopicPartition, found: OffsetAndMetadata | None, reset: OffsetReset) -> None:
         """Apply the committed offset that was fetched for a partition without a position."""
@@ -176,10 +221,16 @@ class Subscription:
         elif state.in_doubt is not None and state.safe_offset is not None:
             self.seek(at, state.safe_offset)
         else:
-            state.reset = reset
+            self._reset(at, reset)
+
+    def _reset(self, at: TopicPartition, reset: OffsetReset) -> None:
+        self.partitions[at].reset = reset
+        self.touch(at)
 
     def lacks_positions(self) -> bool:
-        return any(s.position is None or s.reset is not None for s in self.partitions.values())
+        states = self.partitions
+        self._may_lack_position = {at for at in self._may_lack_position if at in states and states[at].lacks_position}
+        return bool(self._may_lack_position)
 
     def awaits(self, partition: TopicPartition, fetch_offset: int) -> bool:
         """Whether the response to a fetch from this offset is still wanted."""
@@ -192,21 +243,9 @@ class Subscription:
     def to_reset(self) -> dict[TopicPartition, OffsetReset]:
         return {p: s.reset for p, s in self.partitions.items() if s.reset is not None}
 
-    def fetchable(self) -> list[TopicPartition]:
-        """Return the partitions that have a position and an empty buffer, in rotating order so that none starves."""
-        found = [
-            p
-            for p, s in self.partitions.items()
-            if s.position is not None and s.reset is None and s.buffered is None and not s.paused
-        ]
-        if found:
-            self._rotation = (self._rotation + 1) % len(found)
-            found = found[self._rotation :] + found[: self._rotation]
-        return found
-
     def expanded_bytes(self) -> int:
         """Return an upper bound of the decompressed bytes that are buffered."""
-        return sum(state.buffered.expanded_bytes for state in self.partitions.values() if state.buffered is not None)
+        return sum(state.buffered.expanded_bytes for state in self.buffered.values() if state.buffered is not None)
 
     def on_fetched(
         self,
@@ -228,6 +267,7 @@ class Subscription:
             state.position = state.fetch_offset
         else:
             state.buffered = records
+        self.touch(partition)
 
     def on_validated(self, partition: TopicPartition, leader_epoch: int, end_offset: int, reset: OffsetReset) -> None:
         """Apply the offset at which the leader's log diverges from the one that was read; -1 if unknown.
@@ -239,6 +279,7 @@ class Subscription:
             return
         if end_offset >= state.position:
             state.validated_epoch = leader_epoch
+            self.touch(partition)
             return
         if reset is OffsetReset.NONE:
             text = (
@@ -248,7 +289,7 @@ class Subscription:
         if end_offset >= 0:
             self.seek(partition, end_offset)
         else:
-            state.reset = reset
+            self._reset(partition, reset)
 
     def on_fetch_error(self, partition: TopicPartition, code: ErrorCode, reset: OffsetReset) -> bool:
         """Return whether the metadata is stale. Raises non-retriable errors."""
@@ -258,7 +299,7 @@ class Subscription:
         if code is ErrorCode.OFFSET_OUT_OF_RANGE:
             if reset is OffsetReset.NONE:
                 raise KafkaError(code, f"{partition}: offset {state.fetch_offset} is out of range")
-            state.reset = reset
+            self._reset(partition, reset)
             return False
         if code.retriable or code in (ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.UNKNOWN_TOPIC_ID):
             return True
@@ -285,7 +326,7 @@ class Subscription:
     def _take_buffered(self, left: int, *, one_topic: bool) -> list[RecordSlice]:
         out: list[RecordSlice] = []
         left_bytes = TAKE_BYTES_MAX
-        for partition, state in list(self.partitions.items()):
+        for partition, state in sorted(self.buffered.items(), key=lambda item: item[1].rank):
             records = state.buffered
             if records is None or state.paused or (one_topic and out and out[0].topic != partition.topic):
                 continue
@@ -307,7 +348,8 @@ class Subscription:
                 state.leader_epoch = records.leader_epoch
             if records.is_empty and records.error is None:
                 state.buffered, self.is_changed = None, True
-                self.partitions[partition] = self.partitions.pop(partition)
+                state.rank = self._last_rank = self._last_rank + 1
+                self.touch(partition)
             if left <= 0 or (left_bytes <= 0 and out):
                 break
         return out
