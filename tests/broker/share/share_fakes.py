@@ -49,13 +49,20 @@ class World:
         self.may_answer = trio.Event()
         self.may_answer.set()
         self.partitions = SharePartitions(cast(Any, self), cast(Any, self), node_id=1, image=lambda: self.image)
+        self.quiet: dict[int, FakePartition] = {}
+
+    def add_quiet_partitions(self, count: int) -> None:
+        """Add partitions from index 1 on that have nothing to deliver."""
+        self.quiet = {index: FakePartition(high_watermark=5, topic_id=TOPIC.bytes) for index in range(1, count + 1)}
+        partitions = dict.fromkeys(range(count + 1), self.image.topics[TOPIC].partitions[0])
+        topic = TopicImage(name="t", topic_id=TOPIC, partitions=partitions)
+        self.image = MetadataImage(topics={TOPIC: topic}, topic_ids={"t": TOPIC})
 
     def partition(self, topic: str, index: int) -> FakePartition | None:
-        assert (topic, index) == ("t", 0)
-        return self.native
+        assert topic == "t"
+        return self.quiet[index] if index else self.native
 
     async def read_share_group_state_summary(self, request: Any) -> Any:
-        assert request.topics[0].partitions[0].partition == 0
         found = read_share_group_state_summary.PartitionResult(
             partition=0, leader_epoch=self.written_by, start_offset=self.start_offset
         )

@@ -13,7 +13,7 @@ import trio.testing
 
 from ottla.broker.clock import now_ms
 from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
-from ottla.broker.share.core.sessions import SessionKey, ShareSession
+from ottla.broker.share.core.sessions import SessionKey, ShareKey, ShareSession
 from ottla.broker.share.fetches import Fetched, FetchParams, ShareFetches
 from ottla.broker.share.metrics import ShareCounters
 from ottla.errors import ErrorCode
@@ -311,5 +311,52 @@ def test_a_disconnect_during_a_fetch_read_leaks_no_memory() -> None:
         world.native.before_read = partial(member.fetches.on_connection_closed, 1)
         assert await member.fetch() == {}
         assert len(world.partitions) == 0
+
+    run(test)
+
+
+def test_a_fetch_visits_no_quiet_partition_and_is_woken_by_any(monkeypatch: pytest.MonkeyPatch) -> None:
+    visited: list[int] = []
+    next_offset = ShareFetches._next_offset
+
+    def counted(fetches: ShareFetches, led: Any, settings: Any) -> int | None:
+        visited.append(led.key.partition)
+        return next_offset(fetches, led, settings)
+
+    monkeypatch.setattr(ShareFetches, "_next_offset", counted)
+
+    async def fetched_after(member: Member, event: Any) -> set[int]:
+        found: dict[Any, Fetched] = {}
+
+        async def fetch() -> None:
+            found.update(await member.fetch())
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fetch)
+            await trio.testing.wait_all_tasks_blocked()
+            event()
+        return {index for (_, index), one in found.items() if one.acquired}
+
+    async def test(world: World) -> None:
+        world.add_quiet_partitions(200)
+        member = Member(world)
+        member.session.update([(TOPIC, index) for index in world.quiet], ())
+        for index in world.quiet:
+            await world.partitions.load(ShareKey("g", TOPIC, index), SETTINGS)
+        await world.load()
+        assert await fetched_after(member, partial(produce, world, 1)) == {0}
+        visited.clear()
+        assert await fetched_after(member, partial(produce, world, 1)) == {0}
+        assert set(visited) == {0}
+        assert all(native.watchers == 1 for native in world.quiet.values())
+
+        def write(index: int, *, is_evicted: bool) -> None:
+            world.quiet[index].high_watermark += 1
+            if is_evicted:
+                world.partitions.forget([ShareKey("g", TOPIC, index)], ErrorCode.FENCED_STATE_EPOCH)
+            world.partitions.on_high_watermark("t", index)
+
+        assert await fetched_after(member, partial(write, 70, is_evicted=False)) == {70}
+        assert await fetched_after(member, partial(write, 80, is_evicted=True)) == {80}
 
     run(test)

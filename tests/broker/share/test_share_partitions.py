@@ -105,14 +105,14 @@ def test_a_fenced_state_is_read_again() -> None:
         led = await world.load()
         world.acquire(led, 2)
         waiting = trio.Event()
-        led.add_waiting(waiting, needs_min_bytes=False)
+        led.group.add_waiting(waiting, [led.at], needs_min_bytes=False)
+        led.watch()
         assert world.native.watchers == 1
         world.write_error = ErrorCode.FENCED_STATE_EPOCH
         first = world.accept(led, 5)
         world.accept(led, 6)
         assert await first.wait() is ErrorCode.FENCED_STATE_EPOCH
         assert waiting.is_set(), "who waits for records looks again"
-        led.remove_waiting(waiting)
         assert world.native.watchers == 0
         assert world.partitions.get(KEY) is None
         assert await world.load() is not led

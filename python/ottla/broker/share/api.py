@@ -16,6 +16,7 @@ from ottla._protocol.messages import share_acknowledge, share_fetch
 from ottla._protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse
 from ottla._protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
 from ottla.broker.metadata.core.features import SHARE_VERSION_FEATURE
+from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.share.core.acknowledgement import Acknowledgement
@@ -125,6 +126,7 @@ class ShareFetchApi:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"There is no acquire mode {request.share_acquire_mode}.")
         if request.max_bytes < 0:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "max_bytes must not be negative.")
+        acls = self.metadata.image.records_by_key(AccessControlEntryRecord)
         return FetchParams(
             max_wait_ms=request.max_wait_ms,
             min_bytes=request.min_bytes,
@@ -134,6 +136,7 @@ class ShareFetchApi:
             is_limit_strict=request.share_acquire_mode == RECORD_LIMIT,
             may_read=partial(self._may_read, context),
             may_create=context.may_create,
+            access=(context.connection.principal, context.connection.peer[0], acls),
         )
 
     def _may_read(self, context: RequestContext, topic_id: uuid.UUID | None) -> bool:

@@ -51,6 +51,8 @@ class FetchParams(Struct, frozen=True, kw_only=True):
     """
     may_create: Callable[[str], bool] = lambda _: True
     """Returns whether the client may create a topic, for the group's dead-letter topic."""
+    access: object = None
+    """What `may_read` depends on. While it stays equal, quiet partitions are not authorized again."""
 
 
 class Fetched(Struct):
@@ -95,6 +97,7 @@ class ShareFetches:
         self._counters = counters
         self.sessions = ShareSessions(sessions_max)
         partitions.has_readers = self.sessions.has_group
+        partitions.on_evicted = self.sessions.on_evicted
 
     def settings_of(self, group_id: str) -> ShareGroupSettings:
         return self._settings.of(group_id)
@@ -189,12 +192,12 @@ class ShareFetches:
         deadline = trio.current_time() + max(0, wanted.max_wait_ms) / 1000
         settings = self.settings_of(key.group_id)
         found: dict[TopicPartition, Fetched] = {}
-        led: list[LedSharePartition] = []
         try:
             while True:
-                are_all_loaded = await self._load(key, session, settings, wanted, led, found)
+                are_all_loaded = await self._load(key, session, settings, wanted, found)
                 if self.sessions.get(key) is not session:
                     return found  # the session was closed or replaced, so it must not acquire records
+                led = self._readable(key, session, settings, wanted, found)
                 may_wait = trio.current_time() < deadline and not found
                 if await self._acquire(key, session, settings, wanted, led, found, may_wait=may_wait):
                     return found
@@ -202,18 +205,48 @@ class ShareFetches:
                     continue
                 if not may_wait:
                     return found
-                await self._wait(led, settings, wanted, deadline)
+                await self._wait(key, session, settings, wanted, deadline)
                 settings = self.settings_of(key.group_id)
         finally:
             # This fetch may have consumed a wakeup without acquiring all available records.
-            for one in led:
-                self._wake_next(one, settings)
+            for one in self._active(key, session):
+                self._wake_next(one, self.settings_of(key.group_id))
             self._retire(key.group_id)
 
+    def _active(self, key: SessionKey, session: ShareSession) -> list[LedSharePartition]:
+        """Return the session's share partitions that may have records to acquire, in the order to serve them."""
+        active = self._partitions.group(key.group_id).active
+        among = active if len(active) <= len(session.partitions) else filter(active.__contains__, session.partitions)
+        return [active[at] for at in session.rotated(among)]
+
+    def _readable(
+        self,
+        key: SessionKey,
+        session: ShareSession,
+        settings: ShareGroupSettings,
+        wanted: FetchParams,
+        found: dict[TopicPartition, Fetched],
+    ) -> list[LedSharePartition]:
+        """Return the active share partitions that the client may read, and add an error for each of the others."""
+        readable = []
+        for one in self._active(key, session):
+            if not wanted.may_read(one.at[0]):
+                found[one.at] = Fetched(error=KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED))
+            elif one.at not in found:
+                one.machine.settings, one.may_create = settings.partitions, wanted.may_create
+                readable.append(one)
+        return readable
+
     def _wake_next(self, led: LedSharePartition, settings: ShareGroupSettings) -> None:
-        """Wake another fetch if records are still available."""
-        if not led.is_being_read and led.error is None and self._next_offset(led, settings) is not None:
-            led.wake()
+        """Wake another fetch if records are still available. Otherwise the share partition becomes quiet."""
+        if led.is_being_read or led.error is not None:
+            return
+        if self._next_offset(led, settings) is None:
+            led.watch()
+            if self._next_offset(led, settings) is None:  # records that arrived before `watch` trigger no wakeup
+                led.group.active.pop(led.at, None)
+                return
+        led.wake()
 
     async def _load(
         self,
@@ -221,16 +254,17 @@ class ShareFetches:
         session: ShareSession,
         settings: ShareGroupSettings,
         wanted: FetchParams,
-        led: list[LedSharePartition],
         found: dict[TopicPartition, Fetched],
     ) -> bool:
-        """Load the share partitions of a session, including those that have been evicted.
+        """Authorize, load and activate the unchecked share partitions of a session.
 
         Return False early if a newly loaded partition has records. As in Kafka, those do not wait for other partitions
         to load.
         """
-        loaded, are_all = [], True
-        for at in session.rotated():
+        if session.checked_for != (settings, wanted.access):
+            session.unchecked.update(session.partitions)
+        session.checked_for = settings, wanted.access
+        for at in session.rotated(session.unchecked):
             if not wanted.may_read(at[0]):
                 found[at] = Fetched(error=KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED))
                 continue
@@ -238,15 +272,14 @@ class ShareFetches:
             is_new = self._partitions.get(share_key) is None
             try:
                 one = await self._partitions.load(share_key, settings)
-                one.machine.settings, one.may_create = settings.partitions, wanted.may_create
-                loaded.append(one)
+                session.unchecked.discard(at)
+                one.machine.settings = settings.partitions
+                one.activate()
                 if is_new and self._next_offset(one, settings) is not None:
-                    are_all = False
-                    break
+                    return False
             except (KafkaError, OSError) as error:
                 found[at] = Fetched(error=_as_kafka_error(error))
-        led[:] = loaded
-        return are_all
+        return True
 
     async def _acquire(
         self,
@@ -267,7 +300,7 @@ class ShareFetches:
         for one in led:
             if records_left <= 0 or bytes_left <= 0:
                 break
-            at: TopicPartition = (one.key.topic_id, one.key.partition)
+            at = one.at
             try:
                 fetched = await self._acquire_of(key, session, settings, wanted, one, bytes_left, records_left)
                 self._wake_next(one, settings)
@@ -318,8 +351,8 @@ class ShareFetches:
                 is_limit_strict=wanted.is_limit_strict,
                 now_ms=now_ms(),
             )
+            self._partitions.arm_lock_timer(led)
             if acquired:
-                self._partitions.arm_lock_timer(led)
                 self._counters.acquired_records += sum(one.size for one in acquired)
                 return Fetched(acquired=acquired, records=_slice(data, batches, acquired))
         return Fetched()
@@ -350,21 +383,27 @@ class ShareFetches:
         )
 
     async def _wait(
-        self, led: Sequence[LedSharePartition], settings: ShareGroupSettings, wanted: FetchParams, deadline: float
+        self, key: SessionKey, session: ShareSession, settings: ShareGroupSettings, wanted: FetchParams, deadline: float
     ) -> None:
         """Wait until records may be available or the deadline passes."""
-        event = trio.Event()
+        event, group, led = trio.Event(), self._partitions.group(key.group_id), self._active(key, session)
+        if wanted.min_bytes > 1:
+            for one in led:
+                if self._next_offset(one, settings) is None:
+                    self._wake_next(one, settings)  # `_acquire` has skipped it, so it would never become quiet
         for one in led:
-            one.add_waiting(event, needs_min_bytes=wanted.min_bytes > 1)
+            one.watch()
+        # Check first: records that arrived, and evictions that happened, before this point trigger no wakeup.
+        available_bytes = self._available([one for one in led if not one.is_being_read], settings)
+        if session.unchecked or available_bytes >= max(1, wanted.min_bytes):
+            await trio.lowlevel.checkpoint()
+            return
+        group.add_waiting(event, session.partitions, needs_min_bytes=wanted.min_bytes > 1)
         try:
-            # Check first: records that arrived before this fetch registered as a waiter trigger no wakeup.
-            if self._available([one for one in led if not one.is_being_read], settings) >= max(1, wanted.min_bytes):
-                return
             with trio.move_on_at(deadline):
                 await event.wait()
         finally:
-            for one in led:
-                one.remove_waiting(event)
+            group.remove_waiting(event)
 
 
 def _as_kafka_error(error: KafkaError | OSError) -> KafkaError:

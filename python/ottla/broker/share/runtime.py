@@ -4,13 +4,16 @@ A share partition is loaded from the share coordinator on its first fetch. One t
 write at a time, and an acknowledgement waits for the write that includes it. A fenced partition (by a newer leader, or
 by altered offsets) is evicted, and reloaded on the next fetch.
 
+Fetches visit only the active share partitions. One becomes quiet when a fetch finds nothing to acquire in it, and
+active again through `LedSharePartition.wake`: on new records, a new log start offset, or a change of its state.
+
 Source: Kafka's `SharePartitionManager` and `SharePartition`.
 """
 
 from __future__ import annotations
 
 import uuid
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -24,7 +27,7 @@ from ottla.broker.observability.event_log import EventLog
 from ottla.broker.share.core.coordinator.state import NO_OFFSET
 from ottla.broker.share.core.partition import PersistedBatch, SharePartition, StateWrite
 from ottla.broker.share.core.records import RecordState
-from ottla.broker.share.core.sessions import ShareKey
+from ottla.broker.share.core.sessions import ShareKey, TopicPartition
 from ottla.broker.share.settings import EARLIEST, LATEST, ShareGroupSettings
 from ottla.broker.share.truncation import read_state
 from ottla.broker.storage.reads import through_bucket
@@ -40,7 +43,7 @@ log = EventLog("share_partitions")
 
 LATEST_TIMESTAMP: Final = -1
 TICK_S: Final = 0.02
-"""Minimum time between checks for expired locks, because each check scans all share partitions."""
+"""Minimum time between checks for expired locks, because each check scans all share partitions that have locks."""
 _TRANSIENT: Final = frozenset(
     {
         ErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -71,6 +74,41 @@ class WriteOutcome:
         return self._error
 
 
+class LedGroup:
+    """The loaded share partitions of one group, and the fetches that wait for them."""
+
+    def __init__(self) -> None:
+        self.loaded: dict[TopicPartition, LedSharePartition] = {}
+        self.active: dict[TopicPartition, LedSharePartition] = {}
+        """The share partitions that may have records to acquire."""
+        self._waiting: dict[trio.Event, Container[TopicPartition]] = {}
+        """Fetches that wait for any record, oldest first, with their partitions."""
+        self._waiting_for_min_bytes: dict[trio.Event, Container[TopicPartition]] = {}
+
+    def add_waiting(self, event: trio.Event, partitions: Container[TopicPartition], *, needs_min_bytes: bool) -> None:
+        """Set `event` when there may be records to acquire in one of the partitions.
+
+        A fetch that `needs_min_bytes` may keep waiting, so all such fetches are woken. Of the others only the oldest is
+        woken, and it wakes the next when it finishes.
+        """
+        (self._waiting_for_min_bytes if needs_min_bytes else self._waiting)[event] = partitions
+
+    def remove_waiting(self, event: trio.Event) -> None:
+        self._waiting.pop(event, None)
+        self._waiting_for_min_bytes.pop(event, None)
+
+    def wake(self, at: TopicPartition, *, wakes_all: bool = False) -> None:
+        """Wake the oldest fetch of a partition, because all would find the same records, and those for `min_bytes`."""
+        for event, partitions in self._waiting_for_min_bytes.items():
+            if at in partitions:
+                event.set()
+        for event, partitions in self._waiting.items():
+            if at in partitions:
+                event.set()
+                if not wakes_all:
+                    break
+
+
 class LedSharePartition:
     """A share partition that is loaded on its leader."""
 
@@ -85,6 +123,9 @@ class LedSharePartition:
         leader_epoch: int,
     ) -> None:
         self.key = key
+        self.at: TopicPartition = key.topic_id, key.partition
+        self.group = LedGroup()
+        """Replaced by the group's shared instance when the share partition is added."""
         self.topic = topic
         self.native = native
         self.machine = machine
@@ -100,47 +141,30 @@ class LedSharePartition:
         """The reason why the partition was evicted; None while it is loaded."""
         self._outcomes: dict[int, WriteOutcome] = {}
         """The awaited results of pending writes, by write number."""
-        self._waiting: dict[trio.Event, None] = {}
-        """Fetches that wait for any record, oldest first."""
-        self._waiting_for_min_bytes: dict[trio.Event, None] = {}
-        """Fetches that wait for `min_bytes`."""
+        self._is_watched = False
 
     # Waiting fetches
 
-    def add_waiting(self, event: trio.Event, *, needs_min_bytes: bool) -> None:
-        """Set `event` when there may be records to acquire.
+    def watch(self, is_watched: bool = True) -> None:
+        """Start or stop the notifications of the high watermark. Each notification stops them."""
+        if is_watched != self._is_watched and (self.error is None or not is_watched):
+            self._is_watched = is_watched
+            self.native.watch(is_watched)
 
-        A fetch that `needs_min_bytes` may keep waiting, so all such fetches are woken. Of the others only the oldest is
-        woken, and it wakes the next when it finishes.
-        """
-        if not self._waiting and not self._waiting_for_min_bytes:
-            self.native.watch()
-        (self._waiting_for_min_bytes if needs_min_bytes else self._waiting)[event] = None
-
-    def remove_waiting(self, event: trio.Event) -> None:
-        waiting = self._waiting_for_min_bytes if event in self._waiting_for_min_bytes else self._waiting
-        if event in waiting:
-            del waiting[event]
-            if not self._waiting and not self._waiting_for_min_bytes:
-                self.native.watch(False)
+    def activate(self) -> None:
+        """Make the next fetch visit this share partition."""
+        if self.error is None:
+            self.group.active[self.at] = self
 
     def wake(self) -> None:
-        """Wake the oldest waiting fetch, because all would find the same records, and those that need `min_bytes`."""
-        for event in self._waiting_for_min_bytes:
-            event.set()
-        if self._waiting:
-            next(iter(self._waiting)).set()
-
-    def wake_all(self) -> None:
-        """Wake all waiting fetches."""
-        for event in (*self._waiting, *self._waiting_for_min_bytes):
-            event.set()
+        """Activate this share partition and wake a fetch that waits for it."""
+        self.activate()
+        self.group.wake(self.at)
 
     # Waiting acknowledgements
 
     def is_idle(self) -> bool:
-        is_busy = self.machine.is_writing or self.is_being_read or self.is_writing_dead_letters
-        return not (is_busy or self._waiting or self._waiting_for_min_bytes)
+        return not (self.machine.is_writing or self.is_being_read or self.is_writing_dead_letters)
 
     def outcome(self, number: int) -> WriteOutcome:
         """Return the future result of the write that the state machine has just numbered."""
@@ -158,7 +182,8 @@ class LedSharePartition:
         self.error = error
         while self._outcomes:
             self._outcomes.popitem()[1].settle(error)
-        self.wake_all()
+        self.watch(False)
+        self.group.wake(self.at, wakes_all=True)
 
 
 class _Loading:
@@ -190,12 +215,17 @@ class SharePartitions:
         self._image = image
         self.has_readers: Callable[[str], bool] = lambda _group_id: True
         """Returns whether a group has a share session. Set by `ShareFetches`."""
+        self.on_evicted: Callable[[ShareKey], None] = lambda _key: None
+        """Called for each share partition that is evicted. Set by `ShareFetches`."""
         self.write_letters: Callable[[LedSharePartition, Callable[[], None]], Awaitable[None]] | None = None
         """Writes the dead letters of a share partition, and calls back after each step."""
         self.partition_count = 0
         """The number of partitions in the cluster."""
         self._led: dict[ShareKey, LedSharePartition] = {}
         self._of_partitions: dict[tuple[str, int], dict[ShareKey, LedSharePartition]] = {}
+        self._groups: dict[str, LedGroup] = {}
+        self._locked: dict[ShareKey, LedSharePartition] = {}
+        """The share partitions that may have a lock deadline."""
         self._loading: dict[ShareKey, _Loading] = {}
         self._nursery: trio.Nursery | None = None
         self._timer = trio.CancelScope()
@@ -209,7 +239,7 @@ class SharePartitions:
                 task_status.started()
                 while True:
                     with trio.CancelScope() as self._timer:
-                        deadlines = [led.machine.next_deadline_ms() for led in self._led.values()]
+                        deadlines = [led.machine.next_deadline_ms() for led in self._locked.values()]
                         self._timer_deadline_ms = min((at for at in deadlines if at is not None), default=None)
                         if self._timer_deadline_ms is None:
                             await trio.sleep_forever()
@@ -222,9 +252,11 @@ class SharePartitions:
 
     def _tick(self, now: int) -> None:
         """Expire the acquisition locks that are due."""
-        for led in list(self._led.values()):
+        for led in list(self._locked.values()):
             deadline_ms = led.machine.next_deadline_ms()
-            if deadline_ms is not None and deadline_ms <= now:
+            if deadline_ms is None:
+                self._locked.pop(led.key, None)
+            elif deadline_ms <= now:
                 led.machine.on_tick(now)
                 self.write(led)
                 if not self.has_readers(led.key.group_id):
@@ -238,11 +270,16 @@ class SharePartitions:
         return self._led.get(key)
 
     def of_group(self, group_id: str) -> list[LedSharePartition]:
-        return [led for led in self._led.values() if led.key.group_id == group_id]
+        return list(self.group(group_id).loaded.values())
+
+    def group(self, group_id: str) -> LedGroup:
+        """Return a group's share partitions. The result is valid only until the last of them is evicted."""
+        return self._groups.get(group_id) or LedGroup()
 
     def on_high_watermark(self, topic: str, partition: int) -> None:
         """Wake waiting fetches, because there are new records."""
         for led in self._of_partitions.get((topic, partition), {}).values():
+            led.watch(False)
             led.wake()
 
     def on_log_start(self, topic: str, partition: int) -> None:
@@ -265,7 +302,10 @@ class SharePartitions:
     def arm_lock_timer(self, led: LedSharePartition) -> None:
         """Wake the timer if the partition now has the earliest lock deadline."""
         deadline_ms = led.machine.next_deadline_ms()
-        if deadline_ms is not None and (self._timer_deadline_ms is None or deadline_ms < self._timer_deadline_ms):
+        if deadline_ms is None or led.error is not None:
+            return
+        self._locked[led.key] = led
+        if self._timer_deadline_ms is None or deadline_ms < self._timer_deadline_ms:
             self._timer.cancel()
 
     def forget(self, keys: Iterable[ShareKey], error: ErrorCode) -> None:
@@ -280,6 +320,12 @@ class SharePartitions:
             del of_partition[key]
             if not of_partition:
                 del self._of_partitions[led.topic, key.partition]
+            self._locked.pop(key, None)
+            led.group.active.pop(led.at, None)
+            del led.group.loaded[led.at]
+            if not led.group.loaded:
+                del self._groups[key.group_id]
+            self.on_evicted(key)
             led.on_evicted(error)
 
     def evict_topics(self, group_id: str, topic_ids: Collection[uuid.UUID]) -> None:
@@ -330,6 +376,9 @@ class SharePartitions:
 
     def _add(self, led: LedSharePartition) -> None:
         self._led[led.key] = led
+        led.group = self._groups.setdefault(led.key.group_id, led.group)
+        led.group.loaded[led.at] = led
+        led.activate()
         self._of_partitions.setdefault((led.topic, led.key.partition), {})[led.key] = led
 
     async def _load(self, key: ShareKey, settings: ShareGroupSettings) -> LedSharePartition:
@@ -377,6 +426,7 @@ class SharePartitions:
         """Start persisting the pending changes of a share partition."""
         if led.error is not None or self._nursery is None:
             return
+        led.activate()
         write = led.machine.next_write()
         if write is not None:
             start_unless_stopped(self._nursery, self._write_on, led, write)

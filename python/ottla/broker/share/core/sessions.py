@@ -6,7 +6,6 @@ See Kafka's `SharePartitionManager` (newContext, acknowledgeSessionUpdate) and `
 from __future__ import annotations
 
 import uuid
-from collections import Counter
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
@@ -43,16 +42,32 @@ class ShareSession(Struct):
     """The connection whose closing ends the session."""
     epoch: int = 1
     """The epoch expected in the next request."""
-    partitions: dict[TopicPartition, None] = field(default_factory=dict)
-    """The partitions, in the order in which they were added."""
+    partitions: dict[TopicPartition, int] = field(default_factory=dict)
+    """The partitions, numbered from 0 in the order in which they were added."""
+    unchecked: set[TopicPartition] = field(default_factory=set)
+    """The partitions that the next fetch must authorize and load: they are new, were evicted, or had an error."""
+    checked_for: object = None
+    """What the other partitions were checked for. If it changes, all are checked again."""
 
-    def rotated(self) -> list[TopicPartition]:
-        """Return the partitions, rotated by epoch so that none starves when they do not all fit into a response."""
-        found = list(self.partitions)
-        if not found:
-            return found
-        first = (self.epoch - 1) % len(found)
-        return found[first:] + found[:first]
+    def update(self, added: Iterable[TopicPartition], forgotten: Iterable[TopicPartition]) -> None:
+        """Add partitions, and then remove others."""
+        for at in added:
+            if at not in self.partitions:
+                self.partitions[at] = len(self.partitions)
+                self.unchecked.add(at)
+        if gone := {at for at in forgotten if self.partitions.pop(at, None) is not None}:
+            self.unchecked -= gone
+            self.partitions = {at: number for number, at in enumerate(self.partitions)}
+
+    def rotated(self, among: Iterable[TopicPartition] | None = None) -> list[TopicPartition]:
+        """Return the partitions, rotated by epoch so that none starves when they do not all fit into a response.
+
+        Args:
+            among: Return only those of these partitions that are in the session.
+        """
+        numbers = self.partitions
+        found = numbers if among is None else (at for at in among if at in numbers)
+        return sorted(found, key=lambda at: (numbers[at] - self.epoch + 1) % len(numbers))
 
 
 class ShareSessions:
@@ -62,11 +77,18 @@ class ShareSessions:
         self.sessions_max = sessions_max
         self._sessions: dict[SessionKey, ShareSession] = {}
         self._of_connections: dict[int, set[SessionKey]] = {}
-        self._of_groups: Counter[str] = Counter()
+        self._of_groups: dict[str, dict[SessionKey, ShareSession]] = {}
 
     def has_group(self, group_id: str) -> bool:
         """Return whether any member of the group has a session."""
         return group_id in self._of_groups
+
+    def on_evicted(self, key: ShareKey) -> None:
+        """Make the sessions that have a share partition load it again."""
+        at = key.topic_id, key.partition
+        for session in self._of_groups.get(key.group_id, {}).values():
+            if at in session.partitions:
+                session.unchecked.add(at)
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -99,22 +121,18 @@ class ShareSessions:
                 raise KafkaError(
                     ErrorCode.INVALID_REQUEST, "The first request of a session cannot acknowledge records."
                 )
-            begun = ShareSession(connection_id, partitions=dict.fromkeys(wanted))
+            begun = ShareSession(connection_id)
+            begun.update(wanted, ())
             if len(begun.partitions) > partitions_max:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, TOO_MANY)
             return self._begin(key, begun)
         session = self._checked(key, epoch)
         if epoch != FINAL_EPOCH:
             added = dict.fromkeys(wanted)
-            if (
-                len(session.partitions) + len(added) > partitions_max
-                and len(session.partitions | added) > partitions_max
-            ):
+            if len(session.partitions) + sum(at not in session.partitions for at in added) > partitions_max:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, TOO_MANY)
             self._bump_epoch(session)
-            session.partitions.update(added)
-            for partition in forgotten:
-                session.partitions.pop(partition, None)
+            session.update(added, forgotten)
         return session
 
     def acknowledge(self, key: SessionKey, epoch: int) -> ShareSession:
@@ -134,7 +152,7 @@ class ShareSessions:
         """Remove a session, if it exists."""
         session = self._sessions.pop(key, None)
         if session is not None:
-            self._of_groups[key.group_id] -= 1
+            del self._of_groups[key.group_id][key]
             if not self._of_groups[key.group_id]:
                 del self._of_groups[key.group_id]
             keys = self._of_connections[session.connection_id]
@@ -154,7 +172,7 @@ class ShareSessions:
         if len(self._sessions) >= self.sessions_max:
             raise KafkaError(ErrorCode.SHARE_SESSION_LIMIT_REACHED)
         self._sessions[key] = session
-        self._of_groups[key.group_id] += 1
+        self._of_groups.setdefault(key.group_id, {})[key] = session
         self._of_connections.setdefault(session.connection_id, set()).add(key)
         return session
 
