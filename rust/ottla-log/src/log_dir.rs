@@ -15,6 +15,7 @@ use ottla_record::types::TopicPartition;
 use crate::anchored_fs::AnchoredFs;
 use crate::cache::{Cache, lock};
 pub use crate::completion::{Completion, Outcome, PartitionId};
+use crate::config::LogConfig;
 use crate::descriptor_retry::DescriptorRetryFs;
 use crate::error::{Error, Result};
 use crate::fs::LogFs;
@@ -86,6 +87,8 @@ pub struct LogDir {
     pub recoveries: Recoveries,
     /// The logs in this directory and their checkpoints.
     pub inventory: Arc<Inventory>,
+    /// The settings of the log that was opened last.
+    last_config: Mutex<Arc<LogConfig>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     has_threads: bool,
     lock: Mutex<Option<FileLock>>,
@@ -213,6 +216,7 @@ impl LogDir {
             readers: Readers::new(options.threads),
             recoveries: Recoveries::default(),
             inventory,
+            last_config: Mutex::default(),
             threads: Mutex::default(),
             has_threads: options.threads,
             lock: Mutex::new(Some(FileLock(file_lock))),
@@ -263,6 +267,15 @@ impl LogDir {
     /// `Storage`; the old checkpoints remain.
     pub fn write_checkpoints(&self) -> Result<()> {
         self.inventory.write_checkpoints()
+    }
+
+    /// Returns the settings for a log. Logs that are opened in a row with equal settings share one copy.
+    pub fn share_config(&self, config: LogConfig) -> Arc<LogConfig> {
+        let mut last = lock(&self.last_config);
+        if **last != config {
+            *last = Arc::new(config);
+        }
+        Arc::clone(&last)
     }
 
     /// Returns the directory's path.

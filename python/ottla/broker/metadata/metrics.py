@@ -36,14 +36,15 @@ def count_changes(counts: Counter[str], node_id: int, published: Published) -> N
     """Count what a publication changed in the partitions that this broker leads."""
     for topic_id, indexes in published.delta.changed_partitions.items():
         old, new = published.delta.base.topics.get(topic_id), published.image.topics[topic_id]
-        for index in indexes:
-            before, after = None if old is None else old.partitions.get(index), new.partitions[index]
+        if old is None:
+            continue
+        for (before, after), count in Counter((old.partitions.get(i), new.partitions[i]) for i in indexes).items():
             if before is not None and after.leader == node_id:
                 is_elected = before.leader != node_id
-                counts["isr_shrinks"] += not set(before.isr) <= set(after.isr)
-                counts["isr_expands"] += not set(after.isr) <= set(before.isr)
-                counts["leader_elections"] += is_elected
-                counts["unclean_leader_elections"] += is_elected and after.leader_recovery_state != 0
+                counts["isr_shrinks"] += count * (not set(before.isr) <= set(after.isr))
+                counts["isr_expands"] += count * (not set(after.isr) <= set(before.isr))
+                counts["leader_elections"] += count * is_elected
+                counts["unclean_leader_elections"] += count * (is_elected and after.leader_recovery_state != 0)
 
 
 def replication_families(
@@ -54,16 +55,18 @@ def replication_families(
     for topic in image.topics.values():
         overrides = image.config(ResourceType.TOPIC, topic.name)
         min_isr, _ = topic_setting(TOPIC_KEYS["min.insync.replicas"], overrides, config)
-        for partition in topic.partitions.values():
-            found["offline_partitions"] += not image.is_online(partition, partition.leader)
-            found["preferred_replica_imbalance"] += partition.leader != partition.preferred_leader
+        for partition, count in Counter(topic.partitions.values()).items():  # most partitions are in a few states
+            found["offline_partitions"] += count * (not image.is_online(partition, partition.leader))
+            found["preferred_replica_imbalance"] += count * (partition.leader != partition.preferred_leader)
             if partition.leader == node_id:
                 in_sync, replicas = len(partition.isr), len(partition.replicas)
-                found["leader_partitions"] += 1
-                found["under_replicated_partitions"] += in_sync < replicas - len(partition.adding_replicas)
-                found["under_min_isr_partitions"] += in_sync < min(min_isr, replicas)
-                found["at_min_isr_partitions"] += in_sync == min(min_isr, replicas)
-                found["reassigning_partitions"] += bool(partition.adding_replicas or partition.removing_replicas)
+                found["leader_partitions"] += count
+                found["under_replicated_partitions"] += count * (in_sync < replicas - len(partition.adding_replicas))
+                found["under_min_isr_partitions"] += count * (in_sync < min(min_isr, replicas))
+                found["at_min_isr_partitions"] += count * (in_sync == min(min_isr, replicas))
+                found["reassigning_partitions"] += count * bool(
+                    partition.adding_replicas or partition.removing_replicas
+                )
     yield from (Family(f"ottla_{name}", "gauge", text).add(found[name]) for name, text in _GAUGES.items())
     yield from (Family(f"ottla_{name}_total", "counter", text).add(counts[name]) for name, text in _COUNTERS.items())
 

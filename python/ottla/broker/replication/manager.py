@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from functools import partial
-from itertools import islice
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import cache, partial
+from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -58,6 +58,8 @@ THREADS_MAX: Final = 32
 """A separate thread limit for all publications, so that a stalled disk cannot exhaust the shared limiter."""
 PARTITIONS_PER_CALL: Final = 64
 """Partitions opened per call to a worker thread. Starting a call costs as much as opening a few partitions."""
+PARTITIONS_PER_SLICE: Final = 1000
+"""Roles that are applied before other tasks get a turn, so that a failover does not delay heartbeats."""
 
 
 class _Opening(Struct, frozen=True, kw_only=True):
@@ -279,7 +281,7 @@ class ReplicaManager:
             await self.before_deletion(moved_away)
         deletions += moved_away
         self._update_peers(image, delta)
-        openings = list(self._to_open(image, delta))
+        openings = await self._to_open(image, delta)
         blocked = [o for o in openings if self._awaited_by(o)]
         self._unopened += blocked
         work = _Work(deletions=deletions, openings=[o for o in openings if o not in blocked])
@@ -312,35 +314,35 @@ class ReplicaManager:
         of_topic = LogConfig.resolve(overrides, config).texts() | native_settings(topic, overrides, config)
         return of_topic | {key: str(self._metadata.config.integer(key)) for key in PRODUCER_KEYS}
 
-    def _to_open(self, image: MetadataImage, delta: MetadataDelta) -> Iterator[_Opening]:
-        """Update the roles of changed partitions that are open, and yield those that must be opened first."""
+    async def _to_open(self, image: MetadataImage, delta: MetadataDelta) -> list[_Opening]:
+        """Update the roles of changed partitions that are open, and return those that must be opened first."""
+        openings, counter = [], count(1)
+        role_in = cache(partial(self._role_of, image=image))
         for topic_id, indexes in delta.changed_partitions.items():
-            topic = image.topics[topic_id]
+            topic, id_bytes = image.topics[topic_id], topic_id.bytes
             config: dict[str, str] | None = None
             for index in sorted(indexes):
-                role = self._role_of(topic.partitions[index], image)
-                if role is None:
+                if next(counter) % PARTITIONS_PER_SLICE == 0:
+                    await trio.lowlevel.checkpoint()
+                if (role := role_in(topic.partitions[index])) is None:
                     continue
                 partition = self._plane.partition(topic.name, index)
-                if partition is not None and partition.topic_id == topic_id.bytes:
-                    # Cancel the partition's deletion, if one is queued.
-                    with contextlib.suppress(KeyError, ValueError):
-                        self._busy[topic.name, index].deletions.remove((topic.name, index))
+                if partition is not None and partition.topic_id == id_bytes:
+                    if (work := self._busy.get((topic.name, index))) is not None:
+                        with contextlib.suppress(ValueError):  # cancel the partition's deletion, if one is queued
+                            work.deletions.remove((topic.name, index))
                     self._set_role(topic.name, index, role)
                     continue
                 if self._offline is not None and self._offline.is_offline(topic, index):
                     continue
                 config = self._log_config(image, topic.name) if config is None else config
-                yield _Opening(
-                    topic=topic.name,
-                    partition=index,
-                    topic_id=topic_id.bytes,
-                    role=role,
-                    config=config,
+                openings.append(
+                    _Opening(topic=topic.name, partition=index, topic_id=id_bytes, role=role, config=config)
                 )
         if self._offline is not None and (in_offline_dirs := self._offline.take_newly_offline()):
             reason = "their log directory is offline"
             log.error("partitions_offline", partitions=in_offline_dirs[:10], count=len(in_offline_dirs), reason=reason)
+        return openings
 
     def _set_role(self, topic: str, index: int, role: Role) -> None:
         """Make an open partition a leader or a follower. Repeating its current role has no effect."""
@@ -350,14 +352,30 @@ class ReplicaManager:
             if partition is not None and partition.offsets().leader_epoch != role.leader_epoch:
                 self._plane.set_leadership(topic, index, role.leader_epoch, now, wall)
             return
-        epochs = {"leader_epoch": role.leader_epoch, "partition_epoch": role.partition_epoch}
         if isinstance(role, Leader):
             partition = self._plane.partition(topic, index) if role.is_recovering else None
             if partition is not None and partition.offsets().leader_epoch < role.leader_epoch:
                 RemoteLog(partition).hold()  # after an unclean election, the bucket may have more than this log
-            self._plane.lead(topic, index, **epochs, replicas=role.replicas, isr=role.isr, now_ms=now, wall_ms=wall)
+            self._plane.lead(
+                topic,
+                index,
+                leader_epoch=role.leader_epoch,
+                partition_epoch=role.partition_epoch,
+                replicas=role.replicas,
+                isr=role.isr,
+                now_ms=now,
+                wall_ms=wall,
+            )
         else:
-            self._plane.follow(topic, index, **epochs, leader_id=role.leader_id, now_ms=now, wall_ms=wall)
+            self._plane.follow(
+                topic,
+                index,
+                leader_id=role.leader_id,
+                leader_epoch=role.leader_epoch,
+                partition_epoch=role.partition_epoch,
+                now_ms=now,
+                wall_ms=wall,
+            )
 
     def _update_peers(self, image: MetadataImage, delta: MetadataDelta) -> None:
         """Pass the brokers' addresses to the data plane. A single broker needs none."""
@@ -414,7 +432,7 @@ class ReplicaManager:
             while chunk := list(islice(rest, PARTITIONS_PER_CALL)):
                 await in_thread(partial(self._open_chunk, work, chunk), limiter=self._threads)
                 followed += [opening for opening in chunk if not isinstance(opening.role, Leader)]
-            # Start all followers at once: each addition to a fetcher makes the leader scan all partitions of the fetch.
+            # Start the followers together: each addition to a fetcher interrupts its fetch.
             for opening in filter(self._is_served, followed):
                 self._set_role(opening.topic, opening.partition, opening.role)
 

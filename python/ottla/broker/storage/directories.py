@@ -163,6 +163,10 @@ class DirectoryAssignments:
             changed = {topic.topic_id: topic.partitions.keys() for topic in image.topics.values()}
         for topic_id, indexes in changed.items():
             topic = image.topics[topic_id]
+            if not self._failed and not self._full:
+                states = {topic.partitions[index] for index in indexes}
+                if all(self._directory_ids == (state.directory_of(self._node_id),) for state in states):
+                    continue
             for index in indexes:
                 directory = self._moved_to(topic, index, topic.partitions[index])
                 if directory is not None:

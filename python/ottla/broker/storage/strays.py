@@ -8,6 +8,7 @@ been installed in the wrong host.
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
@@ -41,7 +42,7 @@ class StrayCounts:
     def count(self, log_dir: str) -> None:
         """Update one directory's figures, and warn if there are more strays. Blocking. An error keeps the old ones."""
         with contextlib.suppress(OSError):
-            strays = list(Path(log_dir).glob("*-stray"))
+            strays = [Path(log_dir, name) for name in os.listdir(log_dir) if name.endswith("-stray")]  # glob is slow
             size_bytes = sum(file.stat().st_size for stray in strays for file in stray.glob("*"))
             if len(strays) > self.by_log_dir[log_dir][0]:
                 remedy = "delete the directories *-stray if their records are not needed"

@@ -1,7 +1,7 @@
 //! Change notification: how fetch sessions, fetchers and periodic work learn which partitions need a visit.
 //!
 //! No caller has to signal a change. When a lock under which the state was modified is released, the state's `Summary`
-//! is compared with the previous one, and `Tracked::notify` reports a difference to every subscriber. State that can
+//! is compared with the one before, and `Tracked::notify` reports a difference to every subscriber. State that can
 //! change the result of a fetch, a follower's position or the time of periodic work must be a part of `Summary`.
 
 use std::collections::BTreeMap;
@@ -80,7 +80,6 @@ impl Summary {
 #[derive(Debug)]
 struct Tracked {
     state: State,
-    reported: Summary,
     id: PartitionId,
     key: (TopicId, i32),
     subscribers: Vec<Arc<Changes>>,
@@ -88,10 +87,8 @@ struct Tracked {
 
 impl Tracked {
     /// Reports the partition to its subscribers if it has changed. This is the only place that does so.
-    fn notify(&mut self) {
-        let summary = Summary::of(&self.state);
-        if summary != self.reported {
-            self.reported = summary;
+    fn notify(&self, before: &Summary) {
+        if Summary::of(&self.state) != *before {
             for changes in &self.subscribers {
                 cache::lock(&changes.0).insert(self.id, self.key);
             }
@@ -106,7 +103,6 @@ pub(super) struct StateLock(Mutex<Tracked>);
 impl StateLock {
     pub fn new(state: State, id: PartitionId, key: (TopicId, i32)) -> Self {
         Self(Mutex::new(Tracked {
-            reported: Summary::of(&state),
             state,
             id,
             key,
@@ -118,13 +114,16 @@ impl StateLock {
 /// Access to a partition's state. Changes are reported before the lock is released.
 pub(super) struct StateGuard<'a> {
     tracked: MutexGuard<'a, Tracked>,
-    is_modified: bool,
+    /// Taken at the first mutable access.
+    before: Option<Summary>,
 }
 
 impl StateGuard<'_> {
-    /// Declares a change that needed no mutable access, because it was made to an atomic value.
-    pub fn mark_modified(&mut self) {
-        self.is_modified = true;
+    /// Announces a change. Call it before changing an atomic value, which needs no mutable access.
+    pub fn will_modify(&mut self) {
+        if self.before.is_none() {
+            self.before = Some(Summary::of(&self.tracked.state));
+        }
     }
 }
 
@@ -138,15 +137,15 @@ impl Deref for StateGuard<'_> {
 
 impl DerefMut for StateGuard<'_> {
     fn deref_mut(&mut self) -> &mut State {
-        self.is_modified = true;
+        self.will_modify();
         &mut self.tracked.state
     }
 }
 
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
-        if self.is_modified {
-            self.tracked.notify();
+        if let Some(before) = &self.before {
+            self.tracked.notify(before);
         }
     }
 }
@@ -172,7 +171,7 @@ impl<'a> Lock<'a> for &'a StateLock {
     fn acquire(self) -> Self::Guard {
         StateGuard {
             tracked: cache::lock(&self.0),
-            is_modified: false,
+            before: None,
         }
     }
 }

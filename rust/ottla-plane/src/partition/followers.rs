@@ -156,7 +156,7 @@ impl Followers {
     pub fn update(&mut self, replicas: &[i32], isr: &[i32], is_new_epoch: bool, now_ms: i64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.proposal = None;
-        let mut before = std::mem::take(&mut self.all);
+        let mut before = std::mem::replace(&mut self.all, Vec::with_capacity(replicas.len().saturating_sub(1)));
         for &node_id in replicas.iter().filter(|node_id| **node_id != self.context.node_id) {
             let known = before.iter().position(|follower| follower.node_id == node_id);
             let mut follower = known.map_or_else(|| Follower::new(node_id), |place| before.swap_remove(place));

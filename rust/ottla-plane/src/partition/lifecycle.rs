@@ -87,7 +87,7 @@ impl Partition {
         }
         lower_recovery_point(dir, &io, parts.next_offset)?;
         dir.inventory.record_opened(&topic_partition)?;
-        let mut log = make_log(dir, &topic_partition, &path, Arc::new(config), parts, io);
+        let mut log = make_log(dir, &topic_partition, &path, dir.share_config(config), parts, io);
         if log.config.flush_messages <= 1 && log.synced_offset < log.next_offset {
             // Readers must not see records that a power failure could still lose.
             log.request_sync();

@@ -223,8 +223,8 @@ impl Partition {
     /// Sets the clean offset after a round of cleaning. The next checkpoint persists it.
     pub(crate) fn set_clean_offset(&self, offset: i64) {
         let mut state = lock(&self.state);
+        state.will_modify();
         state.log.io.cell.set_clean_offset(offset);
-        state.mark_modified();
     }
 
     /// Returns the dirty range if the topic is compacted. Blocking.

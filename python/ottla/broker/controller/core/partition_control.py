@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ottla._common.topics import ELECTION_ACCEPT_LOSS
 from ottla._protocol.messages.elect_leaders import (
@@ -130,15 +131,18 @@ class PartitionControl:
         for topic in self._metadata.topics.values():
             rules = None
             of_topic = diskless if diskless and is_diskless(self._metadata.config(2, topic.name)) else target_of
+            decided: dict[PartitionRegistration, PartitionChangeRecord | None] = {}  # equal partitions change alike
             for index, partition in topic.partitions.items():
-                target = of_topic(partition)
-                if target is None:
-                    continue
-                rules = rules or self._rules(topic)
-                context = self._change_context(partition, rules, live)
-                change = change_partition(topic.topic_id, index, partition, context, target, election=rules.election)
-                if change is not None:
-                    changes.append(change)
+                if partition not in decided:
+                    decided[partition] = None
+                    if (target := of_topic(partition)) is not None:
+                        rules = rules or self._rules(topic)
+                        context = self._change_context(partition, rules, live)
+                        decided[partition] = change_partition(
+                            topic.topic_id, index, partition, context, target, election=rules.election
+                        )
+                if (change := decided[partition]) is not None:
+                    changes.append(replace(change, partition_id=index))
         return changes
 
     def on_broker_left(self, broker_id: int) -> list[PartitionChangeRecord]:

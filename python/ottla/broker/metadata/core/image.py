@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Hashable, Iterable, Iterator, Mapping
+from functools import lru_cache
+from operator import attrgetter
 from types import MappingProxyType
-from typing import Final, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -44,6 +46,8 @@ K = TypeVar("K")
 V = TypeVar("V")
 HeldT = TypeVar("HeldT", bound=KeyedRecord)
 
+SHARED_VALUES_MAX: Final = 4096
+
 Replica: TypeAlias = tuple[uuid.UUID, int]
 """Topic id and partition index. The id distinguishes a recreated topic from an earlier one with the same name."""
 
@@ -51,6 +55,12 @@ Replica: TypeAlias = tuple[uuid.UUID, int]
 def read_only(mapping: Mapping[K, V]) -> Mapping[K, V]:
     """Return a read-only view."""
     return MappingProxyType(mapping)
+
+
+@lru_cache(maxsize=SHARED_VALUES_MAX)
+def _shared(value: Hashable) -> Any:
+    """Return a recently seen value that is equal. Most partitions are in one of a few states, and can share them."""
+    return value
 
 
 class ConfigResource(NamedTuple):
@@ -63,7 +73,7 @@ class ConfigResource(NamedTuple):
     name: str
 
 
-class PartitionRegistration(Struct, frozen=True, kw_only=True):
+class PartitionRegistration(Struct, frozen=True, kw_only=True, gc=False, cache_hash=True):
     """The replicas, leader and epochs of one partition.
 
     `leader_epoch` increases whenever a change sets the leader, `partition_epoch` with every change.
@@ -106,48 +116,25 @@ class PartitionRegistration(Struct, frozen=True, kw_only=True):
 
     @classmethod
     def of(cls, record: PartitionRecord) -> PartitionRegistration:
-        return cls(
-            replicas=record.replicas,
-            isr=record.isr,
+        registration = cls(
+            replicas=_shared(record.replicas),
+            isr=_shared(record.isr),
             leader=record.leader,
             leader_epoch=record.leader_epoch,
             partition_epoch=record.partition_epoch,
             removing_replicas=record.removing_replicas,
             adding_replicas=record.adding_replicas,
-            directories=record.directories,
+            directories=_shared(record.directories),
             leader_recovery_state=record.leader_recovery_state,
             eligible_leader_replicas=record.eligible_leader_replicas or (),
             last_known_elr=record.last_known_elr or (),
         )
+        shared: PartitionRegistration = _shared(registration)
+        return shared
 
     def merge(self, change: PartitionChangeRecord) -> PartitionRegistration:
         """Return the partition with a change applied. New replicas without a directory are unassigned."""
-        replicas = self.replicas if change.replicas is None else change.replicas
-        directories = self.directories
-        if change.directories is not None:
-            directories = change.directories
-        elif change.replicas is not None:
-            known = dict(zip(self.replicas, self.directories, strict=False))
-            directories = tuple(known.get(replica, DIRECTORY_UNASSIGNED) for replica in replicas)
-        sets_leader = change.leader != NO_LEADER_CHANGE
-        recovery = change.leader_recovery_state
-
-        def or_current(changed: tuple[int, ...] | None, current: tuple[int, ...]) -> tuple[int, ...]:
-            return current if changed is None else changed
-
-        return PartitionRegistration(
-            replicas=replicas,
-            isr=or_current(change.isr, self.isr),
-            leader=change.leader if sets_leader else self.leader,
-            leader_epoch=self.leader_epoch + sets_leader,
-            partition_epoch=self.partition_epoch + 1,
-            removing_replicas=or_current(change.removing_replicas, self.removing_replicas),
-            adding_replicas=or_current(change.adding_replicas, self.adding_replicas),
-            directories=directories,
-            leader_recovery_state=self.leader_recovery_state if recovery == -1 else recovery,
-            eligible_leader_replicas=or_current(change.eligible_leader_replicas, self.eligible_leader_replicas),
-            last_known_elr=or_current(change.last_known_elr, self.last_known_elr),
-        )
+        return _merged(self, _CHANGED_FIELDS(change))
 
     def record(self, topic_id: uuid.UUID, partition_id: int) -> PartitionRecord:
         return PartitionRecord(
@@ -165,6 +152,35 @@ class PartitionRegistration(Struct, frozen=True, kw_only=True):
             eligible_leader_replicas=self.eligible_leader_replicas or None,
             last_known_elr=self.last_known_elr or None,
         )
+
+
+_CHANGED_FIELDS: Final = attrgetter(
+    *("replicas", "isr", "leader", "removing_replicas", "adding_replicas", "directories", "leader_recovery_state"),
+    *("eligible_leader_replicas", "last_known_elr"),
+)
+
+
+@lru_cache(maxsize=SHARED_VALUES_MAX)
+def _merged(before: PartitionRegistration, change: tuple[Any, ...]) -> PartitionRegistration:
+    """Apply the `_CHANGED_FIELDS` of a record. A failover applies the same few changes to all partitions."""
+    replicas, isr, leader, removing, adding, directories, recovery, eligible, last_known = change
+    if directories is None and replicas is not None:
+        known = dict(zip(before.replicas, before.directories, strict=False))
+        directories = tuple(known.get(replica, DIRECTORY_UNASSIGNED) for replica in replicas)
+    sets_leader = leader != NO_LEADER_CHANGE
+    return PartitionRegistration(
+        replicas=before.replicas if replicas is None else _shared(replicas),
+        isr=before.isr if isr is None else _shared(isr),
+        leader=leader if sets_leader else before.leader,
+        leader_epoch=before.leader_epoch + sets_leader,
+        partition_epoch=before.partition_epoch + 1,
+        removing_replicas=before.removing_replicas if removing is None else removing,
+        adding_replicas=before.adding_replicas if adding is None else adding,
+        directories=before.directories if directories is None else _shared(directories),
+        leader_recovery_state=before.leader_recovery_state if recovery == -1 else recovery,
+        eligible_leader_replicas=before.eligible_leader_replicas if eligible is None else eligible,
+        last_known_elr=before.last_known_elr if last_known is None else last_known,
+    )
 
 
 class TopicImage(Struct, frozen=True, kw_only=True):
