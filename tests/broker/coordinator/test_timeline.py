@@ -75,3 +75,15 @@ def test_both_views_equal_replaying_the_log_up_to_their_offset(steps: list[tuple
         assert dict(d.items()) == replayed(len(log))
         assert dict(d.committed_items()) == replayed(high_watermark)
         assert d.has_committed == bool(replayed(high_watermark))
+
+
+def test_keys_that_are_set_together_are_committed_and_rolled_back_together() -> None:
+    timeline = Timeline()
+    values: TimelineDict[str, int] = TimelineDict(timeline)
+    values.put_all({"a": 1, "b": 1}, offset=0)
+    values.put_all({"b": 2, "c": 2}, offset=2)
+    assert dict(values.committed_items()) == {}
+    timeline.commit(2)
+    assert (dict(values.committed_items()), values.get("b")) == ({"a": 1, "b": 1}, 2)
+    timeline.rollback(2)
+    assert [values.get(key) for key in "abc"] == [1, 1, None]

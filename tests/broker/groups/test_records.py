@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Struct, structs
 
+from ottla._protocol.messages.offset_commit import OffsetCommitRequestPartition, OffsetCommitRequestTopic
 from ottla._protocol.schema import record_shape
 from ottla.broker.coordinator.core.record_schema import MalformedRecord, RecordCodec, RecordKind
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
@@ -253,3 +254,34 @@ def test_a_log_written_by_kafka_restores_its_groups() -> None:
     group.advance(60_000)
     assert set(group.list().values()) == {"Empty"}
     assert group.restarted().durable() == group.durable()
+
+
+COMMITTED_PARTITIONS = st.builds(
+    OffsetCommitRequestPartition,
+    partition_index=st.integers(0, 3),
+    committed_offset=st.integers(-1, 2**63 - 1),
+    committed_leader_epoch=st.integers(-1, 2**31 - 1),
+    committed_metadata=st.none() | st.text(max_size=3),
+)
+COMMITTED_TOPICS = st.builds(
+    OffsetCommitRequestTopic,
+    name=st.sampled_from(["a", "b" * 200]),
+    topic_id=st.just(uuid.UUID(int=0)) | st.uuids(),
+    partitions=st.lists(COMMITTED_PARTITIONS, max_size=3).map(tuple),
+)
+
+
+@given(st.lists(COMMITTED_TOPICS, max_size=3))
+def test_the_offsets_of_a_request_are_encoded_and_replayed_like_single_ones(
+    topics: list[OffsetCommitRequestTopic],
+) -> None:
+    commits = records.OffsetCommits("group", topics, 1_000)
+    partitions = [(topic, partition) for topic in topics for partition in topic.partitions]
+    read = {}
+    for offset, (record, (topic, p)) in enumerate(zip(commits.records(), partitions, strict=True), 7):
+        metadata = p.committed_metadata or ""
+        value = OffsetCommitValue(p.committed_offset, p.committed_leader_epoch, metadata, 1_000, -1, topic.topic_id)
+        single = records.offset_commit("group", topic.name, p.partition_index, value)
+        assert (record.key, record.value) == (single.key, single.value)
+        read[topic.name, p.partition_index] = value._replace(record_offset=offset)
+    assert commits.values(7) == read

@@ -31,7 +31,10 @@ class GroupModel(RuleBasedStateMachine):
     @invariant()
     def records_say_what_was_replayed(self) -> None:
         for record in self.group.log[self.checked :]:
-            assert records.decode(record.key, record.value) == record.content
+            if record.content is None:  # replayed as `OffsetCommits`, which the restart compares with the bytes
+                assert isinstance(records.decode_key(record.key), records.OffsetCommitKey)
+            else:
+                assert records.decode(record.key, record.value) == record.content
         self.checked = len(self.group.log)
 
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
+from operator import attrgetter
 from typing import Any, get_args
 
 from msgspec import Struct
 from msgspec.structs import fields
-
-from ottla.errors import ErrorCode
 
 
 def _structs_in(annotation: Any) -> Iterator[type[Struct]]:
@@ -29,12 +28,16 @@ def _layout(kind: type) -> tuple[tuple[str, ...], tuple[str, ...]]:
 
 def visit_errors(message: Any, on_error: Callable[[int], None]) -> None:
     """Call `on_error` with each error code of a response, except NONE."""
-    kind: type = type(message)
+    _visit((message,), on_error)
+
+
+def _visit(messages: Sequence[Any], on_error: Callable[[int], None]) -> None:
+    """Visit messages of one class."""
+    kind: type = type(messages[0])
     codes, nested = _layout(kind)
     for name in codes:
-        if (code := getattr(message, name)) != ErrorCode.NONE:
+        for code in filter(None, map(attrgetter(name), messages)):
             on_error(code)
     for name in nested:
-        value = getattr(message, name)
-        for element in value if isinstance(value, tuple | list) else (value,):
-            visit_errors(element, on_error)
+        for value in filter(None, map(attrgetter(name), messages)):
+            _visit(value if isinstance(value, (tuple, list)) else (value,), on_error)

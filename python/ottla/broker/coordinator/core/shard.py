@@ -57,7 +57,7 @@ class LoadedRecord(NamedTuple):
     value: bytes | None
     producer_id: int = -1
     content: object | None = None
-    """As in `CoordinatorRecord`. None for records that were read from the log."""
+    """As in `CoordinatorRecord` or `Write`. None for records that were read from the log."""
 
 
 class TransactionMarker(NamedTuple):
@@ -111,6 +111,8 @@ class Write(Struct):
     """Set if the records are part of this producer's transaction."""
     marker: TransactionEnd | None = None
     """A transaction marker to append instead of records."""
+    content: object | None = None
+    """The decoded form of all records together. If set, it is replayed once, at the offset of the first record."""
 
 
 class Outcome(Struct):
@@ -301,8 +303,11 @@ class Shard(Generic[M]):
         batch.size_bytes += size_bytes
         batch.writes.append(records)
         producer_id = -1 if producer is None else producer.producer_id
-        for at, record in enumerate(records, offset):
-            self.machine.replay(LoadedRecord(at, record.key, record.value, producer_id, record.content))
+        if write.content is not None:
+            self.machine.replay(LoadedRecord(offset, b"", None, producer_id, write.content))
+        else:
+            for at, record in enumerate(records, offset):
+                self.machine.replay(LoadedRecord(at, record.key, record.value, producer_id, record.content))
         self._end_offset = offset + len(records)
 
     @property

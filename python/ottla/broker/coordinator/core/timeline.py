@@ -9,7 +9,7 @@ Kafka's `SnapshotRegistry` without taking snapshots.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final, Generic, TypeVar
 
 K = TypeVar("K")
@@ -25,7 +25,8 @@ class Timeline:
 
     def __init__(self) -> None:
         self._high_watermark = 0
-        self._changes: deque[tuple[int, TimelineDict[Any, Any], Any]] = deque()
+        self._changes: deque[tuple[int, TimelineDict[Any, Any], Collection[Any]]] = deque()
+        """The offset of each change, and the dictionary and the keys that it changed."""
 
     @property
     def high_watermark(self) -> int:
@@ -39,23 +40,24 @@ class Timeline:
         self._high_watermark = high_watermark
         changes = self._changes
         while changes and changes[0][0] < high_watermark:
-            _, owner, key = changes.popleft()
-            owner._commit_oldest(key)
+            _, owner, keys = changes.popleft()
+            owner._commit_oldest(keys)
 
     def rollback(self, end_offset: int) -> None:
         """Undo every change made by a record at or above `end_offset`, newest first."""
         assert end_offset >= self._high_watermark, "what is committed cannot be taken back"
         changes = self._changes
         while changes and changes[-1][0] >= end_offset:
-            _, owner, key = changes.pop()
-            owner._undo_newest(key)
+            _, owner, keys = changes.pop()
+            for key in keys:
+                owner._undo_newest(key)
 
-    def _record(self, offset: int, owner: TimelineDict[Any, Any], key: Any) -> bool:
+    def _record(self, offset: int, owner: TimelineDict[Any, Any], keys: Collection[Any]) -> bool:
         """Log a change. Returns False if it is already committed and needs no undo entry."""
         if offset < self._high_watermark:
             return False
         assert not self._changes or self._changes[-1][0] <= offset, "records are replayed in order"
-        self._changes.append((offset, owner, key))
+        self._changes.append((offset, owner, keys))
         return True
 
 
@@ -67,7 +69,7 @@ class TimelineDict(Generic[K, V]):
     def __init__(self, timeline: Timeline) -> None:
         self._timeline = timeline
         self._latest: dict[K, V] = {}
-        self._before: dict[K, deque[Any]] = {}  # values overwritten by uncommitted records, oldest first
+        self._before: dict[K, list[Any]] = {}  # values overwritten by uncommitted records, oldest first
 
     def __len__(self) -> int:
         return len(self._latest)
@@ -83,15 +85,23 @@ class TimelineDict(Generic[K, V]):
 
     def put(self, key: K, value: V, *, offset: int) -> None:
         """Set `key` on behalf of the record at `offset`."""
-        if self._timeline._record(offset, self, key):
-            self._before.setdefault(key, deque()).append(self._latest.get(key, _ABSENT))
+        if self._timeline._record(offset, self, (key,)):
+            self._before.setdefault(key, []).append(self._latest.get(key, _ABSENT))
         self._latest[key] = value
+
+    def put_all(self, values: Mapping[K, V], *, offset: int) -> None:
+        """Set many keys on behalf of an atomic write that starts at `offset`. `values` must not change afterwards."""
+        if self._timeline._record(offset, self, values):
+            before, latest = self._before, self._latest
+            for key in values:
+                before.setdefault(key, []).append(latest.get(key, _ABSENT))
+        self._latest.update(values)
 
     def remove(self, key: K, *, offset: int) -> None:
         """Remove `key`, if present, on behalf of the record at `offset`."""
         if key in self._latest:
-            if self._timeline._record(offset, self, key):
-                self._before.setdefault(key, deque()).append(self._latest[key])
+            if self._timeline._record(offset, self, (key,)):
+                self._before.setdefault(key, []).append(self._latest[key])
             del self._latest[key]
 
     def put_or_remove(self, key: K, value: V | None, *, offset: int) -> None:
@@ -129,11 +139,12 @@ class TimelineDict(Generic[K, V]):
         """Whether the committed view holds anything."""
         return next(self.committed_items(), None) is not None
 
-    def _commit_oldest(self, key: K) -> None:
-        before = self._before[key]
-        before.popleft()
-        if not before:
-            del self._before[key]
+    def _commit_oldest(self, keys: Collection[K]) -> None:
+        for key in keys:
+            if len(before := self._before[key]) == 1:
+                del self._before[key]
+            else:
+                del before[0]
 
     def _undo_newest(self, key: K) -> None:
         before = self._before[key]

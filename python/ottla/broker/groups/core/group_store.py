@@ -71,6 +71,10 @@ class GroupTable:
 
     def replay(self, record: LoadedRecord) -> None:
         content = record.content
+        if isinstance(content, records.OffsetCommits):
+            self.offsets.put_all(content.group_id, content.values(record.offset), offset=record.offset)
+            self._on_offset_committed(content.group_id, content.wall_ms)
+            return
         if content is None:
             try:
                 content = records.decode(record.key, record.value, record_offset=record.offset)
@@ -107,8 +111,11 @@ class GroupTable:
         if value.record_offset < 0:
             value = OffsetCommitValue(*value[:-1], record.offset)
         self.offsets.put(key, value, producer_id=record.producer_id, offset=record.offset)
-        if self.is_live and key.group not in self.groups and not self.is_consumer_or_streams(key.group):
-            self._create_simple(key.group, wall_ms=value.commit_timestamp_ms)
+        self._on_offset_committed(key.group, value.commit_timestamp_ms)
+
+    def _on_offset_committed(self, group_id: str, wall_ms: int) -> None:
+        if self.is_live and group_id not in self.groups and not self.is_consumer_or_streams(group_id):
+            self._create_simple(group_id, wall_ms=wall_ms)
 
     def _replay_metadata(self, group_id: str, value: GroupMetadataValue | None, offset: int) -> None:
         if value is not None:

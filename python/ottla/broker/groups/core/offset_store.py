@@ -5,7 +5,7 @@ Source: Kafka's `OffsetMetadataManager`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, TypeAlias
 
 from ottla.broker.coordinator.core.timeline import Timeline, TimelineDict
@@ -44,6 +44,13 @@ class OffsetStore:
         producers = by_partition.get(at) or frozenset()
         if producer_id not in producers:
             by_partition.put(at, producers | {producer_id}, offset=offset)
+
+    def put_all(self, group_id: str, values: Mapping[TopicPartition, OffsetCommitValue], *, offset: int) -> None:
+        """Replay the offsets of one commit outside a transaction, whose records start at `offset`."""
+        group = self._groups.get(group_id)
+        if group is None:
+            group = self._groups[group_id] = TimelineDict(self._timeline)
+        group.put_all(values, offset=offset)
 
     def _put(self, group_id: str, at: TopicPartition, value: OffsetCommitValue, offset: int) -> None:
         group = self._groups.get(group_id)

@@ -77,6 +77,11 @@ class Offsets:
         if group is not None and group.state in (GroupState.STABLE, GroupState.PREPARING_REBALANCE):
             self._rebalancing.renew_session(group.members[request.member_id], now)
         metadata_max = self._rebalancing.config.offset_metadata_max_bytes
+        texts = [p.committed_metadata for topic in requested for p in topic.partitions if p.committed_metadata]
+        if request.retention_time_ms == -1 and all(utf16_length(text) <= metadata_max for text in texts):
+            commits = records.OffsetCommits(request.group_id, requested, now.wall_ms)
+            reply = Reply(caller.token, commit_error(requested, ErrorCode.NONE))
+            return Outcome([], [Write(commits.records(), (reply,), content=commits)])
         expire_timestamp_ms = -1
         if request.retention_time_ms != -1:
             expire_timestamp_ms = min(now.wall_ms + request.retention_time_ms, _TIMESTAMP_MS_MAX)

@@ -8,11 +8,15 @@ Source: Apache Kafka's `OffsetCommitKey/Value` and `GroupMetadataKey/Value` sche
 """
 
 import functools
+import itertools
+import struct
 import uuid
+from collections.abc import Sequence
 from typing import Annotated, Final, NamedTuple
 
 from msgspec import Struct
 
+from ottla._protocol.messages.offset_commit import OffsetCommitRequestTopic
 from ottla._protocol.schema import Int32, Int64, Wire
 from ottla.broker.coordinator.core.record_schema import (
     RecordCodec,
@@ -56,6 +60,53 @@ class OffsetCommitValue(NamedTuple):
     """The log offset of the record. Not serialized."""
 
 
+class OffsetCommits(Struct, gc=False):
+    """The offsets of one request, which are encoded and replayed together. They have no custom expiry time."""
+
+    group_id: str
+    topics: Sequence[OffsetCommitRequestTopic]
+    wall_ms: int
+
+    def records(self) -> list[CoordinatorRecord]:
+        """Return the records that `offset_commit` builds for each partition, without their decoded form."""
+        found: list[CoordinatorRecord] = []
+        for topic in self.topics:
+            # Within a topic, keys differ only in their last field. Values without metadata differ only in their head.
+            plain = OffsetCommitValue(0, 0, "", self.wall_ms, -1, topic.topic_id)
+            key = _offset_commit_key(self.group_id, topic.name, 0)[1][: -_PARTITION.size]
+            tail = _write_offset_v4(plain, b"\0\4")[_VALUE_HEAD.size :]
+            found += [
+                CoordinatorRecord(
+                    key + _PARTITION.pack(p.partition_index),
+                    _VALUE_HEAD.pack(4, p.committed_offset, p.committed_leader_epoch)
+                    + (_tail(plain, p.committed_metadata) if p.committed_metadata else tail),
+                )
+                for p in topic.partitions
+            ]
+        return found
+
+    def values(self, base_offset: int) -> dict[tuple[str, int], OffsetCommitValue]:
+        """Return the offsets by topic and partition, for records that start at `base_offset`."""
+        wall_ms, record_offsets = self.wall_ms, itertools.count(base_offset)
+        return {
+            (topic.name, p.partition_index): OffsetCommitValue(
+                p.committed_offset,
+                p.committed_leader_epoch,
+                p.committed_metadata or "",
+                wall_ms,
+                -1,
+                topic.topic_id,
+                at,
+            )
+            for topic in self.topics
+            for p, at in zip(topic.partitions, record_offsets, strict=False)
+        }
+
+
+def _tail(plain: OffsetCommitValue, metadata: str) -> bytes:
+    return _write_offset_v4(plain._replace(metadata=metadata), b"\0\4")[_VALUE_HEAD.size :]
+
+
 class GroupMetadataKey(GroupKey, frozen=True, kw_only=True):
     """Key of a classic group."""
 
@@ -95,6 +146,9 @@ CODEC: Final = RecordCodec(
 decode_key: Final = CODEC.decode_key
 _write_offset_v1: Final = CODEC.value_writer(OffsetCommitKey, 1)
 _write_offset_v4: Final = CODEC.value_writer(OffsetCommitKey, 4)
+_PARTITION: Final = struct.Struct(">i")
+_VALUE_HEAD: Final = struct.Struct(">hqi")
+"""The version, offset and leader epoch of a committed offset."""
 
 
 def fits_in_key(group_id: str) -> bool:
@@ -132,7 +186,7 @@ def decode_offset_commit_value(value: bytes, *, record_offset: int = -1) -> Offs
 
 def offset_commit(group_id: str, topic: str, partition: int, value: OffsetCommitValue) -> CoordinatorRecord:
     """Build the record of a committed offset: version 4, or version 1 if it has a custom expiry time, as in Kafka."""
-    # Hot path. The tuple has the field names of the schema, so it is encoded without a conversion.
+    # The tuple has the field names of the schema, so it is encoded without a conversion.
     key, encoded_key = _offset_commit_key(group_id, topic, partition)
     if value.expire_timestamp_ms == -1:
         return CoordinatorRecord(encoded_key, _write_offset_v4(value, b"\0\4"), RecordContent(key, value))
