@@ -330,6 +330,7 @@ fn a_producer_of_old_records_does_not_expire_as_soon_as_a_partition_is_opened() 
     assert!(send().unwrap().duplicate);
     partition.on_tick(9_600_000, WALL_MS);
     assert!(!send().unwrap().duplicate, "it has been idle for its time by then");
+    partition.on_tick(9_600_000, WALL_MS); // the interval starts with the first tick that finds a producer
     partition.configure(LogConfig {
         producer_id_expiration_check_interval_ms: 2000,
         ..config
