@@ -14,7 +14,6 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
-TICKS_A_SECOND = os.sysconf("SC_CLK_TCK")
 START_SECONDS_MAX = 300.0
 BOTH = {"group.initial.rebalance.delay.ms": 0, "group.consumer.assignment.interval.ms": 0}
 """Settings for both brokers, which remove artificial delays from rebalances."""
@@ -111,8 +110,7 @@ class Server(ABC):
 
     def cpu_seconds(self) -> float:
         """User and system time of the broker's process so far."""
-        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / TICKS_A_SECOND
+        return time.clock_gettime(~self.process.pid << 3 | 2)  # Linux: the id of a process's CPU clock
 
     def resident_bytes(self) -> int:
         pages = int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from bench import pages
 from bench.__main__ import for_readme
 from bench.published import Published, Run
 from bench.report import replaced
@@ -49,3 +50,8 @@ def test_written_results_are_read_back(tmp_path: Path) -> None:
 def test_the_first_page_shows_the_published_figures() -> None:
     readme = (ROOT / "README.md").read_text()
     assert readme == replaced(readme, "figures", for_readme(Published.read(ROOT / "docs" / "performance.json")))
+
+
+def test_the_performance_pages_show_the_published_figures() -> None:
+    for path, text in pages.texts().items():
+        assert path.read_text() == text, "run `python -m bench.pages`"
