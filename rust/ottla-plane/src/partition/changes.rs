@@ -14,7 +14,7 @@ use ottla_record::types::TopicId;
 
 use super::followers::Followers;
 use super::role::Leadership;
-use super::{Partition, State, Status};
+use super::{InBucket, Partition, State, Status};
 
 /// The partitions that have changed since their subscriber last took them.
 #[derive(Debug, Default)]
@@ -34,6 +34,7 @@ impl Changes {
 
 /// The part of a partition's state whose changes are reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(clippy::struct_excessive_bools)] // independent flags
 struct Summary {
     is_online: bool,
     leader: Leadership,
@@ -41,10 +42,16 @@ struct Summary {
     followers: u64,
     generation: u32,
     log_start_offset: i64,
+    local_start_offset: i64,
     last_stable_offset: i64,
     high_watermark: i64,
     visible_offset: i64,
     log_end_offset: i64,
+    /// The epoch that a follower reports. A manifest can supply it for an empty log.
+    last_epoch: Option<i32>,
+    stored_offset: i64,
+    in_bucket: Option<InBucket>,
+    is_held: bool,
     clean_offset: i64,
     compacted_by_all: i64,
     closed_segments: usize,
@@ -62,11 +69,16 @@ impl Summary {
             leader: state.leader,
             followers: state.followers.as_ref().map_or(0, Followers::digest),
             generation: log.generation,
-            log_start_offset: log.log_start_offset,
+            log_start_offset: state.log_start_offset(),
+            local_start_offset: log.log_start_offset,
             last_stable_offset: state.last_stable_offset(),
             high_watermark: state.high_watermark.offset,
             visible_offset: log.visible.offset,
             log_end_offset: log.next_offset,
+            last_epoch: log.epochs.epoch_of(log.visible.offset - 1),
+            stored_offset: state.stored_offset(),
+            in_bucket: state.in_bucket(),
+            is_held: state.is_held(),
             clean_offset: log.io.cell.clean_offset().unwrap_or(-1),
             compacted_by_all: state.compacted_by_all(),
             closed_segments: log.closed.len(),

@@ -51,10 +51,11 @@ impl Partition {
     /// Returns from when on `delete_old_segments` may have work, in Unix ms. Non-blocking.
     ///
     /// The age of a closed segment, or of records without timestamps, is not known without I/O. Such a log is always due.
+    /// So is a tiered or diskless log with local records, whose retention also depends on the free space of the disk.
     pub fn retention_due_ms(&self) -> Option<i64> {
         let state = lock(&self.state);
         let (log, config) = (&state.log, &state.log.config);
-        if !log.closed.is_empty() {
+        if !log.closed.is_empty() || (state.remote.is_some() && log.active.size_bytes > 0) {
             return Some(i64::MIN);
         }
         if !config.cleanup_policy.delete || log.active.size_bytes == 0 {

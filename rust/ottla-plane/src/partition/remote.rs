@@ -146,6 +146,11 @@ impl State {
             .advance_log_start_offset(local_offset.min(self.high_watermark.offset));
     }
 
+    /// Returns what the bucket holds, once a manifest has been read.
+    pub(super) fn in_bucket(&self) -> Option<InBucket> {
+        self.remote.as_ref()?.bucket
+    }
+
     pub(super) fn is_diskless(&self) -> bool {
         self.log.config.remote.is_diskless
     }

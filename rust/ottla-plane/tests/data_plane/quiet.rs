@@ -5,10 +5,11 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use ottla_log::config::LogConfig;
 use ottla_log::log_dir::PartitionId;
+use ottla_log::producer_state::ProducerState;
 use ottla_plane::data_plane::permissions::{Action, TOPIC_AUTHORIZATION_FAILED};
 use ottla_plane::data_plane::rules::ProduceRules;
 use ottla_plane::data_plane::{Now, Options, SessionId};
-use ottla_plane::partition::{FollowerRole, LeaderRole};
+use ottla_plane::partition::{FollowerRole, InBucket, LeaderRole};
 use ottla_plane::replication::{Fetcher, FetcherOptions};
 use ottla_plane::session::admission::Admission;
 
@@ -249,6 +250,66 @@ fn retention_visits_a_quiet_partition_only_when_its_records_expire() {
         .plane
         .configure(consumer.ids[7], shorter, ProduceRules::default());
     assert_eq!(due(&mut consumer.world, 1000), [consumer.ids[7]]);
+}
+
+impl Consumer {
+    /// Returns a consumer whose partition 7 is tiered or diskless, led here and quiet, and the term of that leadership.
+    fn with_remote(key: &str) -> (Self, u64) {
+        let mut consumer = Self::new(None);
+        let (id, mut config) = (consumer.ids[7], LogConfig::default());
+        config.set(key, "true").expect("a setting");
+        consumer.world.plane.configure(id, config, ProduceRules::default());
+        let partition = consumer.world.partition(id);
+        partition.hold();
+        let restarted = partition.restart_from_bucket(InBucket::default(), ProducerState::default(), &[], 0, WALL_MS);
+        let term = restarted.expect("held");
+        partition.resume(term, 0).expect("led");
+        consumer.send(Fetch::default());
+        assert_eq!(summary(&consumer.at_deadline()), []);
+        (consumer, term)
+    }
+}
+
+#[test]
+fn a_hold_reaches_a_quiet_tiered_partition() {
+    let (mut consumer, _) = Consumer::with_remote("remote.storage.enable");
+    consumer.send(Fetch::default());
+    consumer.world.partition(consumer.ids[7]).hold();
+    assert_eq!(summary(&consumer.at_deadline()), [("t7", 6, 0)]);
+}
+
+#[test]
+fn the_log_start_offset_of_a_quiet_tiered_partition_is_sent_although_the_local_start_stays() {
+    let (mut consumer, _) = Consumer::with_remote("remote.storage.enable");
+    consumer.append(7);
+    consumer.world.settle();
+    consumer.send(Fetch {
+        topics: &[("t7", 1)],
+        ..Fetch::default()
+    });
+    consumer.at_deadline();
+    consumer.send(Fetch::default());
+    let partition = consumer.world.partition(consumer.ids[7]);
+    partition.delete_records(1).expect("led");
+    assert_eq!(partition.remote_status().expect("tiered").local_start_offset, 0);
+    assert_eq!(summary(&consumer.at_deadline()), [("t7", 0, 0)]);
+}
+
+#[test]
+fn a_stored_record_wakes_a_quiet_diskless_partition_and_local_retention_is_due() {
+    let (mut consumer, term) = Consumer::with_remote("diskless.enable");
+    let id = consumer.ids[7];
+    assert!(consumer.world.plane.due_for_retention(consumer.world.now()).is_empty());
+    consumer.append(7);
+    for _ in 0..2 {
+        consumer.send(Fetch::default());
+        assert_eq!(summary(&consumer.at_deadline()), []);
+    }
+    consumer.send(Fetch::default());
+    consumer.world.partition(id).confirm_stored(term, 1);
+    assert_eq!(summary(&consumer.at_once()), [("t7", 0, 1)]);
+    let due = consumer.world.plane.due_for_retention(consumer.world.now());
+    assert_eq!(due.iter().map(|partition| partition.id()).collect::<Vec<_>>(), [id]);
 }
 
 /// Broker 2 follows broker 1 in all partitions.

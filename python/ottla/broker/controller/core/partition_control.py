@@ -130,10 +130,11 @@ class PartitionControl:
         live = self._live_brokers(joining=joining, leaving=leaving)
         for topic in self._metadata.topics.values():
             rules = None
-            of_topic = diskless if diskless and is_diskless(self._metadata.config(2, topic.name)) else target_of
+            is_spread = is_diskless(self._metadata.config(2, topic.name))  # the new leader depends on the index
+            of_topic = diskless if diskless and is_spread else target_of
             decided: dict[PartitionRegistration, PartitionChangeRecord | None] = {}  # equal partitions change alike
             for index, partition in topic.partitions.items():
-                if partition not in decided:
+                if is_spread or partition not in decided:
                     decided[partition] = None
                     if (target := of_topic(partition)) is not None:
                         rules = rules or self._rules(topic)
