@@ -15,9 +15,9 @@ from ottla._protocol.messages.create_topics import (
     CreateTopicsRequest,
 )
 from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
-from ottla.broker.metadata.core.records import NO_LEADER
+from ottla.broker.metadata.core.records import NO_LEADER, ConfigRecord
 from ottla.errors import ErrorCode
-from tests.kit.controller import Cluster, assign, come_back, crash, propose, started, summary
+from tests.kit.controller import Cluster, assign, come_back, crash, create, propose, started, summary
 
 
 @pytest.mark.parametrize("version", [2, 3])
@@ -169,3 +169,11 @@ def test_a_failed_log_directory_loses_only_its_own_leaderships() -> None:
     length = len(cluster.log)
     cluster.heartbeat(1, offline_log_dirs=(bad,))
     assert len(cluster.log) == length, "it is said with every heartbeat, and is news once"
+
+
+def test_equal_diskless_partitions_of_a_lost_broker_are_spread_over_the_others() -> None:
+    cluster = Cluster().start(1, 2, 3)
+    create(cluster, "t", *[(1,)] * 4)
+    cluster.take([ConfigRecord(resource_type=2, resource_name="t", name="diskless.enable", value="true")])
+    crash(cluster, 1)
+    assert sorted(cluster.partition("t", index).leader for index in range(4)) == [2, 2, 3, 3]
