@@ -86,7 +86,7 @@ nav:
 
 extra:
   # These pages mention everything, and would push the guides out of the first search results.
-  unsearched: [changelog.md]
+  unsearched: [changelog.md, design.md]
 
 theme:
   font: false # no request to another host

@@ -46,10 +46,13 @@ def main() -> None:
     # mkdocstrings formats signatures with the Ruff that it finds on the PATH.
     path = os.pathsep.join((str(Path(sys.executable).parent), os.environ["PATH"]))
     command = [sys.executable, "-m", "zensical", "build", "--strict", "--clean"]
-    status = subprocess.run(command, cwd=BUILD, env=os.environ | {"PATH": path}, check=False).returncode
-    found = [] if status else sorted(set(problems(BUILD / "site")))
-    if status or found:
-        sys.exit("\n".join(found) or status)
+    environment = os.environ | {"PATH": path}
+    built = subprocess.run(command, cwd=BUILD, env=environment, capture_output=True, text=True, check=False)
+    output = built.stdout + built.stderr
+    if built.returncode or "griffe:" in output:  # `--strict` ignores the warnings about docstrings
+        sys.exit(output)
+    if found := sorted(set(problems(BUILD / "site"))):
+        sys.exit("\n".join(found))
     print(f"Built the site. View it with: python -m http.server --bind 127.0.0.1 -d {os.path.relpath(BUILD)}/site")
 
 

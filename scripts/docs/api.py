@@ -3,14 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from enum import EnumType
+from importlib import import_module
+from typing import Final
 
-from ottla import client, streams
+from ottla import client, errors, streams
 from scripts.docs.markup import Pages, join, table
 from scripts.docs.pages import UNSEARCHED
 
+_ENUM: Final = """
+    options:
+      show_if_no_docstring: true
+      separate_signature: false
+      show_labels: false
+      inherited_members: false"""
+
 
 def _objects(module: str, names: Iterable[str]) -> list[str]:
-    return [f"::: {module}.{name}" for name in names]
+    """An enum also shows its members, which have no docstrings."""
+    return [
+        f"::: {module}.{name}" + _ENUM * isinstance(getattr(import_module(module), name), EnumType) for name in names
+    ]
 
 
 def _module(name: str) -> str:
@@ -35,10 +48,15 @@ def pages() -> Pages:
     dsl += _take(others, streams, "ottla.streams.options", "ottla.streams.windows")
     driver = _take(others, streams, "ottla.streams.test_driver", first=("TopologyTestDriver",))
     application = _take(others, streams, "", first=("Streams", "Topology"))
+    own = {name for name, one in vars(errors).items() if getattr(one, "__module__", "") == errors.__name__}
+    exceptions = ["KafkaError", *sorted(name for name in own - {"KafkaError", "ErrorCode"} if name[0] != "_")]
     testing = [
         "ottla.embedded",
         *(f"ottla.testing.pytest_plugin.ottla_{name}" for name in ("broker", "topic", "registry")),
-        *(f"ottla.testing.{name}" for name in ("broker", "cluster", "faults", "inspector")),
+        "ottla.testing.broker",
+        "ottla.testing.embedded_broker.Clock",
+        "ottla.testing.embedded_cluster.EmbeddedCluster",
+        *(f"ottla.testing.{name}" for name in ("faults.Faults", "faults.Fault", "inspector", "cluster")),
     ]
     contents = {
         "producer": ("Producer", "ottla.client", _objects("ottla.client", producer)),
@@ -48,7 +66,7 @@ def pages() -> Pages:
         "sync": ("Blocking clients", "ottla.client.sync", [_module("ottla.client.sync")]),
         "serializers": ("Serializers", "ottla.client.serializers", [_module("ottla.client.serializers")]),
         "lowlevel": ("Low-level client", "ottla.client.lowlevel", [_module("ottla.client.lowlevel")]),
-        "errors": ("Errors", "ottla.errors", [_module("ottla.errors")]),
+        "errors": ("Errors", "ottla.errors", _objects("ottla.errors", [*exceptions, "ErrorCode"])),
         "scan": ("Topics as tables", "ottla", ["::: ottla.scan", "::: ottla.offline.scan.Scan"]),
         "testing": ("Embedded brokers", "ottla.testing", [f"::: {name}" for name in testing]),
         "streams-dsl": ("Streams DSL", "ottla.streams", _objects("ottla.streams", dsl)),

@@ -27,8 +27,8 @@ def _text(text: str | None) -> str:
 
 
 def _prose(text: str) -> str:
-    if example := re.fullmatch(r"Example: (.*?)(?:, (then\b.*))?", " ".join(text.split())):
-        return f"Example: `{example[1]}`" + (f", {escape(example[2])}" if example[2] else "")
+    if example := re.fullmatch(r"([\w ]+): ((?:ottla|echo) .*?)(?:, (then\b.*))?", " ".join(text.split())):
+        return f"{example[1]}: `{example[2]}`" + (f", {escape(example[3])}" if example[3] else "")
     parts = re.split(r"(`[^`]+`)", text)
     marked = (part if i % 2 else re.sub(r"(?<![\w-])--[a-z][\w-]*", r"`\g<0>`", part) for i, part in enumerate(parts))
     return escape("".join(marked))

@@ -10,7 +10,7 @@ from collections import defaultdict
 import ottla
 from ottla._http.client import request
 from ottla.client.sync import Consumer, Producer
-from scripts.docs.markup import Pages, code, escape, join, table
+from scripts.docs.markup import Pages, code, escape, join
 from scripts.docs.pages import ROOT
 
 
@@ -44,14 +44,14 @@ def pages() -> Pages:
     for name, pairs in re.findall(r"^(\w+)\{(.*)\}", text, re.MULTILINE):
         labels[name.removesuffix("_count")] |= dict.fromkeys(re.findall(r'(\w+)="[^"]*"', pairs))
 
-    def rows(*prefixes: str) -> str:
+    def sections(*prefixes: str) -> str:
         found = (
-            (f"`{name}`", f"{escape(about)}<br>*{kind}{by}*{{ .facts }}")
+            f"### `{name}` {{ .setting }}\n\n{escape(about)}\n\n{kind}{by}\n{{ .facts }}"
             for name, about, kind in families
             if name.startswith(prefixes)
             for by in [f", by {code(labels[name])}" if labels[name] else ""]
         )
-        return table(("Metric", "Description"), found)
+        return join(*found)
 
     yield (
         "metrics.md",
@@ -60,11 +60,11 @@ def pages() -> Pages:
             "A broker serves these at `/metrics`. [Monitoring](../monitoring.md) shows how to enable the port, and "
             "what to alert on. The metrics of object storage exist only on a broker with a bucket.",
             "## Broker",
-            rows("ottla_"),
+            sections("ottla_"),
             "## Process",
-            rows("process_"),
+            sections("process_"),
             "## Names of the JMX exporter",
             "`ottla.metrics.jmx.names.enable=true` adds these copies, for dashboards that were built for Apache Kafka.",
-            rows("kafka_"),
+            sections("kafka_"),
         ),
     )

@@ -29,7 +29,7 @@ def _facts(key: ConfigKey, *, has_modes: bool) -> Iterator[str]:
     yield key.type.name.lower()
     if key.required:
         yield "**required**"
-    elif key.default is not None:
+    elif key.default is not None and not key.is_sensitive:
         yield f"default `{key.default}`" if key.default else "empty by default"
     if key.valid.text:
         yield f"valid: `{key.valid.text}`"
@@ -75,11 +75,12 @@ def _client(name: str, keys: clients.Table) -> str:
     parameters = inspect.signature(getattr(client, name).__init__).parameters
 
     def completed(key: ConfigKey) -> ConfigKey:
-        default = parameters[key.field].default if key.field in parameters and not key.convert else None
-        if key.field in parameters and key.field != key.name.replace(".", "_"):
+        if key.field not in parameters:
+            return key
+        default = parameters[key.field].default
+        if key.field != key.name.replace(".", "_"):
             key = key._replace(documentation=f"{key.documentation} The keyword is `{key.field}`.")
-        elif key.field in parameters:
-            default = parameters[key.field].default
+            default = None if key.convert else default  # it may have another unit
         return key._replace(default=key.format(default)) if isinstance(default, str | int | float) else key
 
     return _sections(completed(key) for key in keys.values() if key.name not in SECURITY)
