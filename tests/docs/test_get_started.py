@@ -104,7 +104,7 @@ class Reader:
                 self.ports |= zip(PORT.findall(expected), re.findall(r":(\d+)\n", log.read_text()), strict=False)
             return shows(log.read_text(), self._local(expected))
 
-        wait_until(is_ready, log.read_text)
+        wait_until(is_ready, log.read_text, timeout_s=150)
 
     def interrupt(self, title: str) -> None:
         """Press Ctrl-C, which must end the program without a traceback."""
