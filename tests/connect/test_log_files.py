@@ -236,3 +236,34 @@ def test_a_rewrite_that_keeps_the_size_and_the_time(tmp_path: Path) -> None:
 def test_a_counter_after_a_hyphen_ascends() -> None:
     names = ["a.log-10", "a.log-30", "a.log-1010", "a.log"]
     assert all(age_rank(older) < age_rank(newer) for older, newer in pairwise(names))
+
+
+def test_links_that_lead_nowhere_and_special_files_are_ignored(tmp_path: Path) -> None:
+    (tmp_path / "a.log").write_text("1\n")
+    (tmp_path / "loop.log").symlink_to("loop.log")
+    (tmp_path / "below.log").symlink_to("a.log/x")
+    os.mkfifo(tmp_path / "pipe.log")
+    with follow(tmp_path / "*.log") as source:
+        assert rest(source) == ["1"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a link to another user")
+def test_a_link_of_another_user_reaches_only_that_users_files(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    for name in ("logs/app", "private"):
+        (tmp_path / name).mkdir(parents=True)
+    for name in ("secret", "own", "operator", "a.log"):
+        (tmp_path / "private" / name).write_text(f"{name}\n")
+    (tmp_path / "logs/app/other.log").write_text("other\n")
+    os.chown(tmp_path / "private/own", 1234, -1)
+    for link, target, owner in (
+        ("app/b.log", "../../private/secret", 1234),
+        ("app/c.log", "../../private/own", 1234),
+        ("app/d.log", tmp_path / "private/operator", 0),
+        ("folder", "../private", 1234),
+        ("app/e.log", "other.log", 1234),
+    ):
+        (tmp_path / "logs" / link).symlink_to(target)
+        os.lchown(tmp_path / "logs" / link, owner, -1)
+    with follow(tmp_path / "logs/*/*.log") as source:
+        assert sorted(rest(source)) == ["operator", "other", "own"]
+    assert caplog.text.count("user 1234 owns a symbolic link") == 2

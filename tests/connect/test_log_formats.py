@@ -88,3 +88,10 @@ def test_length_and_line_framing_accept_any_chunking() -> None:
         assert [m for i in range(len(stream)) for m in frames.feed(stream[i : i + 1])] == wanted
     with pytest.raises(FramingError):
         Frames().feed(b"99999999999 x")
+
+
+def test_no_line_stops_the_source() -> None:
+    assert FORMATS["access"].parse('h - - [01/Jan/2026:00:00:00 +9999] "GET / HTTP/1.1" 200 1')["time"] is None
+    for line in (r'{"a": "\ud800"}', '{"a":' * 500 + "1" + "}" * 500, '{"a": %s}' % ("9" * 5000)):
+        assert FORMATS["json"].parse(line) == {"message": line}
+    assert FORMATS["json"].parse(r'{"a": "\ud83d\ude00"}') == {"a": "😀"}

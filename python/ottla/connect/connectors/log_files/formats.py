@@ -5,7 +5,6 @@ Each record has the full text as `message`, even if the other fields could not b
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -14,6 +13,8 @@ from functools import lru_cache
 from typing import Any, Final
 
 from ottla._common.expressions import InvalidExpression, Pattern
+from ottla.connect.api import DataError
+from ottla.connect.convert.json_values import read_json, write_json
 from ottla.connect.schema import INT32, INT64, STRING, TIMESTAMP, Schema, optional, struct
 
 _MONTHS: Final = {
@@ -61,6 +62,8 @@ def _access_time(text: str) -> datetime | None:
         return None
     day, _, year, hour, minute, second, sign, hours, minutes = found.groups()
     offset = timedelta(hours=int(hours), minutes=int(minutes))
+    if offset.days:
+        return None
     zone = timezone(-offset if sign == "-" else offset)
     return _moment(year, _MONTHS[found[2]] + 1, day, hour, minute, second, zone=zone)
 
@@ -134,8 +137,10 @@ def _parse_catalina(text: str) -> Mapping[str, Any]:
 
 def _parse_json(text: str) -> Mapping[str, Any]:
     try:
-        found = json.loads(text)
-    except (ValueError, RecursionError):
+        found = read_json(text.encode())
+        if "\\ud" in text or "\\uD" in text:  # half of a surrogate pair cannot be written
+            write_json(found)
+    except DataError:
         return {"message": text}
     return found if isinstance(found, dict) else {"message": text}
 

@@ -5,15 +5,18 @@ Only the configuration decides this. An offset never names a file to read, becau
 
 from __future__ import annotations
 
+import errno
 import glob
 import os
 import re
 import stat
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Final, NamedTuple
+
+from ottla.connect.connectors.log_files.links import link_problem
 
 COMPRESSED: Final = (".gz", ".bz2", ".xz")
 _UNREADABLE: Final = (".zst", ".lz4", ".zip", ".Z")
@@ -80,13 +83,24 @@ def _selection(name: str, pattern: str) -> bool | None:
     return False if any(fnmatchcase(origin, pattern) for origin in origins(name)) else None
 
 
+@contextmanager
+def _unless_bad_link() -> Iterator[None]:
+    """Ignore a symbolic link that leads nowhere. Other errors, such as those of a disk, do not mean a missing file."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in (errno.ELOOP, errno.ENOTDIR, errno.ENAMETOOLONG):
+            raise
+
+
 def _paths(patterns: Sequence[str]) -> dict[str, tuple[bool, int]]:
     found: dict[str, tuple[bool, int]] = {}
     for pattern in patterns:
         head, separator, wanted = pattern.rpartition("/")
         for directory in glob.glob(head + separator) if separator else [""]:
             with (
-                suppress(FileNotFoundError, NotADirectoryError, PermissionError),
+                suppress(FileNotFoundError, PermissionError),
+                _unless_bad_link(),
                 os.scandir(directory or ".") as entries,
             ):
                 for entry in entries:
@@ -102,8 +116,10 @@ def list_files(patterns: Sequence[str]) -> dict[FileId, Listed] | None:
     # Stat the current file (the shortest name) first, so that the sizes of the rotated files include everything that
     # was written before the current file's lines.
     for path in sorted(paths, key=len):
-        with suppress(FileNotFoundError, PermissionError):  # a dangling link
+        with suppress(FileNotFoundError, PermissionError), _unless_bad_link():
             if stat.S_ISREG((status := os.stat(path)).st_mode):
                 listed = Listed(path, status.st_size, status.st_mtime_ns, paths[path][0])
-                found.setdefault((status.st_dev, status.st_ino), listed)
+                file_id = status.st_dev, status.st_ino
+                if file_id not in found or link_problem(found[file_id].path, file_id):  # a link must not hide a log
+                    found[file_id] = listed
     return found if _paths(patterns) == paths else None

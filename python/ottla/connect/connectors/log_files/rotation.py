@@ -18,6 +18,7 @@ import msgspec
 
 from ottla.connect.access import path_problem
 from ottla.connect.api import Json
+from ottla.connect.connectors.log_files.links import link_problem
 from ottla.connect.connectors.log_files.log_file import LogFile, Moved, is_complete, is_recent
 from ottla.connect.connectors.log_files.names import COMPRESSED, FileId, Listed, age_rank, list_files, log_of, origins
 
@@ -187,7 +188,11 @@ class Tracker:
                 if source is not None and found.modified_ns // 10**9 >= source.modified_ns // 10**9:
                     continue
                 is_readable = found.is_matched or os.access(found.path, os.R_OK)
-                if problem := path_problem(found.path) or (None if is_readable else "the worker's user cannot read it"):
+                try:
+                    problem = path_problem(found.path) or link_problem(found.path, file_id)
+                except OSError:
+                    raise Moved from None
+                if problem := problem or (None if is_readable else "the worker's user cannot read it"):
                     if found.path not in self._skipped:
                         log.warning("%s is skipped: %s", found.path, problem)
                     self._skipped.add(found.path)
