@@ -178,3 +178,25 @@ def test_a_replay_knows_which_records_write_the_same_row(server: Any) -> None:
         assert task.target_key(old) == task.target_key(deletion) != task.target_key(other)
     with sink(server, **APPEND) as task:
         assert task.target_key(old) is None
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_fields_that_cannot_be_columns_reject_only_their_record(server: Any, exists: bool) -> None:
+    bad: list[dict[str, Any]] = [{"ctid": 1, "DB_ROW_ID": 1}, {f"c{number}": 1 for number in range(1700)}]
+    bad += [] if isinstance(server, PostgreSql) else [{"x": 1, "X": 2}, {"😀": 1}]
+    with sink(server) as task:
+        task.put(records(("a", {"n": 0})) if exists else [])
+        task.put(records(*(("b", value) for value in bad), ("a", {"n": 1})))
+        task.flush()
+        assert [record.offset for record, _ in task.context.reported] == list(range(len(bad)))
+    assert server.execute("SELECT * FROM shop.t") == [("a", 1)]
+
+
+def test_a_record_cannot_choose_the_schema_of_its_table(server: Any) -> None:
+    events = [{"op": "c", "after": {"n": 1}, "source": {"table": name}} for name in ("shop.log", "a\0")]
+    with sink(server, table_name_format="${source.table}") as task:
+        task.put(records(*(("a", event) for event in events)))
+        task.flush()
+        assert [record.offset for record, _ in task.context.reported] == [1]
+    assert logged(server) == []
+    server.execute(f"DROP TABLE {'public' if isinstance(server, PostgreSql) else 'shop'}.shop_log")

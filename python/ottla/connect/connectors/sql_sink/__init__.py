@@ -19,8 +19,12 @@ from ottla.connect.api import (
 from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcConfig, UpsertConfig
 from ottla.connect.connectors.sql_sink.moves import Moves
 from ottla.connect.connectors.sql_sink.rows import Cell, Write, write_of
-from ottla.connect.connectors.sql_sink.target import Target
+from ottla.connect.connectors.sql_sink.target import DuplicateColumn, Target
 from ottla.connect.connectors.sql_sink.widening import ColumnType, bit_text, is_outdated, would_change
+
+
+def _typed_names(write: Write) -> list[str]:
+    return [name for name, cell in (write.key | write.values).items() if cell.kind]
 
 
 class SqlSinkTask(SinkTask[JdbcConfig]):
@@ -151,9 +155,14 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
                     raise ConfigError("auto.create", f"There is no table {table}: {remedy}")
                 if write.action == "DELETE":
                     return False
+                target.check_new_columns(_typed_names(write), ())
                 try:
                     target.execute(target.dialect.create(write))
+                except DuplicateColumn as error:
+                    raise DataError(f"the database rejected the row's columns: {error}") from error
                 except DataError as error:  # PostgreSQL fails this way if another task creates the table concurrently
+                    if target.columns(table) is None:
+                        raise
                     raise RetriableError(str(error)) from error
             self._columns[table] = target.columns(table) or {}
         if write.move:
@@ -195,7 +204,12 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         if target.folded(name) not in (target.columns(table) or {}):
             if not self.config.auto_evolve or name in write.key:
                 raise DataError(f"{table} has no column {name}: add it, or check auto.evolve and fields.whitelist")
-            target.execute(f"ALTER TABLE {target.dialect.table(table)} ADD {target.dialect.column(name, cell)}")
+            target.check_new_columns(_typed_names(write), self._columns[table])
+            try:
+                target.execute(f"ALTER TABLE {target.dialect.table(table)} ADD {target.dialect.column(name, cell)}")
+            except DuplicateColumn as error:
+                if target.folded(name) not in (target.columns(table) or {}):
+                    raise DataError(f"the database rejected the row's columns: {error}") from error
         self._columns[table] = target.columns(table) or {}
 
 

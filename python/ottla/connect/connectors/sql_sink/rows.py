@@ -178,6 +178,17 @@ def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dic
     return key
 
 
+def _is_identifier(name: object) -> bool:
+    return isinstance(name, str) and name.isprintable() and name == name.strip() and 0 < len(name.encode()) < 64
+
+
+def _table_part(name: Any) -> str:
+    """Return a field of `source` for a table's name. With a dot, the record would choose the schema too."""
+    if not _is_identifier(text := str(name)):
+        raise DataError(f"{text[:100]!r} in the record's source cannot be a part of a table's name")
+    return text.replace(".", "_")
+
+
 def write_of(config: JdbcConfig, record: SinkRecord) -> Write | None:
     """Convert a record to a write, unwrapping Debezium's envelope. Return None if the configuration skips it.
 
@@ -194,7 +205,7 @@ def write_of(config: JdbcConfig, record: SinkRecord) -> Write | None:
     if "${source." in table:
         if record.value is None:  # a tombstone has no `source` field, but the delete event before it does
             return None
-        table = re.sub(r"\$\{source\.(\w+)\}", lambda found: str(source.get(found[1])), table)
+        table = re.sub(r"\$\{source\.(\w+)\}", lambda found: _table_part(source.get(found[1])), table)
     if row is None:
         if config.is_skipped(is_truncation=is_truncation):
             return None
@@ -218,7 +229,7 @@ def write_of(config: JdbcConfig, record: SinkRecord) -> Write | None:
     if not values and (not key or config.insert_mode.upper() == "UPDATE"):
         raise DataError("the value has no fields to write: check fields.whitelist")
     for name in (*key, *values):
-        if not (isinstance(name, str) and name.isprintable() and name == name.strip() and 0 < len(name.encode()) < 64):
+        if not _is_identifier(name):
             raise DataError(f"{name!r} cannot be a column's name: rename it with the transform ReplaceField")
     return _with_move(config, record, source, Write(table, config.insert_mode.upper(), key, values, omitted))
 

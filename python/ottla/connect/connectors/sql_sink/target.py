@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from importlib import import_module
 from typing import Any, Final
@@ -14,15 +14,27 @@ from ottla.connect.connectors.sql_sink.dialect import Dialect
 from ottla.connect.connectors.sql_sink.widening import ColumnType, column_type
 from ottla.connect.paths import libpq_login
 
-_BAD_ROW: Final = ("42804", "42883", "54000", "P0001", 1292, 1364, 1644, 3140, 3819, 4025)
+_BAD_ROW: Final = (
+    *("42804", "42883", "54000", "54011", "P0001"),
+    *(1110, 1117, 1118, 1166, 1292, 1300, 1364, 1644, 3140, 3819, 4025),
+)
 """SQLSTATEs and MySQL codes caused by the row that the drivers do not map to DataError or IntegrityError."""
-_CONFLICT: Final = ("40001", "40P01", "42701", 1060, 1205, 1213)
+_CONFLICT: Final = ("40001", "40P01", 1205, 1213)
 _FULL: Final = ("53100", 1021, 1114)
 _DENIED: Final = ("42501", 1044, 1142, 1143)
+_SYSTEM_COLUMNS: Final = (  # PostgreSQL, InnoDB
+    {"tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"},
+    {"db_row_id", "db_trx_id", "db_roll_ptr", "fts_doc_id"},
+)
+_COLUMNS_MAX: Final = (1600, 1017)
 
 
 class MissingTable(ConnectError):
     """The statement names a table that does not exist."""
+
+
+class DuplicateColumn(RetriableError):
+    """Another task has added the column, or the database takes its name for that of another one."""
 
 
 class Target:
@@ -60,6 +72,8 @@ class Target:
                 raise DataError(f"the database rejected the row: {message}") from error
             if code in _CONFLICT:
                 raise RetriableError(message) from error
+            if code in ("42701", 1060):
+                raise DuplicateColumn(message) from error
             if code in ("42P01", 1146):
                 raise MissingTable(message) from error
             if code in _FULL:
@@ -115,6 +129,18 @@ class Target:
             )
         indexes = [{self.folded(name or "") for at, name in found if at == index} for index, _ in found]
         return set(map(self.folded, key)) in indexes
+
+    def check_new_columns(self, names: Collection[str], existing: Collection[str]) -> None:
+        """Raise `DataError` unless all of a row's columns can exist, so that a row that cannot be written adds none."""
+        is_mysql, folded = self.dialect.is_mysql, set(map(self.folded, names))
+        if taken := folded.difference(existing) & _SYSTEM_COLUMNS[is_mysql]:
+            raise DataError(f"{min(taken)!r} names a system column: rename it with the transform ReplaceField")
+        if len(folded) < len(names):
+            raise DataError("two fields have the same name, ignoring case: rename one with the transform ReplaceField")
+        if is_mysql and (wide := [name for name in names if max(name) > "\uffff"]):  # MySQL would store "?"
+            raise DataError(f"{wide[0]!r} cannot be a column's name: rename it with the transform ReplaceField")
+        if len(folded.union(existing)) > _COLUMNS_MAX[is_mysql]:
+            raise DataError(f"the table would have more than {_COLUMNS_MAX[is_mysql]} columns")
 
     def folded(self, column: str) -> str:
         return column.lower() if self.dialect.is_mysql else column
