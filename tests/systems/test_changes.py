@@ -85,7 +85,8 @@ def test_incremental_snapshots_by_signal(shop: Shop) -> None:
     source = shop.source(signal_data_collection=f"{shop.schema}.signals", table_include_list=name, **more)
     with source:
         shop.execute("INSERT INTO signals VALUES ('invalid', 'execute-snapshot', '[')")
-        for condition in ("no_such_column", "id % 8 > 0"):
+        statements = f"true)); DELETE FROM {name}; SELECT id FROM {name} WHERE ((true"
+        for condition in ("no_such_column", statements, "id % 8 > 0"):
             conditions = [{"data-collection": name, "filter": condition}]
             shop.signal("execute-snapshot", data_collections=[name], additional_conditions=conditions)
         found = told(source, 2, "t")

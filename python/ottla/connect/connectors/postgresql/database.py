@@ -161,6 +161,8 @@ class Database:
         return list(table.identity_of(row))
 
     def _select(self, table: Table[PlainColumn], after: Sequence[str] | None, condition: str | None) -> Composable:
+        if condition and ";" in condition:  # the server would run what follows as further statements
+            raise ConnectError("a filter cannot have a semicolon: write chr(59) for one in a string")
         is_partitioned = self.query("SELECT FROM pg_partitioned_table WHERE partrelid = %s", self._oid(table.id))
         names, key = (SQL(", ").join(map(Identifier, each)) for each in (table.by_name, table.identity))
         sql = SQL("SELECT {} FROM {} {} WHERE ({})").format(
