@@ -15,6 +15,7 @@ from pathlib import Path
 from types import CodeType
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, unquote, urlencode
+from weakref import WeakValueDictionary
 
 import anyio
 import jinja2
@@ -85,6 +86,8 @@ class Options:
     sql_timeout_s: float = 30.0
     sql_memory_bytes: int = 1 << 30
     query_slots: anyio.Semaphore = field(default_factory=lambda: anyio.Semaphore(QUERIES_MAX))
+    query_locks: WeakValueDictionary[str, anyio.Lock] = field(default_factory=WeakValueDictionary)
+    """By user: one SQL query at a time, so that no user takes all `query_slots` by logging in several times."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,8 +157,6 @@ class Site:
     options: Options
     user: User | None = None
     _request_slots: anyio.Semaphore = field(default_factory=lambda: anyio.Semaphore(REQUESTS_MAX))
-    query_slot: anyio.Semaphore = field(default_factory=lambda: anyio.Semaphore(1))
-    """One SQL query at a time, so that one session cannot take all `Options.query_slots`."""
 
     @property
     def snapshot(self) -> ClusterSnapshot:

@@ -45,8 +45,12 @@ async def _run(site: Site, query: str, *, skips_invalid: bool) -> Outcome:
     if len(query) > QUERY_LENGTH_MAX:
         return Outcome(status=400, failure=f"A query has at most {QUERY_LENGTH_MAX} characters here. Use ottla sql.")
     site.request_slot()  # raises if the cluster is down
+    user_lock = options.query_locks.setdefault(site.user.name if site.user else "", anyio.Lock())
     with anyio.move_on_after(QUEUE_S) as waiting:
-        async with site.query_slot, options.query_slots:
+        async with (
+            user_lock,
+            options.query_slots,
+        ):
             waiting.deadline = anyio.current_time() + STARTUP_S + options.sql_timeout_s + 1
             job = Job(
                 query=query,
