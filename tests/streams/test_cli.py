@@ -86,3 +86,15 @@ def test_resets_an_application(tmp_path: Path, protocol: str, monkeypatch: pytes
         lab.write(lines, "c")
         with Streams(word_count(lines, counts), lab.config(group_protocol=protocol)):
             lab.totals(counts, {"a": 2, "b": 1, "c": 1})
+
+
+@pytest.mark.parametrize("name", ["..", "../kept", "."])
+def test_an_application_id_is_no_path(tmp_path: Path, name: str) -> None:
+    for folder in ("state", "kept"):
+        (tmp_path / folder).mkdir()
+    for given in (name, ""):
+        run("reset", given, "--state-dir", tmp_path / "state", status=2)
+    settings = {"application.id": name, "bootstrap.servers": "host:1", "state.dir": str(tmp_path / "state")}
+    with pytest.raises(ValueError, match=r"application\.id"):
+        Streams(word_count("lines", "counts"), settings)
+    assert sorted(path.name for path in tmp_path.rglob("*")) == ["kept", "state"]

@@ -175,6 +175,8 @@ def reset(
 
     Example: ottla streams reset word-count --state-dir /var/lib/streams
     """
+    if state_dir is not None and (application_id in ("", ".", "..") or "/" in application_id):
+        raise typer.BadParameter(f"{application_id!r} is not the name of a directory in --state-dir")
 
     async def main() -> list[str]:
         async with open_admin(bootstrap_server) as admin:

@@ -62,6 +62,12 @@ def _names(value: Any) -> tuple[str, ...]:
     return tuple(name.strip() for name in value.split(",")) if isinstance(value, str) else tuple(value)
 
 
+def _application_id(value: object) -> str:
+    if (text := str(value).strip()) in (".", "..") or "/" in text:
+        raise ValueError("Value names a directory in state.dir, so it cannot have a slash, or be only dots")
+    return text
+
+
 def _servers(value: Any) -> str:
     return value if isinstance(value, str) else ",".join(value)
 
@@ -71,7 +77,13 @@ class RuntimeSettings:
     """Kafka's runtime settings and a few additional ones. Create it with `parse`."""
 
     application_id: str = setting(
-        "application.id", STRING, None, "The group id and internal topic prefix.", valid=NON_EMPTY, required=True
+        "application.id",
+        STRING,
+        None,
+        "The group id and internal topic prefix.",
+        valid=NON_EMPTY,
+        required=True,
+        parser=_application_id,
     )
     bootstrap_servers: str = setting(
         "bootstrap.servers", LIST, None, "Brokers to contact first.", valid=NON_EMPTY, required=True, parser=_servers
