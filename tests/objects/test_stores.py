@@ -92,3 +92,8 @@ def test_keys_and_urls_are_checked(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="no credentials") as raised:
         open_store("s3://user:secret@bucket/prefix")
     assert "secret" not in str(raised.value)
+
+
+def test_a_range_in_a_directory_costs_no_more_than_its_file(tmp_path: Path) -> None:
+    (store := DirectoryStore(tmp_path)).put("a", b"123")
+    assert bytes(store.get("a", (1, 2**62)).content) == b"23"

@@ -68,8 +68,10 @@ class DirectoryStore:
     def get(self, key: str, span: tuple[int, int] | None = None) -> Fetched:
         with self._path(key, "read") as path, path.open("rb") as file:
             if span is not None:
-                file.seek(span[0])
-                return Fetched(memoryview(file.read(span[1] - span[0])), "")
+                size_bytes = os.fstat(file.fileno()).st_size  # a manifest may claim any range
+                start, end = (min(position, size_bytes) for position in span)
+                file.seek(start)
+                return Fetched(memoryview(file.read(end - start)), "")
             content = file.read()
             return Fetched(memoryview(content), _tag_of(content))
 
