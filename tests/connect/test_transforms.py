@@ -16,6 +16,7 @@ from ottla.connect.convert.headers import Simple
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.convert.primitive import NoConfig, StringConfig, StringConverter
 from ottla.connect.pipeline import StageError, Transforms, configured
+from ottla.connect.runtime.parts import make_parts
 from ottla.connect.schema import DECIMAL, INT64, SchemaType
 
 CASES = Path(__file__).parents[1] / "golden" / "connect" / "transforms.jsonl.gz"
@@ -162,3 +163,15 @@ def test_predicates_choose_and_errors_name_the_class() -> None:
     assert (raised.value.stage, raised.value.class_name) == ("TRANSFORMATION", CLASSES + "ExtractField$Value")
     with pytest.raises(ValueError, match=r"transforms\.a\.predicate is 'nope'"):
         Transforms(config | {"transforms.a.predicate": "nope"})
+
+
+@pytest.mark.parametrize("name", ["a b", "", "x" * 250, "own-configs", "connect-offsets", "__consumer_offsets"])
+def test_a_record_cannot_route_itself_to_an_illegal_or_internal_topic(name: str) -> None:
+    router = {"type": "RegexRouter", "regex": "to-(.*)", "replacement": "$1"}
+    texts = {"name": "c", "connector.class": "FileStreamSource", "topic": "t", "transforms": "r"}
+    texts |= {f"transforms.r.{key}": text for key, text in router.items()}
+    worker = {"key.converter": "StringConverter", "value.converter": "StringConverter"}
+    transforms = make_parts(texts, worker | {"config.storage.topic": "own-configs"}).transforms
+    assert transforms.apply(SourceRecord(topic="to-orders", value=1)) is not None
+    with pytest.raises(StageError, match=r"cannot be a topic's name|is an internal topic"):
+        transforms.apply(SourceRecord(topic=f"to-{name}", value=1))

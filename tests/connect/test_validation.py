@@ -22,7 +22,7 @@ from ottla.connect.runtime.sink import Context
 from ottla.connect.schema_converters import RegistryConfig
 from ottla.connect.secrets import masked, scrubbed
 from ottla.connect.settings import InvalidConfig, read_config
-from ottla.connect.validation import errors_of, known_keys, typos, validate, warnings_of
+from ottla.connect.validation import _ignored, errors_of, known_keys, typos, validate, warnings_of
 from ottla.connect.worker_config import Worker
 from tests.kit.sinks import records_of
 
@@ -192,3 +192,9 @@ def test_an_error_of_a_driver_is_a_validation_error() -> None:
     config = {"name": "n", "connector.class": "HttpSink", "topics": "t", "url": "http://h"}
     with patch.object(find("HttpSink").load(), "validate", side_effect=LookupError("no such name")):
         assert "no such name" in dict(errors_of(validate(find("HttpSink"), config, {})))["connector.class"]
+
+
+def test_a_dead_letter_topic_of_a_cdc_source_is_not_called_ineffective() -> None:
+    config = {"errors.deadletterqueue.topic.name": "letters", "errors.deadletterqueue.topic.title": "letters"}
+    ignored = _ignored(find("Postgres", "source").load().config_type, config, ())
+    assert list(ignored) == ["errors.deadletterqueue.topic.title"]

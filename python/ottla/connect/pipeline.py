@@ -5,12 +5,22 @@ An error carries the stage and the class that failed, for the dead letter queue'
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, TypeVar
 
+from ottla._common.topics import is_valid_name
 from ottla.connect.access import current
-from ottla.connect.api import ConnectRecord, Header, Json, RetriableError, SinkRecord, SourceRecord, SourceValues
+from ottla.connect.api import (
+    ConnectRecord,
+    DataError,
+    Header,
+    Json,
+    RetriableError,
+    SinkRecord,
+    SourceRecord,
+    SourceValues,
+)
 from ottla.connect.convert import Converter
 from ottla.connect.plugins import Kind, find
 from ottla.connect.settings import read_config
@@ -70,9 +80,15 @@ class _Step:
 
 
 class Transforms:
-    """A chain of transforms, configured by `transforms=a,b` and `transforms.a.*`."""
+    """A chain of transforms, configured by `transforms=a,b` and `transforms.a.*`.
 
-    def __init__(self, config: Mapping[str, str]) -> None:
+    Args:
+        config: The connector's configuration.
+        reserved: For a source, the topics to which no record may be routed. A sink's targets may have any name.
+    """
+
+    def __init__(self, config: Mapping[str, str], reserved: Collection[str] | None = None) -> None:
+        self._reserved = reserved
         predicates = {}
         for alias in names(config.get("predicates", "")):
             texts = below(f"predicates.{alias}.", config)
@@ -94,8 +110,18 @@ class Transforms:
     def __len__(self) -> int:
         return len(self._steps)
 
+    def check_topic(self, topic: str) -> None:
+        """Raise `DataError` if a source may not write to a topic that a record has chosen."""
+        if self._reserved is None:
+            return
+        if not is_valid_name(topic):
+            raise DataError(f"{topic[:300]!r} cannot be a topic's name: use 1 to 249 ASCII letters, digits and ._-")
+        if topic in self._reserved:
+            raise DataError(f"{topic} is an internal topic, to which no record may be routed")
+
     def apply(self, record: R) -> R | None:
         """Return the transformed record, or None if it is dropped. A failure raises `StageError`."""
+        router: _Step | None = None
         for step in self._steps:
             try:
                 if not step.applies(record):
@@ -105,7 +131,13 @@ class Transforms:
                 raise StageError("TRANSFORMATION", step.class_name, error) from error
             if made is None:
                 return None
+            router = router if made.topic == record.topic else step
             record = made
+        if router is not None:
+            try:
+                self.check_topic(record.topic)
+            except DataError as error:
+                raise StageError("TRANSFORMATION", router.class_name, error) from error
         return record
 
 

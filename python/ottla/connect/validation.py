@@ -35,6 +35,7 @@ NO_EFFECT: Final = "Without effect"
 """The group of the keys that validation warns of. Kafka's response has no field for warnings."""
 _OPEN_PREFIXES: Final = re.compile(
     r"(transforms|predicates|topic\.creation|(key|value|header)\.converter|(producer|consumer|admin)\.override)\."
+    r"|errors\.deadletterqueue\.(topic\.name|topic\.replication\.factor|context\.headers\.enable)$"
 )
 CONVERTER_TYPE: Final = ConfigKey(
     "converter.type",

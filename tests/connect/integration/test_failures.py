@@ -107,6 +107,21 @@ def test_a_dead_letter_that_is_still_too_large_blocks_no_replay(
     worker.rest.ask("DELETE", "/connectors/narrow")
 
 
+def test_a_dead_letter_cannot_choose_another_target(servers: str, worker: ConnectWorker, tmp_path: Path) -> None:
+    with Admin(servers) as admin, Producer(servers) as producer:
+        admin.topics.create([NewTopic(name="genuine")])
+        for topic in (b"../other", b"__consumer_offsets", b"genuine"):
+            headers = [("__connect.errors.topic", topic), ("__connect.errors.offset", b"9" * 5000)]
+            for queue in ("forged-in", "forged-out"):
+                producer.send_and_wait(queue, b"1", headers=headers)
+    make_source(worker, tmp_path / "in", "genuine", errors_deadletterqueue_topic_name="forged-in")
+    sink = {"connector_class": "FileStreamSink", "file": tmp_path / "out", "topics": "genuine"}
+    put(worker, "genuine-out", errors_deadletterqueue_topic_name="forged-out", **sink)
+    for name in ("genuine", "genuine-out"):
+        assert worker.rest.ask("POST", f"/connectors/{name}/replay")[2] == {"sent": 1, "failed": 2}
+        worker.rest.ask("DELETE", f"/connectors/{name}")
+
+
 def test_a_slow_receiver_gets_no_record_twice(servers: str, worker: ConnectWorker) -> None:
     """One poll takes longer than `max.poll.interval.ms`. The task commits during it, and is restarted in its middle."""
     received: list[int] = []

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from ottla._common.topics import INTERNAL_TOPICS
 from ottla.connect.api import Connector
 from ottla.connect.connector_config import ConnectorKind, read_common
 from ottla.connect.pipeline import Converters, Transforms
@@ -27,12 +28,19 @@ class Parts:
     converters: Converters
 
 
+def _internal_topics(texts: Mapping[str, str], worker: Mapping[str, str]) -> set[str]:
+    """Return the topics in which a record would change offsets, statuses or the connectors themselves."""
+    defaults = {"config": "connect-configs", "offset": "connect-offsets", "status": "connect-status"}
+    own = {worker.get(f"{kind}.storage.topic", name) for kind, name in defaults.items()}
+    return {*INTERNAL_TOPICS, *own, texts.get("offsets.storage.topic", "").strip()}
+
+
 def make_parts(texts: Mapping[str, str], worker: Mapping[str, str]) -> Parts:
     """Build a connector's components.
 
     Args:
         texts: The configuration, with config provider references resolved.
-        worker: The worker's settings, for converters.
+        worker: The worker's settings, for converters and the names of its topics.
 
     Raises:
         InvalidConfig: A setting is invalid.
@@ -44,6 +52,7 @@ def make_parts(texts: Mapping[str, str], worker: Mapping[str, str]) -> Parts:
     common, errors = read_common(kind, texts)
     if errors:
         raise InvalidConfig(errors)
+    reserved = _internal_topics(texts, worker) if kind == "source" else None
     if connector.converter:
         worker = {f"{part}.converter": connector.converter for part in ("key", "value", "header")}
     return Parts(
@@ -52,6 +61,6 @@ def make_parts(texts: Mapping[str, str], worker: Mapping[str, str]) -> Parts:
         connector=connector,
         config=read_config(connector.config_type, texts),
         common=common,
-        transforms=Transforms(texts),
+        transforms=Transforms(texts, reserved),
         converters=Converters(texts, worker),
     )

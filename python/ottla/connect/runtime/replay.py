@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
@@ -15,6 +14,7 @@ from ottla.client import LATEST, Consumer, OffsetAndMetadata, Producer, TopicPar
 from ottla.client.lowlevel import known_timestamp
 from ottla.connect.api import ConnectError, Header, SinkRecord, SourceRecord
 from ottla.connect.convert.json import JsonConfig, JsonConverter
+from ottla.connect.convert.json_values import read_json
 from ottla.connect.convert.text import parse_header
 from ottla.connect.pipeline import StageError
 from ottla.connect.runtime import sink
@@ -62,13 +62,13 @@ def original(letter: Any) -> DeadLetter:
     """Restore the original record. Without the headers that name it, its origin is the dead letter queue."""
     context = {name.removeprefix(PREFIX): text for name, text in letter.headers if name.startswith(PREFIX) and text}
 
-    def number(name: str, default: int) -> int:
-        return int(text) if (text := context.get(name, b"")).isdigit() else default
+    def number(name: str, default: int, digits_max: int) -> int:
+        return int(text) if (text := context.get(name, b"")).isdigit() and len(text) <= digits_max else default
 
     return DeadLetter(
         topic=context.get("topic", letter.topic.encode()).decode(errors="replace"),
-        partition=number("partition", letter.partition),
-        offset=number("offset", letter.offset),
+        partition=number("partition", letter.partition, 9),
+        offset=number("offset", letter.offset, 18),
         key=letter.key,
         value=letter.value,
         headers=[(name, text) for name, text in letter.headers if not name.startswith((PREFIX, TOPIC_ID))],
@@ -87,7 +87,7 @@ def source_record(letter: DeadLetter) -> SourceRecord:
     def read(data: bytes | None) -> tuple[Any, Any]:
         if data is None:
             return None, None
-        found = json.loads(data)
+        found = read_json(data)
         is_enveloped = isinstance(found, dict) and found.keys() == {"schema", "payload"}
         return converter.from_bytes(letter.topic, data) if is_enveloped else (None, found)
 
@@ -209,7 +209,12 @@ class _Sink:
         rejected: Rejected = []
         restored: list[Candidate] = []
         by_key: dict[Hashable, list[Candidate]] = {}
+        topics = sink.Topics(self._parts.common, self._settings)
         for letter in letters:
+            if not topics.includes(letter.topic):  # the name may select a table or an index
+                problem = f"its origin is not among the connector's topics: if {letter.topic[:300]!r} was one, add it"
+                rejected.append((letter, ConnectError(problem)))
+                continue
             try:
                 made = self._parts.transforms.apply(self._parts.converters.from_kafka(letter))
             except StageError as error:
@@ -277,6 +282,7 @@ class _Source:
         deliveries = []
         for letter in letters:
             try:
+                self._parts.transforms.check_topic(letter.topic)
                 made = self._parts.transforms.apply(source_record(letter))
                 if made is not None:
                     produced = self._parts.converters.to_kafka(made, time.time_ns() // 1_000_000)

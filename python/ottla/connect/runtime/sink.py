@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 import trio
 
+from ottla._common.topics import is_valid_name
 from ottla.client import Consumer, OffsetAndMetadata, TopicPartition, TopicView
 from ottla.connect.api import SinkRecord, SinkTask
 from ottla.connect.pipeline import Converters, StageError, Transforms
@@ -108,6 +109,11 @@ class Topics:
     @property
     def may_change(self) -> bool:
         return self._regex is not None
+
+    def includes(self, topic: str) -> bool:
+        if self._regex is None:
+            return topic in self._names
+        return is_valid_name(topic) and self._regex.fullmatch(topic) is not None
 
     async def find(self) -> list[str]:
         """Return the sorted topic names, or raise `KafkaError`."""
