@@ -78,6 +78,7 @@ nav:
       - simulation.md
       - benchmarks.md
       - performance.md
+      - performance-appendix.md
       - documentation.md
       - Reporting a vulnerability: reporting.md
       - Decisions:
