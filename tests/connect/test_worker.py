@@ -88,6 +88,13 @@ def test_restart_delays_grow_to_a_limit_and_reset_after_a_healthy_period() -> No
     assert restarts.on_failure(HEALTHY_AFTER_MS) == 1_000
 
 
+def test_a_task_whose_target_is_down_at_startup_is_restarted_without_limit() -> None:
+    restarts = Restarts(restarts_max=2, delay_ms=1_000)
+    assert [restarts.on_failure(0, is_retriable=True) for _ in range(4)] == [1_000, 2_000, 2_000, 2_000]
+    assert restarts.on_failure(0) is None
+    assert Restarts(restarts_max=0).on_failure(0, is_retriable=True) is None
+
+
 def test_a_snapshot_knows_its_rate_and_the_time_left() -> None:
     progress = Progress()
     progress.on_report(100, 1_000, "rows", now_ms=0)

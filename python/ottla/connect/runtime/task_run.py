@@ -106,7 +106,7 @@ class TaskRun:
                 if trace is None:
                     continue  # a restart was requested
                 self.is_failed, trace = True, self._scrub(trace)
-                pause_ms = self._restarts.on_failure(now_ms())
+                pause_ms = self._restarts.on_failure(now_ms(), is_retriable=trace.startswith("RetriableError:"))
                 again = "" if pause_ms is None else f"; it starts again in {pause_ms / 1000:g} s"
                 log.error("%s has failed%s: %s", self.task, again, trace.split("\n", 1)[0])
                 with trio.CancelScope() as self._process_scope:

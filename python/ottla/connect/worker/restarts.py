@@ -26,14 +26,17 @@ class Restarts:
         """Record that the task is working."""
         self._healthy_since_ms = now_ms
 
-    def on_failure(self, now_ms: int) -> int | None:
-        """Return the delay in ms before the next restart, or None if the task needs a manual restart."""
+    def on_failure(self, now_ms: int, *, is_retriable: bool = False) -> int | None:
+        """Return the delay in ms before the next restart, or None if the task needs a manual restart.
+
+        A retriable error, such as a target that is down while the task starts, is retried beyond `restarts_max`.
+        """
         if self._healthy_since_ms is not None and now_ms - self._healthy_since_ms >= HEALTHY_AFTER_MS:
             self._count = 0
         self._healthy_since_ms = None
-        if self._count >= self.restarts_max:
+        if self._count >= self.restarts_max and not (is_retriable and self.restarts_max):
             return None
-        self._count += 1
+        self._count = min(self._count + 1, self.restarts_max)
         delays_ms = backoff(min(self.delay_ms, self.delay_ms_max), self.delay_ms_max)
         return int(next(islice(delays_ms, self._count - 1, None)))
 
