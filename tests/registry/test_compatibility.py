@@ -71,6 +71,7 @@ TEXT, CLOSED = {"type": "string"}, {"additionalProperties": False}
         ({"enum": ["a", "b"]}, {"enum": ["a"]}, True),
         ({"oneOf": [TEXT, {"type": "null"}]}, TEXT, True),
         (TEXT, {"oneOf": [TEXT, {"type": "null"}]}, False),
+        ({"type": "array", "items": [TEXT]}, {"type": "array", "items": TEXT}, False),
         ({"type": "integer", "multipleOf": 2}, {"type": "integer", "multipleOf": 4}, True),
     ],
 )
@@ -189,7 +190,7 @@ def test_an_invalid_schema_is_rejected(kind: str, text: str) -> None:
 
 
 def test_avro_text_is_written_as_java_writes_it() -> None:
-    text = """{"fields": [{"type": {"type": "string"}, "name": "a", "order": "ascending"},
+    text = """{"fields": [{"type": {"type": "string", "name": "unused"}, "name": "a", "order": "ascending"},
         {"name": "b", "type": {"symbols": ["X"], "name": "E", "type": "enum"}},
         {"name": "c", "type": "n.E"}], "name": "n.R", "type": "record"}"""
     assert FORMATS["AVRO"](text, {}).canonical == (

@@ -37,12 +37,14 @@ class Generator:
         kind = self.pick(path, *kinds, *(["simple"] * 4 + ["enum", "fixed", "decimal"]) * bool(path))
         if kind == "simple":
             return self.pick(f"{path} type", *sorted(PRIMITIVES) * 2, "A", "n.B")
+        unused = self.pick(f"{path} unused", {}, {}, {"name": "U", "doc": "d"}, {"size": 1, "namespace": "u", "x": 1})
         if kind == "decimal":
-            return {"type": "bytes", "logicalType": kind, "precision": 9, "scale": self.pick(f"{path} scale", 0, 2)}
+            scale = self.pick(f"{path} scale", 0, 2)
+            return {"type": "bytes", "logicalType": kind, "precision": 9, "scale": scale} | unused
         if kind == "union":
             return [self.schema(f"{path}/{i}") for i in range(self.pick(f"{path} branches", 1, 2))]
         if kind in ("array", "map"):
-            return {"type": kind, "items" if kind == "array" else "values": self.schema(f"{path}/item")}
+            return {"type": kind, "items" if kind == "array" else "values": self.schema(f"{path}/item")} | unused
         named = {"type": kind, "name": self.pick(f"{path} name", *NAMES)}
         named |= self.pick(f"{path} alias", {}, {"aliases": self._random.sample(NAMES, 4)})
         if kind == "fixed":

@@ -68,6 +68,8 @@ class SchemaRequest:
     def from_dict(cls, body: object) -> SchemaRequest:
         if not isinstance(body, dict) or not isinstance(body.get("schema"), str) or not body["schema"].strip():
             raise invalid_schema("Empty schema")
+        if not isinstance(body.get("references"), list | None):
+            raise RegistryError(422, "Invalid request: references must be a list")
         try:
             references = tuple(
                 SchemaReference(str(r["name"]), str(r["subject"]), _int32(r["version"]))

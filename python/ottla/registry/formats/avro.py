@@ -28,6 +28,8 @@ ATTRIBUTES: Final = {
     "map": ("values",),
 }
 """The attributes of each complex type other than its name, in the order in which Java writes them."""
+RESERVED: Final = ("aliases", "doc", "fields", "items", "name", "namespace", "size", "symbols", "type", "values")
+"""Java drops these from a type that does not use them, such as the `name` of an array."""
 FIELD_ATTRIBUTES: Final = ("name", "type", "doc", "default", "order", "aliases")
 
 
@@ -238,10 +240,8 @@ def _write(one: Type, space: str, written: set[str]) -> Any:
     if one.name in written:
         return _relative(one.name, space)
     source, out = one.source, {"type": one.source.get("type", one.kind)}
-    reserved = ["type", *ATTRIBUTES.get(one.kind, ())]
     if one.name:
         written.add(one.name)
-        reserved += ["name", "namespace", "aliases"]
         out["name"] = one.name.rpartition(".")[2]
         if _space(one.name) != space:
             out["namespace"] = space = _space(one.name)
@@ -252,7 +252,9 @@ def _write(one: Type, space: str, written: set[str]) -> Any:
             out[key] = _write(one.inner[0], space, written)
         elif source.get(key) is not None:
             out[key] = source[key]
-    out |= {key: value for key, value in source.items() if key not in reserved}
+    out |= {
+        key: value for key, value in source.items() if key not in RESERVED and key not in ATTRIBUTES.get(one.kind, ())
+    }
     if one.name and one.aliases:
         out["aliases"] = [
             _relative(alias, space) if _space(alias) or not space else f".{alias}" for alias in one.aliases

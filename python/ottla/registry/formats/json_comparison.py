@@ -241,7 +241,8 @@ class Comparison:
             elif i < len(before.listed):
                 found += self._inner(old.place, before.listed[i], new.place, after.rest, here)
             elif before.rest is not False:
-                found += self._inner(old.place, before.rest, new.place, after.listed[i], here)
+                is_open = not before.listed and "items" in old.schema  # as Confluent treats a list that becomes a tuple
+                found += self._inner(old.place, is_open or before.rest, new.place, after.listed[i], here)
         return found + self._inner(old.place, before.rest, new.place, after.rest, f"{path}/items")
 
     def _object(self, old: Node, new: Node, path: str) -> list[str]:
