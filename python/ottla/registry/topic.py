@@ -18,7 +18,7 @@ import msgspec
 import trio
 
 from ottla.client import Admin, Consumer, NewTopic, Producer, TopicPartition
-from ottla.client.lowlevel import create_service_topic
+from ottla.client.lowlevel import check_compacted, create_service_topic
 from ottla.errors import ErrorCode, FencedError, KafkaError
 from ottla.registry.bounded import run_bounded
 from ottla.registry.changes import Change, Records
@@ -66,6 +66,8 @@ class SchemasTopic:
         self._lock = trio.Lock()
         self._applied = trio.Event()
         self._next_offset = 0
+        self._loss: str | None = None
+        """The reason for rejecting all changes, once the topic has been replaced."""
         self._producer: Producer | None = None
         self._release = trio.Event()
         """Closes the producer."""
@@ -85,15 +87,34 @@ class SchemasTopic:
         async with consumer as self._consumer, trio.open_nursery() as self._nursery:
             await consumer.assign([self._partition])
             end = (await consumer.end_offsets())[self._partition]
+            topic_id = consumer.network.view.topic_id(self._topic)
             while True:
-                is_starting = not self.ready.is_set()
-                for record in await consumer.poll(timeout_ms=10 if is_starting else POLL_TIMEOUT_MS):
+                records = await consumer.poll(timeout_ms=POLL_TIMEOUT_MS if self.ready.is_set() else 10)
+                if topic_id is not None and consumer.network.view.topic_id(self._topic) not in (None, topic_id):
+                    await self._serve_from_memory()
+                for record in records:
                     self._replay(record.key, record.value)
                     self._next_offset = record.offset + 1
                 self._applied.set()
                 self._applied = trio.Event()
                 if (consumer.position(self._partition) or 0) >= end:
                     self.ready.set()
+
+    async def _serve_from_memory(self) -> None:
+        """Stop replaying a topic that has replaced the original one: its ids may stand for other schemas."""
+        self._loss = (
+            f"The topic {self._topic} was deleted and created again, so this registry holds the only copy of its "
+            "schemas and accepts no changes. Save GET /schemas?deleted=true before you restart it"
+        )
+        if not self.ready.is_set():
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID, f"the schemas topic {self._topic} was replaced during startup")
+        log.error(self._loss)
+        self._applied.set()
+        await trio.sleep_forever()
+
+    def _check_topic(self) -> None:
+        if self._loss is not None:
+            raise RegistryError(50001, self._loss)
 
     def _replay(self, key: bytes | None, value: bytes | None) -> None:
         if key == WRITER_KEY:
@@ -117,6 +138,7 @@ class SchemasTopic:
             except KafkaError as error:
                 if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                     raise
+                await check_compacted(admin, self._topic, "the registry's schemas")
             # Another registry may still be creating the topic.
             await admin.network.refresh_until_known([self._topic], auto_create=False, timeout_ms=30_000)
             (view,) = await admin.topics.describe([self._topic])
@@ -131,11 +153,13 @@ class SchemasTopic:
         with self._errors("Reading"):
             end = (await self._consumer.end_offsets())[self._partition]
             while (self._consumer.position(self._partition) or 0) < end:
+                self._check_topic()
                 await self._applied.wait()
 
     async def take_over(self, previous: Writer | None) -> None:
         """Become the writer, unless `previous` was replaced meanwhile. Raise `NotWriterError` or `RegistryError`."""
         async with self._lock:
+            self._check_topic()
             if self.is_writer or self.writer != previous:
                 return
             self._release.set()
@@ -167,6 +191,7 @@ class SchemasTopic:
             RegistryError: The change was rejected, or the write failed.
         """
         async with self._lock:
+            self._check_topic()
             if not self.is_writer:
                 raise NotWriterError
             change = await run_bounded(partial(decide, self.subjects))
@@ -178,7 +203,7 @@ class SchemasTopic:
 
     async def _write(self, records: Records) -> None:
         """Write the records and wait until they have been replayed."""
-        producer = self._producer
+        producer, first_offset = self._producer, self._next_offset
         assert producer is not None
         try:
             with self._errors("Writing to"):
@@ -186,7 +211,9 @@ class SchemasTopic:
                 deliveries = [await producer.send(self._topic, value, key=key, partition=0) for key, value in records]
                 offsets = [(await delivery.wait()).offset for delivery in deliveries]
                 await producer.commit_transaction()
-                while self._next_offset <= offsets[-1]:
+                # An offset below the position is one of another topic with this name, which `run` will notice.
+                while self._next_offset <= offsets[-1] or offsets[0] < first_offset:
+                    self._check_topic()
                     await self._applied.wait()
         except BaseException:
             # The outcome may be unknown. The transaction is completed or aborted when the next writer starts.

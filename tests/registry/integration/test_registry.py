@@ -7,12 +7,18 @@ import re
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from ottla.client.sync import Producer
+from ottla.client import NewTopic
+from ottla.client.sync import Admin, Producer
+from ottla.errors import KafkaError
 from ottla.testing.broker import EmbeddedBroker
+from tests.kit.commands import Ottla, ottla
 from tests.kit.console import serving
+
+__all__ = ["ottla"]
 
 
 def call(method: str, url: str, body: object = None) -> tuple[int, Any]:
@@ -88,3 +94,19 @@ def test_registries_that_cannot_reach_each_other_fence_each_other(tmp_path: Path
         arguments = ("registry", "-b", broker.bootstrap_servers, "--advertised-url", "http://127.0.0.1:1")
         with serving(*arguments) as first, serving(*arguments) as second:
             assert [register((first, second)[i % 2], f"s{i}", i) for i in range(6)] == [1, 2, 3, 4, 5, 6]
+
+
+def test_a_replaced_topic_is_neither_written_nor_trusted(tmp_path: Path, ottla: Ottla) -> None:
+    with EmbeddedBroker(tmp_path / "data") as broker, Admin(broker.bootstrap_servers) as admin:
+        with serving("registry", "-b", broker.bootstrap_servers) as url:
+            assert register(url, "kept", 1) == 1
+            admin.topics.delete(["_schemas"])
+            with suppress(KafkaError):  # a client may have created it automatically
+                admin.topics.create([NewTopic(name="_schemas", partitions=1)])
+            for _ in range(2):
+                status, response = call("POST", f"{url}/subjects/new/versions", {"schema": '"int"'})
+                assert status == 500
+            assert "was deleted and created again" in response["message"]
+            assert [found["subject"] for found in call("GET", f"{url}/schemas?deleted=true")[1]] == ["kept"]
+        ran = ottla("registry", "--port", "0", "-b", broker.bootstrap_servers)
+        assert (ran.status, "set its cleanup.policy to compact" in ran.err) == (1, True), ran.err

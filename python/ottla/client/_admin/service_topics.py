@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from ottla.client._admin.admin import Admin
+from ottla.client._admin.configs import ResourceType
 from ottla.client._admin.topics import NewTopic
 from ottla.client._network.thread import log
 from ottla.errors import ErrorCode, KafkaError
@@ -46,6 +47,27 @@ async def create_service_topic(admin: Admin, topic: NewTopic) -> None:
         text = f"{topic.name} needs {min(wanted, len(known))} replicas, but these brokers are down: {down}"
         raise KafkaError(rejection.code, f"{text}. Start them, or create the topic yourself.") from rejection
     raise rejection
+
+
+async def check_compacted(admin: Admin, topic: str, contents: str) -> None:
+    """Check that retention cannot delete a topic's records. The check is skipped without `DescribeConfigs`.
+
+    Args:
+        admin: An open admin client.
+        topic: The topic's name.
+        contents: What the topic holds, for the error message.
+
+    Raises:
+        KafkaError: `INVALID_CONFIG` unless `cleanup.policy` is `compact`.
+    """
+    try:
+        entries = await admin.configs.describe(ResourceType.TOPIC, topic, keys=["cleanup.policy"])
+    except KafkaError as error:
+        log.info("cleanup.policy of %s is not checked: %s", topic, error)
+        return
+    if any(entry.value != "compact" for entry in entries):
+        text = f"the topic {topic} would lose {contents}: set its cleanup.policy to compact"
+        raise KafkaError(ErrorCode.INVALID_CONFIG, text)
 
 
 async def _try_create(admin: Admin, topic: NewTopic) -> KafkaError | None:

@@ -18,8 +18,8 @@ from typing import Final
 import anyio
 import msgspec
 
-from ottla.client import LATEST, Admin, Consumer, NewTopic, Producer, ResourceType, TopicPartition
-from ottla.client.lowlevel import create_service_topic, discard_cancelled_errors
+from ottla.client import LATEST, Admin, Consumer, NewTopic, Producer, TopicPartition
+from ottla.client.lowlevel import check_compacted, create_service_topic, discard_cancelled_errors
 from ottla.connect.runtime.clients import connection_settings, open_admin
 from ottla.connect.worker.codec import StorageRecord
 from ottla.connect.worker.configs import Configs
@@ -222,7 +222,7 @@ class KafkaStorage(Storage):
                     raise
             elif error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise
-            await self._check_compacted(admin, topic.name)
+            await check_compacted(admin, topic.name, "the worker's records")
         # Another worker may have just created the topic, so some brokers may not have its metadata yet.
         await admin.network.refresh_until_known({topic.name}, auto_create=False, timeout_ms=30_000)
         (view,) = await admin.topics.describe([topic.name])
@@ -230,16 +230,6 @@ class KafkaStorage(Storage):
             text = f"the config topic {topic.name} has {len(view.partitions)} partitions: it must have one"
             raise KafkaError(ErrorCode.INVALID_PARTITIONS, text)
         return [TopicPartition(topic.name, partition) for partition in range(len(view.partitions))]
-
-    async def _check_compacted(self, admin: Admin, topic: str) -> None:
-        try:
-            entries = await admin.configs.describe(ResourceType.TOPIC, topic, keys=["cleanup.policy"])
-        except KafkaError as error:  # the worker may not be authorized to describe configs
-            log.info("cleanup.policy of %s is not checked: %s", topic, error)
-            return
-        if any(entry.value != "compact" for entry in entries):
-            text = f"the topic {topic} would lose the worker's records: set its cleanup.policy to compact"
-            raise KafkaError(ErrorCode.INVALID_CONFIG, text)
 
     async def write_configs(self, records: Sequence[StorageRecord]) -> None:
         await self._write(self._topics[0].name, records, partition=0)
