@@ -320,3 +320,13 @@ def test_a_list_whose_field_names_never_repeat_is_rejected(topic: Topic, tmp_pat
     topic.add({"a": [{f"f{number}": 1} for number in range(20_000)]})
     ((_, error),) = sync(topic, tmp_path)
     assert "more than 2000 columns" in error
+
+
+def test_infinite_times_sort_around_all_others(topic: Topic, tmp_path: Path) -> None:
+    schema = struct({"until": named(api.STRING, "ZonedTimestamp")})
+    for text in ("infinity", "1970-01-01T00:00:00Z", "-infinity"):
+        topic.add({"until": text}, schema=schema)
+    assert sync(topic, tmp_path) == []
+    found = table_at(tmp_path).scan().to_arrow()["until"].cast("int64").to_pylist()
+    assert found == [9_223_372_036_825_200_000, 0, -9_223_372_036_832_400_000]
+    assert len(table_at(tmp_path).scan(row_filter="until > '2026-01-01T00:00:00+00:00'").to_arrow()) == 1

@@ -8,9 +8,11 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
 from functools import cached_property
 from typing import Any, Final
+from uuid import UUID
 
 import fastavro
 from fastavro.read import LOGICAL_READERS
@@ -19,8 +21,8 @@ from msgspec import UNSET
 
 from ottla._schemas.avro import bounded_reader
 from ottla._schemas.codec import Codec
-from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, decimal_of, union_of, unscaled
-from ottla._schemas.values import EPOCH, Converter
+from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, decimal_of, union_of, unscaled
+from ottla._schemas.values import EPOCH, Convert, Converter, Mismatch
 
 _PRIMITIVES: Final[Mapping[str, Kind]] = {
     "boolean": "boolean",
@@ -44,6 +46,18 @@ _LOGICAL: Final[Mapping[tuple[str, str], Type]] = {
 }
 _WRITTEN: Final = {type_.kind: {"type": base, "logicalType": name} for (base, name), type_ in _LOGICAL.items()}
 """The last entry of each kind, which has microseconds."""
+_OWN_KINDS: Final[Mapping[type, tuple[Kind, ...]]] = {
+    bytes: ("bytes",),
+    date: ("date",),
+    datetime: ("timestamp", "local-timestamp"),
+    Decimal: ("decimal",),
+    float: ("double",),
+    int: ("long",),
+    str: ("enum", "string"),
+    time: ("time",),
+    UUID: ("uuid",),
+}
+"""The branches of a union that hold a Python value unchanged."""
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _BOUNDED_DECIMAL: Final = "ottla-decimal"
 """Replaces `decimal` for reading. Fastavro's reader has no limit on the digits, and is not thread-safe."""
@@ -127,6 +141,11 @@ class AvroCodec(Codec):
             if avro in enclosing:
                 return Type("recursion", name=avro)
             avro = self._named.get(avro) or {"type": avro}
+        return annotated(
+            self._plain(avro, expansion, enclosing), avro.get("connect.name"), avro.get("connect.parameters")
+        )
+
+    def _plain(self, avro: Mapping[str, Any], expansion: Expansion, enclosing: tuple[str, ...]) -> Type:
         match base := avro["type"]:
             case "record" | "error":
                 inner = (*enclosing, avro["name"])
@@ -152,12 +171,72 @@ def _field(avro: Mapping[str, Any], type_: Type) -> Field:
     return Field(avro["name"], type_, default, tuple(avro.get("aliases", ())))
 
 
+def has_union(type_: Type) -> bool:
+    return type_.kind == "union" or any(map(has_union, (*type_.parts, *(field.type for field in type_.fields))))
+
+
+class WithBranches(Converter):
+    """Converts the values of a class, and names the branch of each union in fastavro's notation, `(name, value)`.
+
+    Fastavro would take the first branch that accepts a value: `date` for a datetime, `double` for an integer, and the
+    first record with the right field names, whatever its tag.
+    """
+
+    def _build(self, type_: Type) -> Convert:
+        convert = super()._build(type_)
+        if not type_.nullable or type_.kind == "union":
+            return convert
+        name = _branch_name(type_)
+        return lambda value: None if value is None else (name, convert(value))
+
+    def _union(self, type_: Type) -> Convert:
+        branches = [(part.kind, _branch_name(part), self._build(part)) for part in type_.parts]
+
+        def convert(value: Any) -> Any:
+            own = _OWN_KINDS.get(type(value), ())
+            for _, name, branch in sorted(branches, key=lambda found: found[0] not in own):
+                with suppress(Mismatch):
+                    return name, branch(value)
+            raise TypeError
+
+        return convert
+
+    def _record(self, type_: Type) -> Convert:
+        convert = super()._record(type_)
+        required = [field.name for field in type_.fields if field.default is UNSET and not field.type.nullable]
+
+        def complete(value: Any) -> Any:
+            found = convert(value)
+            for name in required:
+                if name not in found:
+                    raise Mismatch(f"lacks the field {name!r}")
+            return found
+
+        return complete
+
+
+def _branch_name(type_: Type) -> str:
+    if type_.kind in ("record", "recursion") or _is_enum(type_):
+        return type_.name
+    if type_.kind in _WRITTEN:
+        return _WRITTEN[type_.kind]["type"]
+    return "bytes" if type_.kind == "decimal" else "string" if type_.kind == "enum" else type_.kind
+
+
+def _is_enum(type_: Type) -> bool:
+    return type_.kind == "enum" and bool(type_.name) and all(map(_NAME.fullmatch, type_.symbols))
+
+
 def to_avro(type_: Type) -> str:
     """Return the text of the Avro schema for a type, or raise `TypeError` if Avro cannot express it."""
     return json.dumps(_to_avro(type_, set(), type_.name or "the value"))
 
 
 def _to_avro(type_: Type, defined: set[str], where: str, *, null_first: bool = True) -> Any:
+    if type_.kind == "union":
+        shapes = [{(f.name, f.type.kind, f.type.symbols) for f in part.fields} for part in type_.parts if part.fields]
+        if any(shapes.count(shape) > 1 for shape in shapes):
+            raise TypeError(f"{where}: two classes of this union have the same fields. Give each a Literal field")
     branches = [_branch(part, defined, where) for part in (type_.parts if type_.kind == "union" else [type_])]
     if type_.nullable:
         branches.insert(0 if null_first else len(branches), "null")
@@ -165,7 +244,7 @@ def _to_avro(type_: Type, defined: set[str], where: str, *, null_first: bool = T
 
 
 def _branch(type_: Type, defined: set[str], where: str) -> Any:
-    is_enum = type_.kind == "enum" and bool(type_.name) and all(map(_NAME.fullmatch, type_.symbols))
+    is_enum = _is_enum(type_)
     if type_.kind in ("record", "recursion") or is_enum:
         if type_.name in defined:
             return type_.name

@@ -120,7 +120,9 @@ class Registry:
                     requested.add(other["name"])
                     if len(requested) > REFERENCES_MAX:
                         raise ValueError(f"the schema with id {schema_id} has more than {REFERENCES_MAX} references")
-                    path = f"{_subject_path(other['subject'])}/versions/{other['version']}{query}"
+                    # Records outlive the soft deletion of their schema and of its references.
+                    path = f"{_subject_path(other['subject'])}/versions/{other['version']}?deleted=true"
+                    path += query.replace("?", "&")
                     yield from add(other["name"], (yield from self._call(path)))
             texts[name] = found["schema"]
 

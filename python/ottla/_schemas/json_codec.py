@@ -21,7 +21,7 @@ from ottla._common.expressions import BACKTRACKS_MAX, check_total_cost
 from ottla._schemas.codec import Codec
 from ottla._schemas.json_types import type_of_json_schema
 from ottla._schemas.types import Type, unscaled
-from ottla._schemas.values import EPOCH, Converter, from_text
+from ottla._schemas.values import EPOCH, Converter, from_connect, from_text, mapped
 
 DEPTH_MAX: Final = 100
 SUBSCHEMAS_MAX: Final = 20_000
@@ -185,10 +185,10 @@ class JsonCodec(Codec):
 
     def _read(self, payload: bytes) -> Any:
         value = self._validated(payload)
-        return _mapped(value, self.type, _from_connect) if self.has_connect_types else value
+        return mapped(value, self.type, from_connect) if self.has_connect_types else value
 
     def _write(self, value: Any, is_converted: bool) -> bytes:
-        payload = _encode(_mapped(value, self.type, _to_connect) if self.has_connect_types else value)
+        payload = _encode(mapped(value, self.type, _to_connect) if self.has_connect_types else value)
         self._validated(payload)
         return payload
 
@@ -198,23 +198,6 @@ class JsonCodec(Codec):
 
 def _has_connect_types(type_: Type) -> bool:
     return type_.is_connect or any(map(_has_connect_types, (*type_.parts, *(field.type for field in type_.fields))))
-
-
-def _mapped(value: Any, type_: Type, convert: Any) -> Any:
-    """Apply `convert` to the parts of a value that have one of Connect's logical types."""
-    if value is not None and type_.is_connect:
-        return convert(value, type_)
-    if isinstance(value, dict) and type_.kind == "record":
-        return value | {f.name: _mapped(value[f.name], f.type, convert) for f in type_.fields if f.name in value}
-    if isinstance(value, dict) and type_.kind == "map":
-        return {key: _mapped(part, type_.parts[0], convert) for key, part in value.items()}
-    if isinstance(value, list) and type_.kind == "array":
-        return [_mapped(part, type_.parts[0], convert) for part in value]
-    return value
-
-
-def _from_connect(value: Any, type_: Type) -> Any:
-    return Converter(type_)(value)
 
 
 def _to_connect(given: Any, type_: Type) -> Any:

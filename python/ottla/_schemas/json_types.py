@@ -9,7 +9,7 @@ from typing import Any, Final
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, union_of
+from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, union_of
 
 _SCALARS: Final[Mapping[str, Kind]] = {"boolean": "boolean", "integer": "long", "number": "double", "string": "string"}
 _FORMATS: Final[Mapping[str, Kind]] = {
@@ -19,7 +19,7 @@ _FORMATS: Final[Mapping[str, Kind]] = {
     "time": "time",
     "uuid": "uuid",
 }
-_CONNECT: Final[Mapping[str, Kind]] = {
+CONNECT_KINDS: Final[Mapping[str, Kind]] = {
     "org.apache.kafka.connect.data.Date": "date",
     "org.apache.kafka.connect.data.Decimal": "decimal",
     "org.apache.kafka.connect.data.Time": "time",
@@ -63,7 +63,8 @@ class _Translation:
             kinds = kinds or ("object" if "properties" in node else "any")
         kinds = [kinds] if isinstance(kinds, str) else kinds
         found_types = [self._of_kind(node, kind, inner, name) for kind in kinds if kind != "null"]
-        return union_of(found_types, nullable="null" in kinds)
+        found = union_of(found_types, nullable="null" in kinds)
+        return annotated(found, node.get("title"), node.get("connect.parameters"))
 
     def _of_kind(self, node: Mapping[str, Any], kind: str, enclosing: tuple[str, ...], name: str) -> Type:
         if kind == "object":
@@ -75,7 +76,7 @@ class _Translation:
             items = [*node.get("prefixItems", ()), *([node["items"]] if node.get("items") else ())]
             is_uniform = bool(items) and all(item == items[0] for item in items)
             return Type("array", parts=(self.type_of(items[0], enclosing, "") if is_uniform else ANY,))
-        if (logical := _CONNECT.get(node.get("title", ""))) is not None:
+        if (logical := CONNECT_KINDS.get(node.get("title", ""))) is not None:
             return Type(logical, scale=int(node.get("connect.parameters", {}).get("scale", 0)), is_connect=True)
         return self._string(node, name) if kind == "string" else Type(_SCALARS[kind]) if kind in _SCALARS else ANY
 
@@ -87,7 +88,7 @@ class _Translation:
             return Type("bytes")
         if written == "decimal":
             return Type("decimal", precision=int(node.get("precision", 38)), scale=int(node.get("scale", 9)))
-        if symbols := tuple(symbol for symbol in node.get("enum", ()) if isinstance(symbol, str)):
+        if symbols := tuple(symbol for symbol in node.get("enum", [node.get("const")]) if isinstance(symbol, str)):
             return Type("enum", name=name, symbols=symbols)
         return Type(_FORMATS.get(written, "string"))
 

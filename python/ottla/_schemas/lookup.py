@@ -180,31 +180,37 @@ class Schemas:
         if self._only not in (None, kind):
             raise ValueError(f"the schema with id {schema_id} is of type {kind}, and this serde is for {self._only}")
         texts = self.run(registry.with_references(schema_id, serialized=kind == "PROTOBUF"))
-        try:
-            if sum(map(len, texts.values())) > SCHEMA_BYTES_MAX:
-                raise ValueError(f"it has more than {SCHEMA_BYTES_MAX} bytes")
-            return self._parse(kind, texts)
-        except MissingExtra:
-            raise
-        except Exception as error:  # the libraries raise many kinds of errors for a malformed schema
-            reason = str(error)[:500] if type(error) is ValueError else f"{type(error).__name__}: {str(error)[:500]}"
-            raise ValueError(f"the schema with id {schema_id} cannot be used: {reason}") from None
+        return codec_of(schema_id, kind, texts, self._avro_reader)
 
-    def _parse(self, kind: str, texts: Mapping[str, str]) -> Codec:
-        with needs_extra("schemas", f"a schema of type {kind}"):
-            if kind == "AVRO":
-                from ottla._schemas.avro_codec import AvroCodec
 
-                return AvroCodec(texts, self._avro_reader)
-            if kind == "PROTOBUF":
-                from ottla._schemas.protobuf_codec import ProtobufCodec
+def codec_of(schema_id: int, kind: str, texts: Mapping[str, str], avro_reader: str | None = None) -> Codec:
+    """Parse the result of `Registry.with_references`, or raise `ValueError` or `MissingExtra`."""
+    try:
+        if sum(map(len, texts.values())) > SCHEMA_BYTES_MAX:
+            raise ValueError(f"it has more than {SCHEMA_BYTES_MAX} bytes")
+        return _parse(kind, texts, avro_reader)
+    except MissingExtra:
+        raise
+    except Exception as error:  # the libraries raise many kinds of errors for a malformed schema
+        reason = str(error)[:500] if type(error) is ValueError else f"{type(error).__name__}: {str(error)[:500]}"
+        raise ValueError(f"the schema with id {schema_id} cannot be used: {reason}") from None
 
-                return ProtobufCodec(texts)
-            if kind == "JSON":
-                from ottla._schemas.json_codec import JsonCodec
 
-                return JsonCodec(texts)
-        raise ValueError(f"its type is {kind}")
+def _parse(kind: str, texts: Mapping[str, str], avro_reader: str | None) -> Codec:
+    with needs_extra("schemas", f"a schema of type {kind}"):
+        if kind == "AVRO":
+            from ottla._schemas.avro_codec import AvroCodec
+
+            return AvroCodec(texts, avro_reader)
+        if kind == "PROTOBUF":
+            from ottla._schemas.protobuf_codec import ProtobufCodec
+
+            return ProtobufCodec(texts)
+        if kind == "JSON":
+            from ottla._schemas.json_codec import JsonCodec
+
+            return JsonCodec(texts)
+    raise ValueError(f"its type is {kind}")
 
 
 def _put(cache: dict[Hashable, T], key: Hashable, value: T) -> None:

@@ -15,7 +15,7 @@ from ottla._schemas import protobuf_types
 from ottla._schemas.codec import Codec
 from ottla._schemas.protobuf import MessageReader, fill, is_map, pool_of, read_indexes
 from ottla._schemas.protobuf_imports import META
-from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, unscaled
+from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, unscaled
 from ottla._schemas.values import Convert, Converter
 
 UNDECLARED_SCALE: Final = 18
@@ -83,6 +83,9 @@ def _record(message_type: Any, expansion: Expansion, enclosing: tuple[str, ...])
         type_ = _element(
             field.message_type.fields_by_name["value"] if is_map(field) else field, expansion, (*enclosing, name)
         )
+        if field.has_options:
+            params = protobuf_types.params_of(field.GetOptions())
+            type_ = annotated(type_, params.pop("connect.name", ""), params)
         if field.is_repeated:
             type_ = Type("map" if is_map(field) else "array", parts=(type_,))
         fields.append(Field(field.name, replace(type_, nullable=True)))  # every field may be left unset

@@ -51,6 +51,9 @@ class Type(Struct, frozen=True):
     """The unit of a time or a timestamp that is given as a number."""
     is_connect: bool = False
     """JSON holds the value as Connect writes it: times as numbers, and bytes and decimals in Base64."""
+    connect_name: str = ""
+    """The name of the Connect schema that this type was written from, such as `io.debezium.time.Date`."""
+    connect_parameters: tuple[tuple[str, str], ...] = ()
 
 
 ANY: Final = Type("any", nullable=True)
@@ -77,6 +80,12 @@ def union_of(branches: Sequence[Type], *, nullable: bool) -> Type:
     if len(flat) == 1:
         return replace(flat[0], nullable=nullable)
     return Type("union", nullable, parts=tuple(replace(branch, nullable=False) for branch in flat))
+
+
+def annotated(type_: Type, name: Any, parameters: Any) -> Type:
+    """Return a type with the name and the parameters of its Connect schema. Malformed ones are ignored."""
+    pairs = tuple((key, str(text)) for key, text in parameters.items()) if isinstance(parameters, dict) else ()
+    return replace(type_, connect_name=name if isinstance(name, str) else "", connect_parameters=pairs)
 
 
 def decimal_of(data: bytes, scale: int) -> Decimal:

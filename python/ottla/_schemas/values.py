@@ -240,6 +240,24 @@ class RowConverter(Converter):
         return convert
 
 
+def mapped(value: Any, type_: Type, convert: Any) -> Any:
+    """Apply `convert` to the parts of a value that have one of Connect's logical types."""
+    if value is not None and type_.is_connect:
+        return convert(value, type_)
+    if isinstance(value, dict) and type_.kind == "record":
+        return value | {f.name: mapped(value[f.name], f.type, convert) for f in type_.fields if f.name in value}
+    if isinstance(value, dict) and type_.kind == "map":
+        return {key: mapped(part, type_.parts[0], convert) for key, part in value.items()}
+    if isinstance(value, list) and type_.kind == "array":
+        return [mapped(part, type_.parts[0], convert) for part in value]
+    return value
+
+
+def from_connect(value: Any, type_: Type) -> Any:
+    """Convert a value of a logical type from the JSON that Connect writes."""
+    return Converter(type_)(value)
+
+
 def _as_text(value: Any) -> str:
     """Convert a value that is a string in JSON."""
     return _encode(_of(value, UUID | Decimal | date | time | bytes)).decode().strip('"')

@@ -12,6 +12,7 @@ from ottla._common.extras import needs_extra
 from ottla.cli.http_options import read_settings
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
 from ottla.cli.output import print_done
+from ottla.cli.schema_options import RegistryConfig, RegistryUrl, registry_url
 
 if TYPE_CHECKING:
     from ottla.connect.runtime.parts import Parts
@@ -23,6 +24,10 @@ _DEFAULTS: Final = {
     "errors.retry.timeout": "10000",
     "errors.retry.delay.max.ms": "5000",
     "errors.deadletterqueue.context.headers.enable": "true",
+}
+_TLS_ALIASES: Final = {
+    "ssl.ca.location": "ssl.truststore.location",
+    "ssl.certificate.location": "ssl.keystore.location",
 }
 _ADVICE: Final = {
     "Tolerance exceeded in error handler: ": "",
@@ -51,7 +56,8 @@ def sync(
     table: Annotated[
         str | None, typer.Option(help="NAMESPACE.NAME in the catalog.", show_default="default.TOPIC")
     ] = None,
-    registry: Annotated[str | None, typer.Option(help="The URL of the schema registry.")] = None,
+    registry: RegistryUrl = None,
+    registry_config: RegistryConfig = None,
     dead_letter_topic: Annotated[str | None, typer.Option(help="Receives records that do not fit the table.")] = None,
     group: Annotated[str | None, typer.Option(help="Show the table's lag as that of this consumer group.")] = None,
     config: Annotated[list[str] | None, typer.Option(help="A setting of IcebergSink, as key=value.")] = None,
@@ -85,6 +91,7 @@ def sync(
         "consumer.override.group.id": group,
     }
     texts = {"name": f"tables-{topic}", **_DEFAULTS, **read_settings(config_file), **key_values(config or [])}
+    texts = _registry_settings(texts, registry_url(registry), registry_config) | texts
     texts |= {name: text for name, text in options.items() if text} | {"connector.class": iceberg.IcebergSink.__name__}
     if texts.get("errors.deadletterqueue.topic.name") == topic:
         raise typer.BadParameter(f"--dead-letter-topic must not be {topic} itself")
@@ -97,6 +104,18 @@ def sync(
         interruption.exit_if_any()
     text = f"Committed {records} record{'s' * (records != 1)} of {topic} to {location}."
     print_done(text, as_json=as_json, topic=topic, location=location, records=records)
+
+
+def _registry_settings(texts: dict[str, str], url: str | None, config: Path | None) -> dict[str, str]:
+    """Return the registry's URL and login as settings of the converters that use a registry."""
+    settings = {"schema.registry.url": url} if url else {}
+    for key, text in read_settings(config).items():
+        name = key.removeprefix("schema.registry.")
+        name = _TLS_ALIASES.get(name, name)
+        settings[f"schema.registry.{name}" if name.startswith("ssl.") else name] = text
+    endings = "AutoConverter", "AvroConverter", "ProtobufConverter", "JsonSchemaConverter"
+    sides = [side for side in ("key.converter", "value.converter") if texts[side].endswith(endings)]
+    return {f"{side}.{name}": text for side in sides for name, text in settings.items()}
 
 
 def _fail(error: BaseException) -> NoReturn:

@@ -85,11 +85,10 @@ def functions(schemas: Schemas, kind: str, schema: Any, subject: str | None, aut
 
 
 def _avro(model: Model) -> tuple[str, Write]:
-    from ottla._schemas.avro_codec import to_avro
+    from ottla._schemas.avro_codec import WithBranches, has_union, to_avro
 
-    return to_avro(model.type), lambda codec, value: codec.write(
-        codec.convert(model.to_plain(value)), is_converted=True
-    )
+    text, convert = to_avro(model.type), WithBranches(model.type) if has_union(model.type) else None
+    return text, lambda codec, value: codec.write((convert or codec.convert)(model.to_plain(value)), is_converted=True)
 
 
 def _protobuf(model: Model) -> tuple[str, Write]:

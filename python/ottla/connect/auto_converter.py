@@ -5,45 +5,25 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
+from ottla._common.extras import MissingExtra
 from ottla._common.fast_json import loads
 from ottla._schemas.framing import split_id
+from ottla._schemas.lookup import codec_of
+from ottla._schemas.values import Convert
 from ottla.connect.api import DataError, Schema, Setting
-from ottla.connect.convert.avro import avro_reader
 from ottla.connect.convert.json import JsonConfig, JsonConverter
-from ottla.connect.schema_converters import (
-    JsonSchemaConfig,
-    JsonSchemaConverter,
-    ProtobufConverter,
-    Read,
-    SchemaConverter,
-    check_urls,
-)
+from ottla.connect.convert.typed import connect_form
+from ottla.connect.pipeline import ServiceError
+from ottla.connect.schema_converters import JsonSchemaConfig, Read, SchemaConverter, check_urls
 
 ENVELOPE: Final = b'{"schema"'
 """The beginning of JSON with a schema, as `JsonConverter` writes it."""
-AVRO_NAMES: Final = {
-    "time-micros": "io.debezium.time.MicroTime",
-    "timestamp-micros": "org.apache.avro.TimestampMicros",
-    "local-timestamp-millis": "io.debezium.time.Timestamp",
-    "local-timestamp-micros": "io.debezium.time.MicroTimestamp",
-}
-"""Schema names for the logical types of Avro that Connect lacks. Their values stay integers."""
 _IDS_MAX: Final = 10_000
 
 
 @dataclass(frozen=True, kw_only=True)
 class AutoConfig(JsonSchemaConfig):
     schema_registry_url: Annotated[tuple[str, ...], Setting("The URLs of the schema registry.", check=check_urls)] = ()
-
-
-def _with_names(avro: Any) -> Any:
-    if isinstance(avro, list):
-        return list(map(_with_names, avro))
-    if not isinstance(avro, dict):
-        return avro
-    made = avro | {key: _with_names(avro[key]) for key in ("type", "fields", "items", "values") if key in avro}
-    name = AVRO_NAMES.get(str(avro.get("logicalType")))
-    return made | {"connect.name": name} if name and avro.get("type") == "long" else made
 
 
 class AutoConverter(SchemaConverter):
@@ -58,7 +38,6 @@ class AutoConverter(SchemaConverter):
     def __init__(self, config: AutoConfig, *, is_key: bool = False) -> None:
         super().__init__(config, is_key=is_key)
         self._is_key, self.has_registry = is_key, bool(config.schema_registry_url)
-        self._by_type = {"JSON": JsonSchemaConverter(config), "PROTOBUF": ProtobufConverter(config)}
         self._envelopes = JsonConverter(JsonConfig(replace_null_with_default=False))
         self._is_key_framed: dict[tuple[str, bytes], bool] = {}
 
@@ -108,9 +87,24 @@ class AutoConverter(SchemaConverter):
         return self._is_key_framed[topic, beginning]
 
     def _reader(self, schema_id: int) -> Read:
-        schema_type = self._run(self._registry.schema_type(schema_id))
-        if schema_type in self._by_type:
-            return self._by_type[schema_type]._reader(schema_id)
-        texts = self._run(self._registry.with_references(schema_id)).values()
-        *referenced, own = (_with_names(loads(text.encode())) for text in texts)
-        return avro_reader(own, referenced)
+        kind = self._run(self._registry.schema_type(schema_id))
+        texts = self._run(self._registry.with_references(schema_id, serialized=kind == "PROTOBUF"))
+        try:
+            codec = codec_of(schema_id, kind, texts)
+        except ValueError as error:
+            raise DataError(str(error)) from None
+        except MissingExtra as error:
+            raise ServiceError(str(error)) from None
+        forms: dict[str, tuple[Schema | None, Convert]] = {}  # a Protobuf schema can have several messages
+
+        def read(payload: bytes) -> tuple[Schema | None, Any]:
+            try:
+                value, type_ = codec.read(payload), codec.type_of(payload)
+                if type_.name not in forms:
+                    forms[type_.name] = connect_form(type_, is_json=kind == "JSON")
+                schema, convert = forms[type_.name]
+                return schema, convert(value)
+            except (ValueError, OverflowError) as error:
+                raise DataError(str(error)) from None
+
+        return read

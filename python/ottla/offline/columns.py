@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from msgspec.structs import replace
+
+from ottla._schemas.json_types import CONNECT_KINDS
 from ottla._schemas.types import ANY, Expansion, Field, Kind, Type
 from ottla._schemas.values import is_json_column
 from ottla.client._consumer.arrow import load_pyarrow
@@ -31,6 +34,17 @@ _OF_ARROW: Final[dict[str, Kind]] = {
     "time": "time",
     "timestamp": "timestamp",
     "unsigned_integer": "unsigned",
+}
+_OF_CONNECT: Final[dict[str, Kind]] = {
+    "boolean": "boolean",
+    "bytes": "bytes",
+    "double": "double",
+    "float": "float",
+    "int8": "int",
+    "int16": "int",
+    "int32": "int",
+    "int64": "long",
+    "string": "string",
 }
 
 
@@ -89,3 +103,40 @@ def inferred(values: Sequence[Any], expansion: Expansion, depth: int = 0) -> Typ
     if kinds <= {int, float}:
         return Type("double")
     return Type("string") if kinds == {str} else Type("boolean") if kinds == {bool} else ANY
+
+
+def is_envelope(value: Any) -> bool:
+    """Return whether this is JSON with a schema, as Connect's `JsonConverter` writes it."""
+    if not isinstance(value, dict) or value.keys() != {"schema", "payload"}:
+        return False
+    return isinstance(value["schema"], dict) and "type" in value["schema"]
+
+
+def type_of_envelope(schema: Any, expansion: Expansion, depth: int = 0) -> Type:
+    """Translate the schema of an envelope. A malformed part becomes `ANY`."""
+    if expansion.is_exhausted(depth):
+        return ANY
+    try:
+        if (logical := CONNECT_KINDS.get(schema.get("name"))) is not None:
+            return Type(logical, scale=int((schema.get("parameters") or {}).get("scale", 0)), is_connect=True)
+        match schema["type"]:
+            case "struct":
+                fields = {str(part["field"]): type_of_envelope(part, expansion, depth + 1) for part in schema["fields"]}
+                return Type("record", fields=tuple(Field(*entry) for entry in fields.items()))
+            case "array":
+                return Type("array", parts=(type_of_envelope(schema["items"], expansion, depth + 1),))
+            case "map" if schema["keys"]["type"] == "string":
+                return Type("map", parts=(type_of_envelope(schema["values"], expansion, depth + 1),))
+        return Type(_OF_CONNECT[schema["type"]])
+    except (AttributeError, LookupError, TypeError, ValueError, OverflowError):
+        return ANY
+
+
+def widened(old: Type, new: Type) -> Type:
+    """Return the newer type, with the fields and the decimal places that only the older one has."""
+    if old.kind != new.kind:
+        return new
+    types = {field.name: field.type for field in old.fields}
+    types |= {field.name: widened(types.get(field.name, ANY), field.type) for field in new.fields}
+    fields, parts = tuple(Field(*entry) for entry in types.items()), tuple(map(widened, old.parts, new.parts))
+    return replace(new, fields=fields, parts=parts, scale=max(old.scale, new.scale))

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, suppress
 from functools import cache, cached_property
+from itertools import groupby
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,11 +17,11 @@ from ottla._native import ConsumerRecord, RecordSlice
 from ottla._schemas.framing import is_framed, split_id
 from ottla._schemas.lookup import Schemas
 from ottla._schemas.pending import RegistryUnavailable
-from ottla._schemas.types import ANY, Expansion, Field, Type
-from ottla._schemas.values import RowConverter, is_json_column, width_of
+from ottla._schemas.types import ANY, NODES_MAX, Expansion, Field, Type
+from ottla._schemas.values import RowConverter, from_connect, is_json_column, mapped, to_text, width_of
 from ottla.client._consumer.arrow import load_pyarrow, record_batch
 from ottla.client._consumer.decoding import DecodeError, OnDecodeError, dead_letter_headers
-from ottla.offline.columns import arrow_type, inferred, type_of_arrow
+from ottla.offline.columns import arrow_type, inferred, is_envelope, type_of_arrow, type_of_envelope, widened
 
 log = logging.getLogger("ottla.client")
 
@@ -128,6 +129,8 @@ class Rows:
     ) -> None:
         pa, sample = load_pyarrow(), cache(sample)
         self._topic = topic
+        self._envelope: tuple[Any, Type] = None, ANY
+        """The schema of the last envelope, and its type."""
         self._schemas = None if is_registry_assumed and not _are_framed(sample()) else schemas
         try:
             type_, self._read = self._find_type(sample)
@@ -161,6 +164,12 @@ class Rows:
         for value in values:
             with suppress(ValueError, RecursionError):
                 objects += [found] if isinstance(found := fast_json.loads(value), dict) else []
+        if 2 * len(envelopes := list(filter(is_envelope, objects))) >= len(values) > 0:
+            type_ = ANY
+            for schema, _ in groupby(envelope["schema"] for envelope in envelopes):
+                newest = type_of_envelope(schema, Expansion())
+                type_ = merged if width_of(merged := widened(type_, newest)) <= NODES_MAX else newest
+            return type_, self._read_envelope
         if 2 * len(objects) >= len(values) > 0:
             return inferred(objects, Expansion()), self._read_json
         is_text = not _are_framed(sample()) and all(
@@ -184,6 +193,14 @@ class Rows:
             return fast_json.loads(data)
         except (ValueError, RecursionError) as error:
             raise ValueError(f"the value is not JSON, unlike most in the topic: {error}") from None
+
+    def _read_envelope(self, data: bytes) -> Any:
+        if not is_envelope(found := self._read_json(data)):
+            raise ValueError('the value has no "schema" and "payload", unlike most in the topic')
+        schema, type_ = self._envelope
+        if found["schema"] != schema:  # a decimal has the scale of its own record's schema
+            _, type_ = self._envelope = found["schema"], type_of_envelope(found["schema"], Expansion())
+        return {} if found["payload"] is None and self._is_record else mapped(found["payload"], type_, from_connect)
 
     def schema(self, metadata: Iterable[str]) -> Any:
         """Return the Arrow schema with the value's columns, and these of `METADATA` and `RAW`."""
@@ -250,6 +267,9 @@ class Rows:
                 text = key if key is None or self._schemas is None else self._schemas.key_text(key)
             except RegistryUnavailable as error:
                 raise self._unavailable(batch, index, error) from None
+            if text is not None and text.startswith(b'{"schema"'):
+                with suppress(ValueError, RecursionError):
+                    text = to_text(found["payload"]) if is_envelope(found := fast_json.loads(text)) else text
             texts.append(None if text is None else text.decode(errors="backslashreplace"))
         pa = load_pyarrow()
         return pa.array(texts, pa.string())

@@ -6,16 +6,18 @@ import json
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, time
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+import pydantic
 import pytest
 
 from ottla._schemas.client import run
 from ottla._schemas.core import Registry
 from ottla._schemas.framing import with_id
-from ottla.client import NewTopic, TopicPartition
+from ottla.client import NewTopic, TopicPartition, serializers
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.connect import api
 from ottla.connect.pipeline import configured
@@ -256,3 +258,60 @@ def test_records_that_expand_are_committed_before_the_end_of_their_batch(
     assert [letter["__connect.errors.offset"] for letter in lab.dead_letters()] == [b"3"]
     appends = [each.summary for each in tables.table_at(lab.location).snapshots() if each.summary]
     assert max(int(summary["added-records"] or 0) for summary in appends) == 2
+
+
+class Payment(pydantic.BaseModel):
+    amount: Decimal
+    at: datetime
+    opens: time
+    tags: dict[str, int]
+    note: str | None = None
+
+
+@pytest.mark.parametrize("serde_of", [serializers.avro, serializers.protobuf, serializers.json_schema])
+def test_a_class_has_the_same_columns_in_each_format(
+    servers: str, tmp_path: Path, ottla: Ottla, registry: str, serde_of: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lab = Lab(servers, f"payments-{serde_of.__name__}", tmp_path, ottla)
+    at = datetime(2026, 1, 2, 3, 4, 5, 678901, UTC)
+    payment = Payment(amount=Decimal("1.25"), at=at, opens=at.time(), tags={"a": 1})
+    lab.write(serde_of(registry, Payment, subject=f"{lab.topic}-value").serialize(payment))
+    monkeypatch.setenv("OTTLA_REGISTRY_URL", registry)
+    assert lab.synced() == [payment.model_dump()]
+
+
+def test_valid_records_of_other_producers_fit_and_invalid_ones_do_not(lab: Lab, registry: str, tmp_path: Path) -> None:
+    def write(serde_of: Any, schema: Any, *values: Any) -> bytes:
+        serde = serde_of(registry, schema, subject=f"{lab.topic}-{len(str(schema))}")
+        lab.write(*(written := [serde.serialize(value) for value in values]))
+        return bytes(written[0][:5])
+
+    def record(name: str, **fields: Any) -> dict[str, Any]:
+        return {"type": "record", "name": name, "fields": [{"name": n, "type": kind} for n, kind in fields.items()]}
+
+    at, micros = datetime(2026, 1, 2, tzinfo=UTC), {"type": "long", "logicalType": "timestamp-micros"}
+    write(serializers.avro, record("R", at=micros, u=["int", "string"]), {"at": at, "u": 1}, {"at": at, "u": "a"})
+    write(serializers.avro, [record("A", a="int"), record("B", at=micros)], {"a": 1}, {"at": at})
+    write(serializers.protobuf, 'syntax = "proto3"; message M { uint64 big = 1; }', {"big": 2**64 - 1})
+    positive = {"type": "object", "properties": {"a": {"type": "integer", "minimum": 0}}}
+    lab.write(write(serializers.json_schema, positive, {"a": 2}) + b'{"a": -1}')
+    (login := tmp_path / "registry.properties").write_text("basic.auth.user.info=ann:secret")
+    assert "-0@6: the bytes do not match" in lab.failure("--registry", registry, "--registry-config", str(login))
+    rows = [{name: value for name, value in row.items() if value is not None} for row in tables.read(lab.location)]
+    assert rows == [{"at": at, "u": "1"}, {"at": at, "u": "a"}, {"a": 1}, {"at": at}, {"big": 2**64 - 1}, {"a": 2}]
+
+
+def test_a_row_keeps_its_large_values_when_its_key_changes(lab: Lab) -> None:
+    def event(operation: str, after: Any) -> dict[str, Any]:
+        return {"op": operation, "before": None, "after": after, "source": {"connector": "postgresql"}}
+
+    def move(old: bytes, new: bytes, number: int) -> None:
+        lab.write(event("d", None), None, keys=[old, old], headers=[("__debezium.newkey", new)])
+        row = {"id": number, "text": "__debezium_unavailable_value"}
+        lab.write(event("c", row), keys=[new], headers=[("__debezium.oldkey", old)])
+
+    lab.write(event("r", {"id": 1, "text": "large"}), keys=[b'{"id":1}'])
+    move(b'{"id":1}', b'{"id":2}', 2)
+    assert lab.synced("--upsert") == [{"id": 2, "text": "large"}]
+    move(b'{"id":2}', b'{"id":3}', 3)
+    assert lab.synced("--upsert") == [{"id": 3, "text": "large"}]

@@ -233,3 +233,47 @@ def test_a_cluster_has_a_registry_too() -> None:
         assert serializers.avro(cluster.registry_url, Line).serialize(Line("a")) == b"\0\0\0\0\1\2a\0"
     with pytest.raises(ValueError, match="no schema registry is running"):
         _ = cluster.registry_url
+
+
+class Opened(msgspec.Struct, tag=True):
+    id: int
+
+
+class Closed(msgspec.Struct, tag=True):
+    id: int
+
+
+class Moment(pydantic.BaseModel):
+    at: date | datetime
+    number: float | int | None
+
+
+class Log(pydantic.BaseModel):
+    last: Moment | None
+
+
+def test_a_value_is_written_in_its_own_branch_of_a_union(broker: EmbeddedBroker) -> None:
+    event = msgspec.defstruct("Event", [("what", Opened | Closed)])
+    events = serializers.avro(broker.registry_url, event)
+    assert [events.serialize(event(kind(1)))[5] for kind in (Opened, Closed)] == [0, 2]  # the index, in zigzag
+    logs = serializers.avro(broker.registry_url, Log)
+    for at, number in [(datetime(2026, 1, 2, 3, tzinfo=UTC), 2**60 + 1), (date(2026, 1, 2), 1.0), (date.min, None)]:
+        log = Log(last=Moment(at=at, number=number))
+        assert repr(logs.deserialize(logs.serialize(log))) == repr(log)
+    first, second = (pydantic.create_model(name, id=(int, ...)) for name in "AB")
+    with pytest.raises(TypeError, match=r"Either\.one: two classes"):
+        serializers.avro(broker.registry_url, pydantic.create_model("Either", one=(first | second, ...)))
+
+
+def test_records_outlive_the_soft_deletion_of_a_referenced_schema(broker: EmbeddedBroker) -> None:
+    def register(name: str, field_type: str, *references: dict[str, Any]) -> int:
+        schema = {"type": "record", "name": name, "fields": [{"name": "a", "type": field_type}]}
+        body = {"schema": json.dumps(schema), "references": references}
+        return int(httpx.post(f"{broker.registry_url}/subjects/{name}/versions", json=body).json()["id"])
+
+    register("Child", "int")
+    schema_id = register("Parent", "Child", {"name": "Child", "subject": "Child", "version": 1})
+    for subject in ("Parent", "Child"):
+        assert httpx.delete(f"{broker.registry_url}/subjects/{subject}").json() == [1]
+    data = b"\0" + schema_id.to_bytes(4) + b"\2"
+    assert serializers.registered(broker.registry_url).deserialize(data) == {"a": {"a": 1}}

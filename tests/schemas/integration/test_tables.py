@@ -16,6 +16,7 @@ from ottla._schemas.lookup import Schemas
 from ottla.client import DecodeError, serializers
 from ottla.client.sync import Producer
 from ottla.connect import schema as connect
+from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.schema_converters import AvroConverter, JsonSchemaConfig, JsonSchemaConverter, ProtobufConverter
 from ottla.testing.embedded import EmbeddedBroker
 
@@ -159,3 +160,23 @@ def test_only_committed_records_are_rows(broker: EmbeddedBroker) -> None:
 def test_an_isolated_query_reaches_only_topics(broker: EmbeddedBroker, query: str) -> None:
     with pytest.raises(QueryError, match=r"only one query|disabled|locked|requires the extension"):
         run(broker, query, isolated_bytes=1 << 28)
+
+
+def test_json_with_a_schema_has_the_columns_of_its_payload(broker: EmbeddedBroker) -> None:
+    topic, converter = broker.create_topic(), JsonConverter(JsonConfig())
+    key = converter.to_bytes(topic, connect.struct({"id": connect.INT32}), {"id": 1})
+    versions: list[tuple[dict[str, Any], dict[str, Any]]] = [
+        ({"price": connect.DECIMAL(1), "photo": connect.BYTES}, {"price": Decimal("1.5"), "photo": b"\xff"}),
+        ({"price": connect.DECIMAL(3), "day": connect.DATE}, {"price": Decimal("0.125"), "day": date(2026, 1, 2)}),
+    ]
+    with Producer(broker.bootstrap_servers) as producer:
+        for kinds, row in versions:
+            schema = connect.struct({"after": connect.struct(kinds)})
+            producer.send(topic, converter.to_bytes(topic, schema, {"after": row}), key=key)
+        producer.send(topic, None, key=key)
+    rows, nulls = scan(broker, topic), dict.fromkeys(("photo", "day"))
+    assert [row["after"] for row in rows] == [*(nulls | row for _, row in versions), None]
+    assert {row["_key"] for row in rows} == {'{"id":1}'}
+    write(broker, topic, [b'{"after": 1}'])
+    with pytest.raises(DecodeError, match='offset 3 cannot be decoded: the value has no "schema"'):
+        scan(broker, topic)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -12,6 +13,7 @@ import pyarrow.compute as pc
 from ottla._native import RecordSlice
 from ottla.client.lowlevel import record_batch
 from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord, struct
+from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY
 from ottla.connect.connectors.footprint import CELLS_MAX, too_large
 from ottla.connect.connectors.iceberg.columns import KAFKA_COLUMNS, KEY, check_names, footprint_of, merged
 from ottla.connect.connectors.iceberg.keys import Version
@@ -53,6 +55,30 @@ def key_of(record: SinkRecord) -> bytes | None:
     if isinstance(key, str) and raw is not None and "\ufffd" in key and raw.decode(errors="replace") == key:
         return bytes(raw)  # StringConverter has replaced the bytes that tell binary keys apart
     return (key if isinstance(key, str) else _KEY_TEXT(key)).encode(errors="surrogatepass")
+
+
+def is_moved_away(change: Change) -> bool:
+    """Return whether this is the deletion with which PostgreSQL's change of a key begins.
+
+    The insertion that follows leaves out the row's large values.
+    """
+    record = change.record
+    if change.row is not None or not change.is_event or not any(header.key == NEW_KEY for header in record.headers):
+        return False
+    return isinstance(source := record.value.get("source"), dict) and source.get("connector") == "postgresql"
+
+
+def old_keys(record: SinkRecord) -> list[bytes]:
+    """Return the possible identities of a row's previous key, if the record changes the key."""
+    found: list[bytes] = []
+    for key in (header.value for header in record.headers if header.key == OLD_KEY):
+        if isinstance(key, bytes | str):
+            found.append(key if isinstance(key, bytes) else key.encode(errors="surrogatepass"))
+        with suppress(ValueError, TypeError, RecursionError):
+            fields = json.loads(key) if isinstance(key, bytes | str) else key
+            is_wrapped = isinstance(fields, dict) and fields.keys() == {"schema", "payload"}
+            found.append(_KEY_TEXT(fields["payload"] if is_wrapped else fields).encode(errors="surrogatepass"))
+    return found
 
 
 def is_event(names: Any) -> bool:

@@ -47,6 +47,7 @@ MAINTENANCE_INTERVAL_S: Final = 60.0
 """The time between checks for garbage, and before a failed compaction is attempted again."""
 CLEANUP_INTERVAL_MIN_S: Final = 1.0
 BATCH_ROWS: Final = 5_000
+MOVED_ROWS_MAX: Final = 16
 
 
 class IcebergTask(TopicSinkTask[IcebergConfig]):
@@ -76,6 +77,8 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         """A replay of dead letters never calls `advance`, and cannot seek."""
         self._handled: set[int] = set()
         """The ids of the records that a retry of `put` must skip."""
+        self._moved: dict[bytes, dict[str, Any]] = {}
+        """By old key, the rows that a change of their key has deleted, until the event with the new key arrives."""
         self._is_full = False
         """Whether `_put` has stopped early, because records can take far more space as rows than in their topic."""
 
@@ -214,7 +217,8 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
             try:
                 change = rows.change_of(record, upsert=self.config.upsert)
                 omitted = self._omitted(change)
-                if not omitted and not change.is_truncation and len(changes) < BATCH_ROWS:
+                is_special = omitted or change.is_truncation or rows.is_moved_away(change)
+                if not is_special and len(changes) < BATCH_ROWS:
                     changes.append(change)
                     continue
                 if not self._add(changes):  # the record may depend on these
@@ -222,8 +226,10 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
                 changes = []
                 if change.is_truncation:
                     self._truncate(record)
-                else:
-                    self._buffer_rows([change], self._earlier_values(change, omitted))
+                    continue
+                if change.key is not None and rows.is_moved_away(change):
+                    self._keep_moved(change.key)
+                self._buffer_rows([change], self._earlier_values(change, omitted))
             except DataError as error:
                 if not self._add(changes) or not self._reject(record, error):
                     return
@@ -292,16 +298,28 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         """Return the values that a change event leaves out because they are large and unchanged."""
         if not names or change.key is None:
             return {}
-        if (buffered := self._buffer.latest.get(change.key)) is not None:
-            if buffered.row is not None:
-                return dict.fromkeys(names) | self._buffer.row(buffered.row, names)
-        elif not self._buffer.is_truncated:
-            for stored in self._keys().find([change.key]).values():
-                return dict.fromkeys(names) | self.table.row(stored.row or 0, names)
+        for key in rows.old_keys(change.record) or [change.key]:
+            moved = self._moved.get(key) if key != change.key else None
+            if (row := moved or self._row(key, names)) is not None:
+                return {name: row.get(name) for name in names}
         raise DataError(
             f"the change event leaves out {', '.join(names)}, and the table has no row with its key: use REPLICA "
             "IDENTITY FULL for the source table"
         )
+
+    def _keep_moved(self, key: bytes) -> None:
+        self._moved.pop(key, None)
+        if (row := self._row(key, [field.name for field in self._columns])) is not None:
+            self._moved[key] = row
+        if len(self._moved) > MOVED_ROWS_MAX:
+            del self._moved[next(iter(self._moved))]
+
+    def _row(self, key: bytes, names: Sequence[str]) -> dict[str, Any] | None:
+        """Return some columns of a key's current row."""
+        if (buffered := self._buffer.latest.get(key)) is not None:
+            return None if buffered.row is None else self._buffer.row(buffered.row, names)
+        stored = None if self._buffer.is_truncated else self._keys().find([key]).get(key)
+        return None if stored is None else self.table.row(stored.row or 0, names)
 
     def _truncate(self, record: SinkRecord) -> None:
         if self._is_replay or len(self.context.assignment) > 1:

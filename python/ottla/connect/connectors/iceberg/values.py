@@ -12,7 +12,6 @@ from typing import Any, Final, cast
 import pyarrow as pa
 
 from ottla.connect.api import DataError, Schema, SchemaType
-from ottla.connect.auto_converter import AVRO_NAMES
 from ottla.connect.connectors.iceberg.columns import merged
 from ottla.connect.convert.json_values import write_json
 from ottla.connect.convert.logical import decimal_of, scale_of
@@ -24,6 +23,8 @@ Typed = tuple[Any, Convert | None]
 
 DEPTH_MAX: Final = 30
 _ZONED: Final = pa.timestamp("us", "UTC")
+_INFINITE: Final = {"infinity": 9_223_372_036_825_200_000, "-infinity": -9_223_372_036_832_400_000}
+"""PostgreSQL's infinite times, as the microseconds that Debezium writes for a timestamp without a time zone."""
 _INFERRED: Final[Mapping[type, Any]] = {
     type(None): pa.null(),
     bool: pa.bool_(),
@@ -54,7 +55,9 @@ def _time_of_day(microseconds: int) -> int:
     return microseconds
 
 
-def _utc(text: str) -> datetime:
+def _utc(text: str) -> datetime | int:
+    if text in _INFINITE:
+        return _INFINITE[text]
     moment = datetime.fromisoformat(text)
     return moment.astimezone(UTC) if moment.tzinfo else moment
 
@@ -64,7 +67,6 @@ _LOGICAL: Final[Mapping[str | None, Typed]] = {
     DATE_NAME: (pa.date32(), None),
     TIME_NAME: (pa.time64("us"), None),
     TIMESTAMP_NAME: (_ZONED, None),
-    AVRO_NAMES["timestamp-micros"]: (_ZONED, None),
     _TIME + "Date": (pa.date32(), None),
     _TIME + "IsoDate": (pa.date32(), lambda text: date.fromisoformat(text[:10])),
     _TIME + "Time": (pa.time64("us"), lambda ms: _time_of_day(ms * 1000)),
