@@ -474,7 +474,11 @@ impl DataPlane {
     }
 
     fn offline_log_dirs(&self) -> Vec<(String, String)> {
-        self.offline_log_dirs.clone()
+        let detached = self.log_dirs.iter().filter_map(|dir| {
+            let reason = dir.anchor.detached_reason()?;
+            Some((dir.path().display().to_string(), reason))
+        });
+        self.offline_log_dirs.iter().cloned().chain(detached).collect()
     }
 
     fn take_offline(&self, py: Python<'_>) -> Vec<(String, i32, String)> {
