@@ -105,7 +105,7 @@ def test_each_missing_replica_has_its_own_cause() -> None:
     snapshot.reassignments = {ORDERS: Reassignment(replicas=view.replicas, adding=(5,), removing=())}
     assert [finding.why for finding in of_topic(snapshot, "orders", 8000)] == [
         "Broker 2 is down or fenced. It left the cluster 7 s ago.",
-        "The log directory on broker 3 is offline.",
+        "The disk with the replica on broker 3 has failed, or was unmounted or replaced.",
         "Broker 4 runs but is out of sync: it has 300 B of the leader's 900 B.",
         "A reassignment copies to broker 5, which has 0 B of the leader's 900 B.",
     ]

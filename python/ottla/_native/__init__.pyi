@@ -324,7 +324,7 @@ class DataPlane(ReplicatedPlane):
         """Return the log directories that reject appends because they are out of space. Non-blocking."""
 
     def offline_log_dirs(self) -> list[tuple[str, str]]:
-        """Return (path as given, reason) for each log directory whose disk has failed. Non-blocking."""
+        """Return (path as given, reason) for each log directory that failed to open, or is unmounted. Non-blocking."""
 
     def take_offline(self) -> list[tuple[str, int, str]]:
         """Return (topic, partition, reason) of newly failed logs; see `Partition.reopen`. Non-blocking."""

@@ -98,7 +98,9 @@ def create(
 
 @app.command()
 def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
-    """Show a topic's partitions: leader, replicas, in-sync replicas, offsets.
+    """Show a topic's partitions: leader, replicas, in-sync and offline replicas, offsets.
+
+    The exit status is 1 if a partition has no leader, or the cluster has no controller.
 
     Example: ottla topics describe clicks
     """
@@ -121,13 +123,15 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
             )
             errors = {at.partition: error.code.name for at, error in (no_starts | no_ends).items()}
             errors |= {index: f"offline: leader {leader} is unreachable" for index, leader in lost.items()}
-            return not (lost or state.no_controller), [
+            errors |= {index: "offline: no leader" for index, p in topic.partitions.items() if p.leader_id < 0}
+            return len(led) == len(topic.partitions) and not state.no_controller, [
                 {
                     "partition": index,
                     "leader": p.leader_id,
                     "leader_epoch": p.leader_epoch,
                     "replicas": list(p.replicas),
                     "isr": list(p.isr),
+                    "offline_replicas": list(p.offline_replicas),
                     "log_start_offset": found.offset if (found := starts.get(TopicPartition(name, index))) else None,
                     "high_watermark": found.offset if (found := ends.get(TopicPartition(name, index))) else None,
                     "error": errors.get(index),
@@ -137,6 +141,8 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
 
     columns = ["partition", "leader", "leader_epoch", "replicas", "isr", "log_start_offset", "high_watermark"]
     is_available, rows = run(main)
+    if any(row["offline_replicas"] for row in rows):
+        columns.insert(columns.index("isr") + 1, "offline_replicas")
     if any(row["error"] is not None for row in rows):
         columns.append("error")
     print_rows(rows, columns, as_json=as_json, empty="The topic has no partitions.")

@@ -14,6 +14,7 @@ from ottla.cli.completion import complete_groups, complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_json, run
 from ottla.console.formatting import printable
+from ottla.errors import ErrorCode
 
 if TYPE_CHECKING:
     from ottla.console.snapshot import ClusterSnapshot, Finding
@@ -104,6 +105,8 @@ def topic(
 ) -> None:
     """Explain why partitions are offline or under-replicated, and why a last stable offset does not advance.
 
+    The exit status is 1 if there is no controller, or a partition is offline.
+
     Example: ottla why topic payments:0
     """
     from ottla.console.health import of_topic
@@ -114,7 +117,8 @@ def topic(
         raise typer.BadParameter(f"{topic_name} has no partition {index!r}")
     found = of_topic(snapshot, topic_name, snapshot.seen_ms, index=int(index) if colon else None)
     _print(found, as_json=as_json, otherwise=f"Found nothing wrong with the replicas and transactions of {name}.")
-    if snapshot.no_controller:
+    views = [view for i, view in snapshot.topics[topic_name].view.partitions.items() if index in ("", str(i))]
+    if snapshot.no_controller or not all(snapshot.is_up(view.leader_id) for view in views):
         raise typer.Exit(1)
 
 
@@ -122,7 +126,7 @@ def topic(
 def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, watch: Watch = None, as_json: AsJson = False) -> None:
     """Explain what is unhealthy in the whole cluster, and why.
 
-    The exit status is 1 if there is no controller, a broker does not respond, or a partition is offline.
+    The exit status is 1 if there is no controller, a broker does not respond, or a partition or disk is offline.
 
     Example: ottla why cluster
     """
@@ -130,5 +134,8 @@ def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, watch: Watch = None
     checked = "the parts that could be read" if snapshot.gaps else "brokers, replicas, transactions and groups"
     _print(snapshot.findings, as_json=as_json, otherwise=f"Found nothing wrong with {checked}.")
     leaders = (p.leader_id for state in snapshot.topics.values() for p in state.view.partitions.values())
-    if snapshot.no_controller or snapshot.unresponsive or not all(map(snapshot.is_up, leaders)):
+    has_failed_disk = any(
+        disk.error_code is not ErrorCode.NONE for disks in snapshot.log_dirs.values() for disk in disks
+    )
+    if snapshot.no_controller or snapshot.unresponsive or has_failed_disk or not all(map(snapshot.is_up, leaders)):
         raise typer.Exit(1)

@@ -27,6 +27,7 @@ STUCK_MS: Final = 6_000
 RECENT_MS: Final = 10 * 60 * 1000
 STORM: Final = 3
 """The number of separate membership changes within `RECENT_MS` at which a group "keeps rebalancing"."""
+DISK_REMEDY: Final = "Mount or repair the disk, and restart the broker."
 DISK_FULL_SHARE: Final = 0.9
 REBALANCING: Final = ("PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling")
 REMOVALS: Final = (MemberChange.SESSION_TIMEOUT, MemberChange.REBALANCE_TIMEOUT)
@@ -88,7 +89,7 @@ def of_brokers(snapshot: ClusterSnapshot, now_ms: int) -> Iterator[Finding]:
             name = f"Log directory {disk.log_dir} of broker {broker_id}"
             if disk.error_code is not ErrorCode.NONE:
                 why = f"The broker reports {disk.error_code.name}."
-                yield Finding("bad", f"{name} is offline", why, "Repair the disk and restart the broker.")
+                yield Finding("bad", f"{name} is offline", why, DISK_REMEDY)
             elif 0 <= disk.usable_bytes < disk.total_bytes * (1 - DISK_FULL_SHARE):
                 why = f"{size(disk.usable_bytes)} of {size(disk.total_bytes)} are free."
                 yield Finding("warning", f"{name} is nearly full", why, "Lower the retention of the largest topics.")
@@ -129,7 +130,10 @@ def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int
         since = "" if lost_ms is None else f" It left the cluster {duration(now_ms - lost_ms)} ago."
         why, remedy = {
             "down": (f"Broker {broker_id} is down or fenced.{since}", "Start it again, or reassign its replicas."),
-            "disk": (f"The log directory on broker {broker_id} is offline.", "Repair the disk and restart the broker."),
+            "disk": (
+                f"The disk with the replica on broker {broker_id} has failed, or was unmounted or replaced.",
+                DISK_REMEDY,
+            ),
             "moving": (f"A reassignment copies to broker {broker_id}, which has {has}.", "This ends by itself."),
             "slow": (
                 f"Broker {broker_id} runs but is out of sync"
@@ -137,6 +141,10 @@ def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int
                 "After a restart it catches up by itself. Otherwise check its disk, network and replication throttles.",
             ),
         }[cause]
+        if is_offline and cause == "down":
+            remedy = "Start it again."  # a reassignment needs a leader to copy from
+        if is_offline and cause in ("down", "disk") and not snapshot.no_controller:
+            remedy += " If its records are lost for good, see `ottla topics accept-loss --help`."
         severity: Severity = "bad" if is_offline else "note" if cause == "moving" else "warning"
         state = f"{'is' if len(partitions) == 1 else 'are'} {'offline' if is_offline else 'under-replicated'}"
         partitions.sort(key=lambda partition: partition.topic.startswith("_"))

@@ -160,7 +160,7 @@ class Watcher:
                 snapshot.leaders[partition.leader_id] += 1
                 for replica in partition.replicas:
                     snapshot.replicas[replica] += 1
-                in_sync = sum(map(snapshot.is_up, partition.isr))
+                in_sync = sum(snapshot.is_up(r) and r not in partition.offline_replicas for r in partition.isr)
                 if not snapshot.is_up(partition.leader_id) or in_sync < len(partition.replicas):
                     snapshot.degraded.setdefault(name, []).append(index)
 

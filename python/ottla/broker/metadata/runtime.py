@@ -9,6 +9,7 @@ from __future__ import annotations
 import heapq
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
 
 import trio
 from msgspec import Struct
@@ -23,8 +24,10 @@ from ottla.broker.metadata.core.image import (
     PartitionRegistration,
     TopicImage,
 )
-from ottla.broker.metadata.core.records import MetadataRecord
+from ottla.broker.metadata.core.records import DIRECTORY_FAILED, DIRECTORY_LOST, MetadataRecord
 from ottla.errors import ErrorCode
+
+_FAILED: Final = (DIRECTORY_FAILED, DIRECTORY_LOST)
 
 
 class Published(Struct, frozen=True, kw_only=True):
@@ -133,9 +136,8 @@ class MetadataPublisher:
     def offline_replicas(self, partition: PartitionRegistration, *, is_dir_offline: bool) -> tuple[int, ...]:
         """Return the offline replicas. `is_dir_offline` tells whether the local replica's directory is offline."""
         own, image = self.node_id, self.image
-        return tuple(
-            r for r in partition.replicas if (is_dir_offline if r == own else not image.is_online(partition, r))
-        )
+        has_failed = is_dir_offline or (own in partition.replicas and partition.directory_of(own) in _FAILED)
+        return tuple(r for r in partition.replicas if (has_failed if r == own else not image.is_online(partition, r)))
 
     def is_registered(self, image: MetadataImage) -> bool:
         """Return whether an image has the registration of this run of the broker."""

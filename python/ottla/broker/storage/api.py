@@ -184,7 +184,8 @@ class LogApi:
         async with trio.open_nursery() as nursery:
             for log_dir, threads in zip(self.log_dirs, self.space_threads, strict=True):
                 nursery.start_soon(describe, log_dir, threads)
-        results = [described[log_dir] for log_dir in self.log_dirs]
+        offline = dict(self.plane.offline_log_dirs())
+        results = [_offline(log_dir) if log_dir in offline else described[log_dir] for log_dir in self.log_dirs]
         results += map(_offline, self.offline_log_dirs)
         return DescribeLogDirsResponse(results=tuple(results), bucket=(bucket.describe_bucket(),) if bucket else ())
 
@@ -208,7 +209,7 @@ class LogApi:
 
     async def _move(self, topic: str, index: int, path: str) -> ErrorCode:
         log_dir = same_directory(path, (*self.log_dirs, *self.offline_log_dirs))
-        if log_dir in self.offline_log_dirs:
+        if log_dir in self.offline_log_dirs or log_dir in dict(self.plane.offline_log_dirs()):
             return ErrorCode.KAFKA_STORAGE_ERROR
         if log_dir not in self.log_dirs:
             return ErrorCode.LOG_DIR_NOT_FOUND

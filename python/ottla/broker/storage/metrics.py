@@ -17,11 +17,12 @@ def log_dir_families(plane: DataPlane, dirs: DataDirs) -> Iterator[Family]:
         labels = {"log_dir": str(info["path"])}
         tail.add(info["tail_bytes"], labels)
         full.add(int(info["is_full"]), labels)
-    offline = Family("ottla_log_dir_offline", "gauge", "Whether the directory could not be used at startup.")
-    for log_dir in dirs.directory_ids:
-        offline.add(0, {"log_dir": log_dir})
-    for log_dir in dirs.offline:
-        offline.add(1, {"log_dir": log_dir})
+    offline = Family(
+        "ottla_log_dir_offline", "gauge", "Whether the directory was unusable at startup, or is unmounted."
+    )
+    failed = {**dirs.offline, **dict(plane.offline_log_dirs())}
+    for log_dir in (*dirs.directory_ids, *dirs.offline):
+        offline.add(int(log_dir in failed), {"log_dir": log_dir})
     yield from (tail, full, offline)
 
 
