@@ -43,7 +43,7 @@ def test_a_replica_moves_within_its_rack_unless_that_broker_is_cordoned() -> Non
 @pytest.mark.parametrize(
     ("changes", "text"),
     [
-        ({"leaders": {}}, "t-0 has no leader"),
+        ({"leaders": {}}, "no leader to copy from in t-0"),
         ({"live": frozenset({2, 3, 4})}, "broker 1 is down"),
         ({"usable_bytes": {4: 999}}, "broker 4 would receive 1000 B, but has 999 B free"),
     ],

@@ -10,7 +10,7 @@ from ottla._common.topics import ELECTION_ACCEPT_LOSS
 from ottla.cli.clients import open_admin
 from ottla.cli.completion import complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_done, run
+from ottla.cli.output import print_done, print_notice, run
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -47,6 +47,7 @@ def accept_loss(
     leader, end_offset = run(main)
     text = f"{name}-{partition} is led by broker {leader}, and continues at offset {end_offset}."
     print_done(text, as_json=as_json, topic=name, partition=partition, leader=leader, end_offset=end_offset)
+    print_notice("groups that have committed a higher offset would skip new records: see `ottla groups reset-offsets`")
 
 
 async def _elect(admin: Admin, name: str, partition: int) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Collection, Iterable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import anyio
 
@@ -20,6 +20,8 @@ TIMEOUT_TEXT = "no response within"
 """The text of a timeout error. The server may only be busy, so the request is retried once."""
 GRACE_MS = 1_000
 """The delay before an unresponsive broker is reported, and the time to wait for a topic to appear."""
+EXPLAIN_AFTER_S = 3.0
+"""When a command that has not finished checks whether the cluster has a controller."""
 CREATION_TIMEOUT_MS = 10_000
 AUTO_CREATE_KEY = "auto.create.topics.enable"
 LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
@@ -40,7 +42,8 @@ async def open_admin(servers: str, *, topics: Collection[str] = (), group: str |
     async with Admin(servers) as admin:
         await reach(admin.network, servers, timeout_ms=REACH_TIMEOUT_MS)
         try:
-            yield admin
+            async with _explaining_waits(servers):
+                yield admin
         except KafkaError as error:
             if error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
                 raise await explain_missing_topic(admin.network, error, topics) from error
@@ -48,6 +51,31 @@ async def open_admin(servers: str, *, topics: Collection[str] = (), group: str |
                 known = [found.group_id for found in await admin.groups.list_groups()]
                 raise KafkaError(error.code, f"{error}{_near(group, known)}") from error
             raise
+
+
+@asynccontextmanager
+async def _explaining_waits(servers: str) -> AsyncIterator[None]:
+    """Print a notice if the block is slow and the cluster has no controller, for which brokers wait a long time."""
+
+    async def explain() -> None:
+        await anyio.sleep(EXPLAIN_AFTER_S)
+        from ottla.console.availability import check_availability
+
+        with suppress(KafkaError):
+            async with Admin(servers) as admin:  # the command's own connection is blocked by its request
+                if cause := (await check_availability(admin)).no_controller:
+                    print(f"ottla: still waiting. {cause}", file=sys.stderr, flush=True)
+
+    failure = None
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(explain)
+        try:
+            yield
+        except Exception as error:  # raised below, so that it is not wrapped in an exception group
+            failure = error
+        tasks.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
 
 
 async def reach(network: Network, servers: str, *, timeout_ms: int) -> None:

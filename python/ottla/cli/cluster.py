@@ -11,7 +11,7 @@ import typer
 from ottla.cli import maintenance
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_cause, print_done, print_json, print_rows, run
+from ottla.cli.output import print_cause, print_done, print_json, print_notice, print_rows, run
 from ottla.cli.reassignment.commands import decommission, rebalance
 from ottla.errors import ErrorCode, KafkaError
 
@@ -191,10 +191,20 @@ def unregister(node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
 
     Example: ottla cluster unregister 4
     """
+    from ottla.console.availability import check_availability
+    from ottla.console.formatting import counted
 
     async def main() -> None:
         async with open_admin(bootstrap_server) as admin:
+            if node_id in (await check_availability(admin, topics=None, with_quorum=False)).round_trips_ms:
+                text = f"broker {node_id} is running, and would register again at once: stop it first"
+                raise KafkaError(ErrorCode.INVALID_REQUEST, text)
+            topics = admin.network.view.topics.values()
+            left = sum(node_id in partition.replicas for topic in topics for partition in topic.partitions.values())
             await admin.cluster.unregister_broker(node_id)
+            if left:
+                remedy = f"`ottla cluster decommission {node_id} --execute` rebuilds them on other brokers"
+                print_notice(f"broker {node_id} still has {counted(left, 'replica')}: {remedy}")
 
     run(main)
     print_done(f"Broker {node_id} is unregistered.", as_json=as_json, node_id=node_id)

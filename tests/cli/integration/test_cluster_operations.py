@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import subprocess
 import time
 from pathlib import Path
 
@@ -37,6 +38,7 @@ def test_replicas_move_and_a_lost_quorum_is_diagnosed(ottla: Ottla, tmp_path: Pa
         tour(ottla, servers := cluster.nodes[1].bootstrap_servers)
         create_topic(servers, NewTopic(name="spread", assignments=[[1, 2, 3], [2, 3, 1], [3, 1, 2]]))
         wait_until(lambda: ottla("cluster", "ok-to-stop", "9", "-b", servers).status == 2)
+        assert "broker 2 is running" in ottla("cluster", "unregister", "2", "-b", servers).err
         cluster.nodes[2].kill()
         wait_until(lambda: b"lose its majority" in ottla("cluster", "ok-to-stop", "3", "-b", servers).out)
         cluster.nodes[3].kill()
@@ -46,6 +48,12 @@ def test_replicas_move_and_a_lost_quorum_is_diagnosed(ottla: Ottla, tmp_path: Pa
             assert ran.status == 1, command
             assert CAUSE.encode() in ran.lines[command.startswith("top ")], ran
         assert b"offline: spread-" in ottla("why", "topic", "spread", "-b", servers).out
+        creating = [*operating.OTTLA, "topics", "create", "later", "-b", servers]
+        with subprocess.Popen(creating, stderr=subprocess.PIPE, text=True) as process:
+            assert process.stderr is not None
+            notice = next((line for line in process.stderr if "still waiting" in line), "")
+            process.kill()
+        assert CAUSE in notice
         with serving("console", "-b", servers) as url:
             wait_until(lambda: CAUSE in httpx.get(f"{url}/topics", timeout=60).text, pause_s=0.3)
 

@@ -78,7 +78,7 @@ def with_in_flight(found: Survey, planned: Iterable[Move]) -> list[Move]:
 def check(found: Survey, planned: Sequence[Move]) -> None:
     """Raise `KafkaError` if a move could not complete."""
     if offline := [move.partition for move in planned if move.adding and move.partition not in found.leaders]:
-        raise rejected(f"{some(offline)} has no leader to copy from: `ottla why cluster` shows the cause")
+        raise rejected(f"there is no leader to copy from in {some(offline)}: `ottla why cluster` shows the cause")
     if down := sorted({broker for move in planned for broker in move.after} - found.live):
         raise rejected(f"broker {some(down)} is down, so its partitions cannot move: start it, or decommission it")
     sizes, incoming = {load.partition: load.size_bytes for load in found.loads}, Counter[int]()

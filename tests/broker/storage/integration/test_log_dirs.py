@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from tests.kit.broken_disk import break_disk, give_back, mend_disk, take_away
-from tests.kit.operating import ottla
+from tests.kit.operating import PATIENT, metrics_page, ottla, partition
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
@@ -310,6 +311,29 @@ def test_nothing_is_written_to_the_mount_point_of_a_disk_that_disappears(disks: 
 
 
 @pytest.mark.slow
+def test_a_disk_that_disappears_is_reported_until_it_is_back(disks: Disks) -> None:
+    broker, mount_point = disks.broker, disks.dirs["b"]
+    broker.settings = {**broker.settings, **PATIENT}
+    with broker, Wire(broker.port) as wire:
+        topic, servers = disks.fill(wire)["b"][0], broker.bootstrap_servers
+        take_away(mount_point)
+        mount_point.mkdir()
+        wait_until(lambda: partition(broker, topic).offline_replicas == (1,), disks.log)
+        said = ottla("why", "cluster", "--watch", 0, "-b", servers, status=1)
+        assert f"Log directory {mount_point} of broker 1 is offline" in said
+        assert f"offline: {topic}-0" in said
+        assert "accept-loss" in ottla("why", "topic", topic, "--watch", 0, "-b", servers, status=1)
+        (row,) = json.loads(ottla("topics", "describe", topic, "--json", "-b", servers, status=1))
+        assert (row["leader"], row["offline_replicas"]) == (-1, [1])
+        assert f'ottla_log_dir_offline{{log_dir="{mount_point}"}} 1' in metrics_page(broker)
+        mount_point.rmdir()
+        give_back(mount_point)
+        wait_until(lambda: partition(broker, topic).leader_id == 1, disks.log)
+        assert f'ottla_log_dir_offline{{log_dir="{mount_point}"}} 0' in metrics_page(broker)
+        assert wire.values(topic) == [topic.encode()]
+
+
+@pytest.mark.slow
 def test_the_loss_of_one_partition_is_accepted_and_its_old_copy_becomes_a_stray(disks: Disks) -> None:
     broker = disks.broker
     with broker:
@@ -319,7 +343,8 @@ def test_the_loss_of_one_partition_is_accepted_and_its_old_copy_becomes_a_stray(
         break_disk(disks.disks["b"])
         broker.start()
         printed = ottla("topics", "accept-loss", lost, 0, "--yes", "-b", broker.bootstrap_servers)
-        assert printed == f"{lost}-0 is led by broker 1, and continues at offset 0.\n"
+        assert printed.startswith(f"{lost}-0 is led by broker 1, and continues at offset 0.\n")
+        assert "ottla groups reset-offsets" in printed
         with Wire(broker.port) as wire:
             assert wire.produce(lost, b"new").error_code is ErrorCode.NONE
             assert wire.produce(kept, b"new").error_code is ErrorCode.KAFKA_STORAGE_ERROR
