@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, suppress
@@ -110,6 +111,26 @@ def test_records_that_the_source_deleted_before_their_copy_fail_one_run(pair: tu
     assert "offsets 0 to 0 of expired-1" in said
     assert migrate(old, new, "--topics", "expired")["records"] == 0  # the failed run copied the rest
     wait_until(lambda: len(unread(new, topic="expired")) == 12)
+
+
+def test_a_copy_that_retention_overtakes_continues_and_fails_at_the_end(pair: tuple[str, str]) -> None:
+    old, new = pair
+    recreate(old, "overtaken", 3)
+    command = [*OTTLA, "migrate", "--from", old, "--to", new, "--topics", "overtaken", "--follow"]
+    with Admin(old) as admin, Admin(new) as target, Producer(old) as producer, ExitStack() as stack:
+        process = stack.enter_context(subprocess.Popen(command, stderr=subprocess.PIPE, text=True))
+        stack.callback(process.kill)
+        wait_until(lambda: "overtaken" in [view.name for view in target.topics.list_topics()])
+        wait_until(lambda: len(unread(new, topic="overtaken")) == 3)
+        process.send_signal(signal.SIGSTOP)
+        for number in range(20):  # a fetch that was waiting returns only the first of these
+            producer.send_and_wait("overtaken", b"%d" % number, partition=0)
+        admin.topics.delete_records({TopicPartition("overtaken", 0): 22})
+        process.send_signal(signal.SIGCONT)
+        wait_until(lambda: unread(new, topic="overtaken")[-1][2] == b"19")
+        process.terminate()
+        assert "to 21 of overtaken-0" in process.communicate(timeout=60)[1]
+        assert process.returncode == 1
 
 
 def test_records_that_the_targets_settings_reject_are_copied(pair: tuple[str, str]) -> None:
