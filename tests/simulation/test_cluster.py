@@ -43,12 +43,12 @@ def test_a_seed_gives_the_same_run_alone_and_among_others() -> None:
     ],
 )
 def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
-    harsh = ["--harsh"] * (bug == "forgotten_epoch_check")  # 200 mild runs can miss it
-    found = simulate(0, "--count", "200", "--bug", bug, *harsh, "--until-failure").stdout
+    condition = ["--condition", "crashed_eligible_replica"] * (bug == "forgotten_epoch_check")  # too rare by chance
+    found = simulate(0, "--count", "200", "--bug", bug, *condition, "--until-failure").stdout
     replay = re.search(rf"replay it: python -m tests.simulation.cluster (\d+) --bug {bug}", found)
     assert replay is not None
     assert "no progress" not in found, "the bug is to cost records, not time"
-    assert simulate(int(replay[1]), "--count", "1", *harsh).returncode == 0, "the seed fails without the bug too"
+    assert simulate(int(replay[1]), "--count", "1", *condition).returncode == 0, "the seed fails without the bug too"
 
 
 def test_a_missed_wake_up_among_quiet_partitions_is_caught() -> None:

@@ -27,6 +27,7 @@ from tests.simulation.cluster.troubles import swap_addresses, unplug_log_dir
 PLAIN: Final = "plain", 0
 QUIET_TOPIC: Final = "quiet"
 QUIET_PARTITIONS: Final = 40
+FENCED_AFTER_S: Final = 5
 DELETING: Final = "deleting", 0
 DELETING_CONFIGS: Final = {"cleanup.policy": "compact", "delete.retention.ms": "100", "segment.ms": "300"}
 
@@ -205,8 +206,26 @@ async def deposed_leader(client: Client) -> None:
         repair()
 
 
-DISKLESS_CONDITIONS: Final = {"deposed_leader": deposed_leader}
-"""No seed draws these. They need `--storage diskless`."""
+async def crashed_eligible_replica(client: Client) -> None:
+    """The ISR empties. The first eligible replica to return has lost power, so it must not become the leader."""
+    await client.init_producer()
+    leader, crashed, lagging = await _replicas(client, PLAIN)
+    lagging.is_held = crashed.is_held = leader.is_held = True
+    lagging.kill()
+    for _ in range(5):
+        await client.produce(PLAIN, [FILLER])
+    crashed.loses_power = client.world.may_forget(crashed)
+    for node in (crashed, leader):
+        node.kill()
+        await trio.sleep(FENCED_AFTER_S)
+    for node in (crashed, lagging, leader):
+        node.is_held = False
+        node.start()
+        await trio.sleep(2)
+
+
+UNDRAWN_CONDITIONS: Final = {each.__name__: each for each in (deposed_leader, crashed_eligible_replica)}
+"""No seed draws these. The first needs `--storage diskless`, and the second gets a separate controller."""
 COMPACTS: Final = {"long_absence": True, "failed_follower": False}
 """Whether the run compacts, for conditions that depend on it. Compacting runs roll their first segment early."""
 CONDITIONS: Final[dict[str, Callable[[Client], Awaitable[None]]]] = {

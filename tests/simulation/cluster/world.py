@@ -21,7 +21,7 @@ from tests.kit.faults.history import History, anomalies
 from tests.simulation.cluster import clients, store
 from tests.simulation.cluster.checks import PASSING_TOPIC, Checks
 from tests.simulation.cluster.clients import PARTITIONS, At, Client
-from tests.simulation.cluster.conditions import COMPACTS, CONDITIONS, DISKLESS_CONDITIONS
+from tests.simulation.cluster.conditions import COMPACTS, CONDITIONS, UNDRAWN_CONDITIONS
 from tests.simulation.cluster.loop import PROCESS, Loop
 from tests.simulation.cluster.network import CONTROLLER_PORT, Network
 from tests.simulation.cluster.node import Node, replace_the_machine
@@ -36,10 +36,11 @@ CONDITION_SHARE: Final = 0.2
 RARE_FAULT_SHARE: Final = 0.06
 HEALING_S: Final = 60.0
 BOTH: Final = "broker,controller"
+SEPARATE_CONTROLLER: Final = "controller", "broker", "broker", "broker"
 SHAPES: Final = (
     *[(BOTH, BOTH, BOTH)] * 4,
     *[(BOTH, BOTH, BOTH, "broker")] * 2,
-    ("controller", "broker", "broker", "broker"),
+    SEPARATE_CONTROLLER,
     (BOTH, BOTH, BOTH, "controller", "controller"),
 )
 SETTINGS: Final = {
@@ -108,7 +109,8 @@ class World(logging.Handler):
         self.compacts = COMPACTS.get(self._condition or "", self.random.random() < (0.6 if is_harsh else 0.3))
         self.loads = [load for load in LOADS if self.random.random() < (0.6 if is_harsh else 0.35)]
         self.topics = ["plain", *(load for load in self.loads if load != "taken")]
-        roles = dict(enumerate(self.random.choice(SHAPES), 1))
+        shape = self.random.choice(SHAPES)
+        roles = dict(enumerate(SEPARATE_CONTROLLER if self._condition == "crashed_eligible_replica" else shape, 1))
         voters = ",".join(f"{n}@node{n}:{CONTROLLER_PORT}" for n, role in roles.items() if "controller" in role)
         snapshot_bytes = str(self.random.choice((2_000, 1 << 20)))
         lag_ms = str(self.random.choice((1_500, 1_500, 30_000)))
@@ -205,7 +207,7 @@ class World(logging.Handler):
         self.tell("CONDITION", condition)
         is_over = False
         self._deadline(f"no progress under {condition}", lambda: is_over)
-        await (CONDITIONS | DISKLESS_CONDITIONS)[condition](client)
+        await (CONDITIONS | UNDRAWN_CONDITIONS)[condition](client)
         await self.wait_whole(client)
         is_over = True
 
