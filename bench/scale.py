@@ -31,7 +31,7 @@ from ottla._protocol.versions import ApiKey
 
 PARTITIONS_PER_TOPIC = 500
 ROUNDS = 5
-ROUND_RECORDS = 400
+ROUND_RECORDS = 2_000
 IDLE_S = 60.0
 """Long enough to include the checkpoints, which are written once a minute."""
 SETTLE_S = 3.0
@@ -120,26 +120,25 @@ def busy_cores(count: int) -> Iterator[None]:
         yield
 
 
-def measure(sizes: list[int], *, busy: int) -> pages.Scale:
+def measure(cluster: Cluster, sizes: list[int], *, busy: int) -> pages.Scale:
     by_size: dict[str, dict[str, float]] = {}
     topics = ["load"]
-    with started(Ottla) as cluster:
-        elections = events(cluster, "controller_active", "isr_changed")
-        for size in (0, *sizes):
-            with busy_cores(busy):
-                while (len(topics) - 1) * PARTITIONS_PER_TOPIC < size:
-                    topics.append(f"quiet-{len(topics)}")
-                    create(cluster[0], topics[-1], PARTITIONS_PER_TOPIC)
-                while not all(leaders(node, topics[-1]) for node in cluster):
-                    time.sleep(0.1)
-            found = by_size[str(size)] = idle(cluster) | round_trips(cluster) | one_more_topic(cluster, f"more-{size}")
-            print(size, found, f"load average {os.getloadavg()[0]:.1f}", file=sys.stderr, flush=True)
-        disturbances = events(cluster, "controller_active", "isr_changed") - elections
-        return pages.Scale(
-            circumstances=f"{pages.circumstances()}, at a load average of {os.getloadavg()[2]:.0f}",
-            by_size=by_size,
-            largest={pages.DISTURBANCES: disturbances} | failover(cluster, topics[-1]),
-        )
+    elections = events(cluster, "controller_active", "isr_changed")
+    for size in (0, *sizes):
+        with busy_cores(busy):
+            while (len(topics) - 1) * PARTITIONS_PER_TOPIC < size:
+                topics.append(f"quiet-{len(topics)}")
+                create(cluster[0], topics[-1], PARTITIONS_PER_TOPIC)
+            while not all(leaders(node, topics[-1]) for node in cluster):
+                time.sleep(0.1)
+        found = by_size[str(size)] = idle(cluster) | round_trips(cluster) | one_more_topic(cluster, f"more-{size}")
+        print(size, found, f"load average {os.getloadavg()[0]:.1f}", file=sys.stderr, flush=True)
+    disturbances = events(cluster, "controller_active", "isr_changed") - elections
+    return pages.Scale(
+        circumstances=f"{pages.circumstances()}, at a load average of {os.getloadavg()[2]:.0f}",
+        by_size=by_size,
+        largest={pages.DISTURBANCES: disturbances} | failover(cluster, topics[-1]),
+    )
 
 
 def main() -> None:
@@ -148,11 +147,12 @@ def main() -> None:
     parser.add_argument("--busy", type=int, default=0, help="processes that keep a core busy while topics are created")
     parser.add_argument("--publish", action="store_true", help="also write docs/performance*")
     arguments = parser.parse_args()
-    found = measure(sorted(arguments.sizes), busy=arguments.busy)
-    print(pages.scale_tables(found))
-    if arguments.publish:
-        pages.SCALE.write_text(json.dumps(found._asdict(), indent=1) + "\n")
-        pages.write()
+    with started(Ottla) as cluster:  # report first, because deleting the directories takes minutes
+        found = measure(cluster, sorted(arguments.sizes), busy=arguments.busy)
+        print(pages.scale_tables(found), flush=True)
+        if arguments.publish:
+            pages.SCALE.write_text(json.dumps(found._asdict(), indent=1) + "\n")
+            pages.write()
 
 
 if __name__ == "__main__":
