@@ -330,3 +330,21 @@ def test_infinite_times_sort_around_all_others(topic: Topic, tmp_path: Path) -> 
     found = table_at(tmp_path).scan().to_arrow()["until"].cast("int64").to_pylist()
     assert found == [9_223_372_036_825_200_000, 0, -9_223_372_036_832_400_000]
     assert len(table_at(tmp_path).scan(row_filter="until > '2026-01-01T00:00:00+00:00'").to_arrow()) == 1
+
+
+@pytest.mark.parametrize("is_replaced", [True, False], ids=["by another writer", "lost"])
+def test_a_data_file_disappears_before_a_widening_reads_it(topic: Topic, tmp_path: Path, is_replaced: bool) -> None:
+    topic.add({"n": 1})
+    with Writer(topic, DirectoryStore(tmp_path), **TIDY) as writer:
+        writer.sync()
+        (first,) = (tmp_path / "data").glob("*.parquet")
+        topic.add({"n": 0.5})
+        if is_replaced:
+            sync(topic, tmp_path, **TIDY)
+            first.unlink(missing_ok=True)
+            writer.finish()
+            assert tables.values(tables.by_pyiceberg(tmp_path)) == [{"n": 1.0}, {"n": 0.5}]
+        else:
+            first.unlink()
+            with pytest.raises(ConnectError, match="restore the file"):
+                writer.finish()

@@ -184,6 +184,11 @@ class Writer:
                 for r in read
             ]
         )
+        while self.task.postponed:
+            self.flush()
+            if self.task.must_reopen:
+                return
+            self.task.put(self.task.postponed)
         self._positions |= {TopicPartition("t", record.partition): record.offset + 1 for record in read}
         self.task.advance(self._positions)
 

@@ -80,7 +80,9 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         self._moved: dict[bytes, dict[str, Any]] = {}
         """By old key, the rows that a change of their key has deleted, until the event with the new key arrives."""
         self._is_full = False
-        """Whether `_put` has stopped early, because records can take far more space as rows than in their topic."""
+        """Whether `_put` needs a `flush` to go on: rows can take far more space than records, or the table is stale."""
+        self._has_missed = False
+        """Whether the last `_put` has missed a file."""
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
@@ -204,7 +206,13 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         while True:
             self._is_full = False
             with self._explained():
-                self._put(unhandled())
+                try:
+                    self._put(unhandled())
+                    self._has_missed = False
+                except ObjectMissing:  # another writer may have expired this task's snapshot
+                    if self._has_missed:
+                        raise
+                    self._has_missed = self._is_stale = self._is_full = True
             if not (self._is_full and self._is_replay):
                 break
             self.flush()
