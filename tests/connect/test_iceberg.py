@@ -348,3 +348,10 @@ def test_a_data_file_disappears_before_a_widening_reads_it(topic: Topic, tmp_pat
             first.unlink()
             with pytest.raises(ConnectError, match="restore the file"):
                 writer.finish()
+
+
+def test_a_filter_finds_nan(topic: Topic, tmp_path: Path) -> None:
+    for number in (3.0, float("nan")):
+        topic.add({"x": number}, schema=struct({"x": api.FLOAT64}))
+    assert sync(topic, tmp_path) == []
+    assert [len(table_at(tmp_path).scan(row_filter=test).to_arrow()) for test in ("x is nan", "x != 3")] == [1, 1]

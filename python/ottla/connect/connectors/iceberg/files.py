@@ -49,7 +49,6 @@ sequence number of the oldest. It has the form of a UUID, because SeaweedFS's ta
 ROW_GROUP_BYTES: Final = 32 << 20
 _BOUND_BYTES_MAX: Final = 64
 _BOUNDS: Final = {"INT32": struct.Struct("<i"), "INT64": struct.Struct("<q"), "BOOLEAN": struct.Struct("?")}
-"""Floats get no bounds: Parquet's omit NaN, which engines sort above all numbers."""
 _ALIASES: Final = re.compile(r"^(?:(file):/+|(s3)[an]?://|/)")
 
 
@@ -70,10 +69,20 @@ class Encoded(Struct, frozen=True):
     metrics: dict[str, Any]
 
 
+def _with_statistics(fields: Any, prefix: str = "") -> Iterator[str]:
+    """Yield the columns that get statistics. Those of floats would omit NaN, so readers would skip rows that match."""
+    for field in fields:
+        if pa.types.is_struct(field.type):
+            yield from _with_statistics(field.type, f"{prefix}{field.name}.")
+        elif not pa.types.is_floating(field.type):
+            yield prefix + field.name
+
+
 def encode(batches: Iterable[Any], schema: Any, *, bound_bytes_max: int = _BOUND_BYTES_MAX) -> Encoded:
     """Write record batches as Parquet, with the columns and the field ids of `schema`."""
     out, group, group_bytes = pa.BufferOutputStream(), [], 0
-    with pq.ParquetWriter(out, schema, compression="zstd", store_schema=False, dictionary_pagesize_limit=1 << 17) as w:
+    options = {"dictionary_pagesize_limit": 1 << 17, "write_statistics": list(_with_statistics(schema))}
+    with pq.ParquetWriter(out, schema, compression="zstd", store_schema=False, **options) as w:
         for part in (part for batch in batches if len(batch) for part in conformed_slices(batch, schema)):
             group.append(part)
             group_bytes += part.nbytes
