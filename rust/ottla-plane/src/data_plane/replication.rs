@@ -115,7 +115,9 @@ impl DataPlane {
         for (node_id, rack) in racks {
             by_rack.entry(rack).or_default().push(node_id);
         }
-        by_rack.values_mut().for_each(|brokers| brokers.sort_unstable());
+        for brokers in by_rack.values_mut() {
+            brokers.sort_unstable();
+        }
         let racks: Vec<_> = by_rack.into_iter().collect();
         self.replication.racks_version += u64::from(racks != self.replication.racks);
         self.replication.racks = racks;

@@ -63,7 +63,7 @@ class FetchSession:
         if self.epoch == 0:
             self.on_lost()
             named = dict(wanted)
-        forgotten = [at for at in changed if at not in wanted and self.known.pop(at, None)]
+        forgotten = [at for at in changed if at not in wanted and self.known.pop(at, None) is not None]
         self.known.update(named)
         ids = {at.topic: place.topic_id for at, place in named.items()}
         self._ids.update(ids)
