@@ -44,7 +44,7 @@ SMALLER = {"ottla": 1, "kafka": 1, "eos": 1, "baseline": 1, "quix": 10, "faust":
 OTHERS = ["kafka", "eos", "quix", "faust"]
 ROUND_SECONDS_MAX = 180
 COMPILING_MAX = 0.05
-"""A JVM is warm once its JIT compilers take less than this share of its CPU time."""
+"""A JVM is warm once its JIT compilers take less than this share of its CPU time in two successive rounds."""
 
 
 class Round(NamedTuple):
@@ -161,10 +161,10 @@ class Application:
 
 def measure(applications: list[Application], options: argparse.Namespace) -> None:
     """All applications get the same rounds, so that their stores have the same size."""
-    for _ in range(options.warm_ups):
+    for number in range(options.warm_ups):
         for each in applications:
             each.warm_ups.append(each.round(options.records))
-        if all(each.warm_ups[-1].compiling < COMPILING_MAX * each.warm_ups[-1].cpu for each in applications):
+        if number and all(r.compiling < COMPILING_MAX * r.cpu for each in applications for r in each.warm_ups[-2:]):
             break
     for each in applications * options.rounds:
         each.rounds.append(each.round(options.records))
@@ -225,7 +225,7 @@ def main() -> None:
     parser.add_argument("--baseline", type=Path, help="a folder with an earlier build of the ottla package")
     parser.add_argument("--records", type=int, default=1_000_000, help="in one round")
     parser.add_argument("--keys", type=int, default=10_000, help="of the text loads")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--warm-ups", type=int, default=10, help="the most rounds before those that count")
     parser.add_argument("--jars", type=Path, default=Path(".tools/java/lib"), help="Kafka's: make compat-tools")
     parser.add_argument("--environment", type=Path, default=Path(".tools/streams"), help="for Quix Streams and Faust")

@@ -29,13 +29,18 @@ def takeover(directory: Path) -> None:
 
 
 def changelog(directory: Path) -> None:
+    for keys in (KEYS, KEYS * UPDATES):  # the second store does not fit the default memory budget
+        replay(directory / str(keys), keys)
+
+
+def replay(directory: Path, keys: int) -> None:
     builder = StreamsBuilder()
     builder.table("in", Materialized(name="rows"), value_serde=serdes.STRING)
     topology, runs = builder.build(), []
     with Ottla(directory / "broker") as broker:
         with Admin(broker.bootstrap) as admin, Producer(broker.bootstrap) as producer:
             admin.topics.create([NewTopic(name=name, partitions=1) for name in ("in", "app-rows-changelog")])
-            records = ((b"%d" % (n * 7919 % KEYS), b"%050d" % n) for n in range(KEYS * UPDATES))
+            records = ((b"%d" % (n * 7919 % keys), b"%050d" % n) for n in range(KEYS * UPDATES))
             producer.send_many(records, topic="app-rows-changelog")
         for run in range(RUNS):
             config = {"application.id": "app", "bootstrap.servers": broker.bootstrap, "state.dir": directory / str(run)}
@@ -43,10 +48,10 @@ def changelog(directory: Path) -> None:
             with Streams(topology, config) as streams:
                 streams.wait()
                 wall_s, running_s = time.monotonic() - began_s, time.process_time() - cpu_s
-                assert streams.query("rows", KeyQuery(key="0"))[0][1].value == f"{KEYS * (UPDATES - 1):050}"
+                assert streams.query("rows", KeyQuery(key="0"))[0][1].value == f"{KEYS * UPDATES - keys:050}"
             runs.append((wall_s, running_s, time.process_time() - cpu_s))
     wall_s, running_s, saved_s = (median(column) for column in zip(*runs, strict=True))
-    print(f"{KEYS * UPDATES} changelog records with {KEYS} keys: RUNNING after {wall_s:.2f} s, goal 2 s")
+    print(f"{KEYS * UPDATES} changelog records with {keys} keys: RUNNING after {wall_s:.2f} s, goal 2 s")
     print(
         f"  {running_s:.2f} s of CPU until then, and {saved_s:.2f} s until the file is written and closed", flush=True
     )
