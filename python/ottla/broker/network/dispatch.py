@@ -19,6 +19,7 @@ from ottla._protocol.messages.api_versions import ApiVersion, ApiVersionsRespons
 from ottla._protocol.schema import message_shape
 from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.broker.clock import instant, now_ms
+from ottla.broker.network.amplification import CHECKED, amplification_error
 from ottla.broker.network.connection import NEEDS_TASK, CloseConnection, Connection, NeedsTask, Response
 from ottla.broker.network.context import Access, RequestContext, Verdict
 from ottla.broker.network.decoding import LARGE_BYTES_MIN, SMALL_ITEMS_MAX, decode_if_small, decode_large, string_error
@@ -122,6 +123,13 @@ class Dispatcher:
         started_ns = monotonic_ns()
         try:
             message, verdict = await self._authorize(work, context, request[5])
+            allowed = message if verdict is None else verdict.request
+            if (
+                context.api in CHECKED
+                and allowed is not None
+                and (excess := await offload(partial(amplification_error, context.api, allowed)))
+            ):
+                verdict = self._access.reject(context, message, excess)
             if work.is_large:
                 await work.next_slice()
             context.now = instant()
