@@ -90,6 +90,15 @@ def test_length_and_line_framing_accept_any_chunking() -> None:
         Frames().feed(b"99999999999 x")
 
 
+@pytest.mark.parametrize("first", [b"POST /a?b HTTP/1.1\r\n", b"GET / HTTP/1.0\r\n", b"\x16\x03\x01\n"])
+def test_syslog_rejects_the_connection_of_a_browser(first: bytes) -> None:
+    frames = Frames()
+    assert frames.feed(first[:2]) == []
+    with pytest.raises(FramingError, match="HTTP or TLS"):
+        frames.feed(first[2:] + b"<14>from a web page\n")
+    assert Frames().feed(b"<14>a\n" + first) == [b"<14>a", first.rstrip()]
+
+
 def test_no_line_stops_the_source() -> None:
     assert FORMATS["access"].parse('h - - [01/Jan/2026:00:00:00 +9999] "GET / HTTP/1.1" 200 1')["time"] is None
     for line in (r'{"a": "\ud800"}', '{"a":' * 500 + "1" + "}" * 500, '{"a": %s}' % ("9" * 5000)):

@@ -34,7 +34,6 @@ class Connection(trio.abc.HalfCloseableStream):
     Attributes:
         stream: The stream for HTTP: this connection, or the TLS stream on top of it.
         peer: The peer's IP address.
-        local_address: The IP address that the peer connected to.
         has_served: Whether a request has passed the port's checks.
         stalled: How many of the requests in flight wait for the peer to accept their response.
     """
@@ -43,7 +42,6 @@ class Connection(trio.abc.HalfCloseableStream):
         self._transport, self._idle_timeout_s, self.socket = transport, idle_timeout_s, transport.socket
         self.stream: trio.abc.Stream = self
         self.peer: str = self.socket.getpeername()[0]
-        self.local_address: str = self.socket.getsockname()[0]
         self.scope = trio.CancelScope(deadline=trio.current_time() + idle_timeout_s)
         self.requests, self.stalled, self.has_served = 0, 0, False
         self._evictable_s = math.inf

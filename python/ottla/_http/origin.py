@@ -29,19 +29,18 @@ def header_table(headers: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
     return {name: ", ".join(found) for name, found in values.items()}
 
 
-async def origin_problem(headers: Mapping[str, str], allowed: AllowedHosts, local_address: str) -> str | None:
+async def origin_problem(headers: Mapping[str, str], allowed: AllowedHosts) -> str | None:
     """Return why a request may come from a web site; None if it does not.
 
     `Host` must be an IP address or an allowed name, which stops DNS rebinding. `Origin` and `Sec-Fetch-Site`, which
-    only browsers send, must not name another origin. A server whose `local_address` is on loopback accepts any `Origin`
-    on loopback.
+    only browsers send, must not name another origin. Another port on loopback is another origin too.
     """
     host = headers.get("host")  # browsers always send a Host header
     if host and "*" not in allowed.names and not is_known_host(host, [*allowed.names, socket.gethostname()]):
         full_name = await trio.to_thread.run_sync(_full_host_name, abandon_on_cancel=True)
         if not is_known_host(host, [full_name]):
             return f"The Host header {host!r} is not a known name of this server: add it to {allowed.setting}."
-    if is_cross_origin(headers, allow_local=is_loopback(local_address)):
+    if is_cross_origin(headers):
         return "Requests from web sites are rejected: the Origin or Sec-Fetch-Site header names another origin."
     return None
 
@@ -62,32 +61,21 @@ def is_known_host(host: str, names: Collection[str]) -> bool:
         return False
 
 
-def is_cross_origin(
-    headers: Mapping[str, str], *, allow_links: bool = False, allow_local: bool = False, public: str | None = None
-) -> bool:
+def is_cross_origin(headers: Mapping[str, str], *, allow_links: bool = False, public: str | None = None) -> bool:
     """Return whether a browser sent the request on behalf of a page from another origin.
 
-    `allow_links` ignores `Sec-Fetch-Site`, and `allow_local` accepts an `Origin` on loopback. `public` is the server's
-    origin behind a reverse proxy, which may change the `Host` header.
+    `allow_links` ignores `Sec-Fetch-Site`. `public` is the server's origin behind a reverse proxy, which may change
+    the `Host` header.
     """
     if not allow_links and headers.get("sec-fetch-site", "none") not in ("none", "same-origin"):
         return True
     host, origin = headers.get("host", "").lower(), headers.get("origin")
-    if origin is None or origin.lower() in (f"http://{host}", f"https://{host}", public):
-        return False
-    return not (allow_local and _is_local_site(origin))
+    return origin is not None and origin.lower() not in (f"http://{host}", f"https://{host}", public)
 
 
 def is_loopback(host: str) -> bool:
     """Return whether a host is `localhost` or a loopback address."""
     try:
         return host == "localhost" or ip_address(host.removeprefix("::ffff:")).is_loopback
-    except ValueError:
-        return False
-
-
-def _is_local_site(origin: str) -> bool:
-    try:
-        return "," not in origin and is_loopback(urlsplit(origin).hostname or "")
     except ValueError:
         return False

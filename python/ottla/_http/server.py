@@ -131,9 +131,7 @@ async def _guard(
         await send({"type": "websocket.close"})
         return
     headers = header_table(scope["headers"])
-    if allowed_hosts is not None and (
-        problem := await origin_problem(headers, allowed_hosts, connection.local_address)
-    ):
+    if allowed_hosts is not None and (problem := await origin_problem(headers, allowed_hosts)):
         response = JSONResponse({"error_code": 403, "message": problem}, 403)
     else:
         path = scope["raw_path"].decode("latin-1")

@@ -76,6 +76,7 @@ def test_a_worker_of_a_group(servers: str, tmp_path: Path, monkeypatch: pytest.M
             ({"host": "rebound.test"}, 403),
             ({"host": "connect.test:8083", "origin": "http://connect.test:8083"}, 200),
             ({"origin": "http://other.test"}, 403),
+            ({"origin": "http://127.0.0.1:1"}, 403),
             ({"sec-fetch-site": "cross-site"}, 403),
         ):
             assert httpx.get(worker.rest.address, headers=headers, timeout=60).status_code == status

@@ -14,6 +14,11 @@ from ottla.connect.settings import texts_of
 
 _GROUP: Final = "Security"
 _WITHOUT_LOGIN: Final = f"start the worker with --insecure ({INSECURE}=true)"
+SECURITY_KEYS: Final = (
+    r"(ssl|listeners\.https|authentication|(ottla\.)?oauthbearer)\..*"
+    r"|(token|ottla\.bearer\.token|ottla\.password\.file|rest\.extension\.classes|java\.security\.auth\.login\.config)$"
+)
+"""Matches the settings that secure a port. A source must reject those that it does not implement."""
 
 
 def check_open_host(host: str) -> str | None:
@@ -29,6 +34,13 @@ def _check_url(text: str) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class PortConfig:
+    refused = (
+        (
+            SECURITY_KEYS,
+            f"use token, {PASSWORD_FILE}, oauthbearer.expected.issuer, ssl.keystore.location or ssl.client.auth",
+        ),
+    )
+
     host: Annotated[str, Setting("The address to listen on. Any but loopback needs a login.")] = "127.0.0.1"
     token: Annotated[Secret | None, Setting("Requests need `Authorization: Bearer TOKEN`.", group=_GROUP)] = None
     password_file: Annotated[
@@ -43,6 +55,10 @@ class PortConfig:
     ] = None
     oauthbearer_expected_audience: Annotated[
         tuple[str, ...], Setting("A bearer token must name one of these audiences.", group=_GROUP)
+    ] = ()
+    required_scopes: Annotated[
+        tuple[str, ...],
+        Setting("The scopes that a bearer token must have.", name="ottla.oauthbearer.required.scopes", group=_GROUP),
     ] = ()
     ssl_keystore_location: Annotated[
         str | None, Setting("The key and certificate (PEM, PKCS#12, JKS) for HTTPS.", group=_GROUP, paths=local_path)

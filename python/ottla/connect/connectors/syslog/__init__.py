@@ -10,7 +10,7 @@ from typing import Annotated
 import trio
 
 from ottla.connect.api import ConnectError, Connector, Setting, SourceContext, SourceRecord, SourceTask
-from ottla.connect.connectors.ports import check_open_host
+from ottla.connect.connectors.ports import SECURITY_KEYS, check_open_host
 from ottla.connect.connectors.record_size import CONTINUED, MessageSplitter, record_bytes_max
 from ottla.connect.connectors.syslog.format import SCHEMA, Frames, FramingError, parse
 
@@ -29,6 +29,8 @@ EVICTION_IDLE_S = 1.0
 
 @dataclass(frozen=True, kw_only=True)
 class SyslogConfig:
+    refused = ((SECURITY_KEYS, "remove it, because the syslog source has neither logins nor TLS"),)
+
     topic: Annotated[str, Setting("The topic to write to.")]
     host: Annotated[str, Setting("The address to listen on.", check=check_open_host)] = "127.0.0.1"
     port: Annotated[int, Setting("The port for TCP and UDP.", minimum=1, maximum=65_535)] = 5514

@@ -35,6 +35,8 @@ _DATA: Final = re.compile(r'\[([^\s\]]+)|([^\s=\]]++)(?:="((?:[^"\\]|\\.)*+)(")?
 """An element's id, or a parameter. It also consumes malformed parameters, so that no text is scanned twice."""
 _ELEMENT_CHARS_MAX: Final = 255
 """Each key repeats its element's id. RFC 5424 allows 32 characters."""
+_BROWSER = re.compile(rb"[A-Z]+ /\S* HTTP/1\.[01]\r|\x16\x03")
+"""The first line that a browser sends. Without this check, any web site could write records in a request's body."""
 
 
 class FramingError(ValueError):
@@ -45,13 +47,13 @@ class Frames:
     """A splitter for TCP streams: `LENGTH MESSAGE` if a frame begins with a digit, otherwise lines."""
 
     def __init__(self) -> None:
-        self._data = bytearray()
+        self._data, self._is_first_line = bytearray(), True
 
     def feed(self, data: bytes) -> list[bytes]:
         """Add received bytes and return the complete messages.
 
         Raises:
-            FramingError: A length is invalid or a message is too long.
+            FramingError: A length is invalid, a message is too long, or the stream begins like HTTP or TLS.
         """
         self._data += data
         found = []
@@ -73,6 +75,9 @@ class Frames:
                 if len(self._data) > FRAME_BYTES_MAX:
                     raise FramingError(f"a message has more than {FRAME_BYTES_MAX} bytes")
                 break
+            if self._is_first_line and _BROWSER.match(self._data, 0, end):
+                raise FramingError("it speaks HTTP or TLS, but this port accepts only plain syslog")
+            self._is_first_line = False
             if line := bytes(self._data[:end]).rstrip(b"\r\0"):
                 found.append(line)
             del self._data[: end + 1]

@@ -1,0 +1,23 @@
+"""A source applies each security setting of its port or rejects it."""
+
+from __future__ import annotations
+
+import pytest
+
+from ottla._http.security import INSECURE, NAMES
+from ottla.connect.connectors.http_push import EndpointConfig
+from ottla.connect.connectors.syslog import SyslogConfig
+from ottla.connect.settings import keys_of, read_config, refusals, texts_of
+
+
+@pytest.mark.parametrize("config_type", [EndpointConfig, SyslogConfig])
+def test_no_security_setting_is_ignored(config_type: type) -> None:
+    names = {*NAMES, "token", "listeners.https.ssl.client.auth"} - {INSECURE, "ottla.allowed.hosts"}
+    rejected = {error.name for error in refusals(config_type, dict.fromkeys(names, "x"))}
+    assert rejected == names - {key.name for key in keys_of(config_type)}
+    assert "ottla.bearer.token" in rejected
+
+
+def test_required_scopes_reach_the_port() -> None:
+    config = read_config(EndpointConfig, {"topic": "t", "ottla.oauthbearer.required.scopes": "push"})
+    assert texts_of(config)["ottla.oauthbearer.required.scopes"] == "push"
