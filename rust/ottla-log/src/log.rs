@@ -9,6 +9,7 @@ mod side_files;
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,6 +25,7 @@ use crate::completion::{Completion, Outcome};
 use crate::config::LogConfig;
 use crate::epoch_cache::EpochCache;
 use crate::error::{Error, Result};
+use crate::fs::LogFile;
 use crate::index::{IndexEntry, IndexTail};
 use crate::offset_index::OffsetEntry;
 use crate::producer_state::{BatchInfo, Checks, CompletedTxn, EndTxnMarker, ProducerState, Undo};
@@ -478,6 +480,17 @@ impl Log {
             self.write_epochs();
         }
     }
+}
+
+/// Like `batch_info`, for the batch at `position` in a file. Reads the marker of a control batch.
+pub(crate) fn read_batch_info(file: &dyn LogFile, position: u64, header: BatchHeader<'_>) -> io::Result<BatchInfo> {
+    if !header.is_control() {
+        return Ok(batch_info(header, None));
+    }
+    let mut bytes = vec![0; header.size_bytes()];
+    file.read_exact_at(&mut bytes, position)?;
+    let batch = BatchView::parse(&bytes).map_err(io::Error::other)?;
+    Ok(batch_info(*batch, end_txn_marker(&batch)))
 }
 
 /// Extracts the producer fields of a batch that has a producer id. `marker` is its transaction marker, if any.

@@ -17,8 +17,10 @@ pub use upload::{ChunkSummary, FileRange, ObjectSummary, Upload, whole_batches};
 use crate::epoch_cache::{self, EpochCache};
 use crate::error::{Error, Result};
 use crate::fs::OpenMode;
+use crate::log::{ClosedSegment, read_batch_info};
 use crate::producer_state::ProducerState;
 use crate::segment::{Files, file_name};
+use crate::walk::Walk;
 
 /// Writes the files of a log that is empty at `offset`, into a directory without segments.
 ///
@@ -48,4 +50,41 @@ pub fn write_empty_log(
         .and_then(|()| write(epoch_cache::FILE_NAME, epochs.encode().as_bytes()))
         .and_then(|()| write(&file_name(offset, "log"), &[]))
         .map_err(Error::storage("restarting a log"))
+}
+
+/// Makes the producer snapshot at `end_offset` durable, before the first `segments` of a tiered log, which end there,
+/// are deleted. A snapshot that is missing or torn is rebuilt from them. Blocking.
+///
+/// Their records stay readable in the bucket. Without the snapshot, recovery would not know a transaction that is open
+/// at `end_offset`, and its records would count as committed.
+///
+/// # Errors
+/// An I/O error.
+pub fn secure_snapshot(files: &Files, dir: &Path, segments: &[ClosedSegment], end_offset: i64) -> io::Result<()> {
+    let load = |path: &Path| match files.fs.read(path) {
+        Ok(content) => Ok(ProducerState::decode_snapshot(&content, 0, i64::MAX).ok()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    };
+    let path = dir.join(file_name(end_offset, "snapshot"));
+    if load(&path)?.is_some() {
+        files.fs.open(&path, OpenMode::ReadWrite)?.sync_data()?;
+        return files.fs.sync_dir(dir);
+    }
+    let mut producers = ProducerState::default();
+    for closed in segments {
+        producers = load(&closed.segment.path("snapshot"))?.unwrap_or(producers);
+        if closed.size_bytes == 0 {
+            continue;
+        }
+        let file = closed.segment.file(files, false)?;
+        let mut walk = Walk::new(&*file, 0, closed.size_bytes);
+        while let Some((position, header)) = walk.next_header()? {
+            if header.producer_id() >= 0 {
+                producers.apply(&read_batch_info(&*file, position, header)?);
+                producers.on_high_watermark(i64::MAX);
+            }
+        }
+    }
+    files.fs.replace(&path, &producers.encode_snapshot(), true)
 }

@@ -5,7 +5,7 @@ use std::io::{self, IoSlice};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use ottla_record::batch::{BatchHeader, BatchView};
+use ottla_record::batch::BatchHeader;
 
 use super::{LoadContext, Loader, Tail, reading};
 use crate::epoch_cache::{self, EpochCache};
@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::fs::OpenMode;
 use crate::index::IndexEntry;
 use crate::index::{IndexEntries, IndexTail};
-use crate::log::{ActiveSegment, ClosedSegment, LogParts, batch_info, end_txn_marker};
+use crate::log::{ActiveSegment, ClosedSegment, LogParts, read_batch_info};
 use crate::producer_state::{CompletedTxn, ProducerState};
 use crate::segment::{Segment, file_name, overwrite, parse_file_name, remove_if_there};
 use crate::txn_index::AbortedTxnRow;
@@ -152,14 +152,7 @@ impl Loader<'_> {
                 if header.producer_id() < 0 {
                     continue;
                 }
-                let info = if header.is_control() {
-                    let mut bytes = vec![0; header.size_bytes()];
-                    file.read_exact_at(&mut bytes, position).map_err(reading)?;
-                    let batch = BatchView::parse(&bytes).map_err(|error| reading(io::Error::other(error)))?;
-                    batch_info(*batch, end_txn_marker(&batch))
-                } else {
-                    batch_info(header, None)
-                };
+                let info = read_batch_info(&*file, position, header).map_err(reading)?;
                 let (completed, _) = producers.apply(&info);
                 if let Some(completed) = completed.filter(|completed| completed.aborted) {
                     aborted.entry(segment.base_offset()).or_default().push(completed);

@@ -9,6 +9,7 @@ use ottla_log::config::LogConfig;
 use ottla_log::error::{Error, Result};
 use ottla_log::fs::OpenMode;
 use ottla_log::log::{ClosedSegment, LogPosition};
+use ottla_log::remote::secure_snapshot;
 use ottla_log::retention::{RetentionSegment, count_deletable};
 use ottla_log::segment::Segment;
 use ottla_log::txn_index::AbortedTxnRow;
@@ -152,7 +153,7 @@ impl Partition {
         if count == 0 {
             return Ok(0);
         }
-        let (io, remaining) = {
+        let (io, remaining, deleted) = {
             let mut state = lock(&self.state);
             self.check_online(&state)?;
             if count > closed.segments.len() {
@@ -164,12 +165,18 @@ impl Partition {
             let log = &state.log;
             let is_emptied = log.active.size_bytes == 0 && count >= log.closed.len();
             let remaining = is_emptied.then(|| Arc::clone(&log.active.segment));
-            (Arc::clone(&log.io), remaining)
+            let is_tiered = state.remote.is_some() && !state.is_diskless();
+            let deleted = is_tiered.then(|| log.closed.iter().take(count).cloned().collect::<Vec<_>>());
+            (Arc::clone(&log.io), remaining, deleted)
         };
         // Wait for the writer, which may still have to create the index files of the segment that was just closed.
         self.dir.wait_written(&io);
         if let Some(segment) = remaining {
             self.make_file(&segment).map_err(Error::storage("rolling a segment"))?;
+        }
+        if let Some(deleted) = deleted {
+            secure_snapshot(&self.dir.files, &self.path, &deleted, segments[count - 1].end_offset)
+                .map_err(Error::storage("syncing a producer snapshot"))?;
         }
         let mut state = lock(&self.state);
         self.check_online(&state)?;
