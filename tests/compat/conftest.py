@@ -19,7 +19,7 @@ import pytest
 from ottla.testing.broker import BrokerProcess
 from tests.compat import batteries
 from tests.compat.tools import JavaTools
-from tests.kit.buckets import bucket_settings
+from tests.kit.buckets import storage_settings
 
 HERE = Path(__file__).parent
 TOOLS = HERE.parents[1] / ".tools"
@@ -77,14 +77,6 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     RESULTS.write_text(json.dumps(known, indent=1) + "\n")
 
 
-def _storage_settings(directory: Path) -> dict[str, str]:
-    """Make all topics tiered or diskless, with short segments, if OTTLA_COMPAT_STORAGE says so."""
-    if not (storage := os.environ.get("OTTLA_COMPAT_STORAGE")):
-        return {}
-    more = {"ottla_topic_storage_default": storage, "ottla_remote_delete_delay_ms": "5000"}
-    return bucket_settings(directory / "bucket", log_roll_ms="200", log_local_retention_bytes="1", **more)
-
-
 @pytest.fixture(scope="session")
 def bootstrap(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Yield a broker for this process, or OTTLA_COMPAT_BOOTSTRAP (an Apache Kafka, to validate the tests)."""
@@ -92,7 +84,7 @@ def bootstrap(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield named
         return
     directory = tmp_path_factory.mktemp("compat")
-    with BrokerProcess(directory / "data", settings=_storage_settings(directory)) as broker:
+    with BrokerProcess(directory / "data", settings=storage_settings(directory)) as broker:
         yield broker.bootstrap_servers
 
 
@@ -101,7 +93,7 @@ def mortal(tmp_path: Path) -> Iterator[BrokerProcess]:
     """A dedicated broker that the test may kill."""
     if os.environ.get("OTTLA_COMPAT_BOOTSTRAP"):
         pytest.skip("the named broker is not ours to kill")
-    with BrokerProcess(tmp_path / "data", settings=_storage_settings(tmp_path)) as broker:
+    with BrokerProcess(tmp_path / "data", settings=storage_settings(tmp_path)) as broker:
         yield broker
 
 

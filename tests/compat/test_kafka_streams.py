@@ -16,6 +16,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster
 from tests.compat.batteries import JAVA, java_client_version
+from tests.kit.buckets import storage_settings
 
 CLIENT = ("Kafka Streams", java_client_version)
 
@@ -126,7 +127,7 @@ def test_words_are_counted_exactly_once(mortal: BrokerProcess, tmp_path: Path) -
 def test_a_streams_group_counts_exactly_once(tmp_path: Path) -> None:
     """Counts words exactly once in a streams group (KIP-1071) while the broker and the application are killed."""
     settings = {"group.streams.min.session.timeout.ms": "6000", "group.streams.session.timeout.ms": "6000"}
-    with BrokerProcess(tmp_path / "data", settings=settings) as broker:
+    with BrokerProcess(tmp_path / "data", settings=settings | storage_settings(tmp_path)) as broker:
         count_through_kills([broker], tmp_path, "group.protocol=streams", kills=2, lines_per_kill=500)
 
 

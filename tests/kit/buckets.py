@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -27,6 +28,14 @@ def bucket_settings(location: Path | str, **more: str) -> dict[str, str]:
         "ottla.remote.delete.delay.ms": "0",
         **{name.replace("_", "."): value for name, value in more.items()},
     }
+
+
+def storage_settings(directory: Path) -> dict[str, str]:
+    """Make all topics tiered or diskless, with short segments, if OTTLA_COMPAT_STORAGE says so."""
+    if not (storage := os.environ.get("OTTLA_COMPAT_STORAGE")):
+        return {}
+    more = {"ottla_topic_storage_default": storage, "ottla_remote_delete_delay_ms": "5000"}
+    return bucket_settings(directory / "bucket", log_roll_ms="200", log_local_retention_bytes="1", **more)
 
 
 def newest_snapshot(bucket: Path) -> MetadataImage:
