@@ -1,17 +1,16 @@
 """Tiered and diskless topics on MinIO, each figure with its yardstick from the same run.
 
-    python -m bench.object_storage [--mib 1024] [--kafka-jars DIRECTORY] [NAME...]
-
-The jars for the comparison with Kafka must include the classifier `test` of kafka-storage and kafka-clients.
+python -m bench.object_storage [--mib 1024] [--rounds 3] [NAME...]
 """
 
 from __future__ import annotations
 
 import argparse
+import multiprocessing
 import os
-import signal
 import socket
 import statistics
+import struct
 import tempfile
 import threading
 import time
@@ -19,20 +18,30 @@ import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from bench.servers import ApacheKafka, Ottla, Server, free_port
+from bench.wire import FETCH, framed, percentile
 from ottla._objects.opening import open_store
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla._protocol.versions import ApiKey
+from ottla.broker.remote.wal import TRIM_BYTES
 from ottla.client import NewTopic, ResourceType, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.testing.cluster import LocalCluster
-from tests.kit.buckets import EARLIEST_LOCAL, LATEST_TIERED, listed
+from tests.kit.buckets import DISKLESS, EARLIEST_LOCAL, LATEST_TIERED, listed
 from tests.kit.waiting import wait_until
 from tests.systems.object_stores import MinioBucket
+from tests.systems.servers import install
 
 MIB: Final = 1 << 20
 VALUE: Final = os.urandom(64 << 10)
+BATCH_HEAD: Final = struct.Struct(">qi11xi")
+"""A batch's base offset, length and last offset delta."""
+CACHE_MIB: Final = 64
+"""Smaller than any topic that is read, so that each pass is cold."""
 SEGMENTS: Final = {"segment.bytes": str(16 * MIB)}
 OFFLOADED: Final = {"remote.storage.enable": "true", "local.retention.bytes": "1"}
 TIERING: Final = "remote.log.storage.system.enable=true\nremote.log.manager.task.interval.ms=1000\n"
@@ -51,14 +60,30 @@ def timed(work: Callable[[], object]) -> float:
     return time.monotonic() - began_s
 
 
-def until(condition: Callable[[], object]) -> None:
-    wait_until(condition, timeout_s=3600, pause_s=0.02)
+def until(condition: Callable[[], object], pause_s: float = 0.02) -> None:
+    wait_until(condition, timeout_s=3600, pause_s=pause_s)
 
 
 def fill(servers: str, topic: str, mib: int, partitions: int = 1) -> None:
     with Producer(servers, batch_size=MIB - len(VALUE), linger_ms=20) as producer:
         for number in range(mib * MIB // len(VALUE)):
             producer.send(topic, VALUE, partition=number // 14 % partitions)
+
+
+def write_each(servers: str, topic: str, partitions: int) -> None:
+    with Producer(servers) as producer:
+        for partition in range(partitions):
+            producer.send(topic, b"x", partition=partition)
+
+
+def assign(admin: Admin, topic: str, replicas: list[int]) -> None:
+    """Reassign all partitions, and wait until exactly these replicas are in sync."""
+
+    def partitions() -> dict[int, list[int]]:
+        return {index: sorted(each.isr) for index, each in admin.topics.describe(topic)[0].partitions.items()}
+
+    admin.replicas.reassign({TopicPartition(topic, index): replicas for index in partitions()})
+    until(lambda: all(isr == replicas for isr in partitions().values()))
 
 
 def wait_uploaded(admin: Admin, topic: str, mib: int, which: int = LATEST_TIERED) -> None:
@@ -80,11 +105,53 @@ def read(servers: str, topic: str, mib: int) -> tuple[float, float]:
     return times_s[0], times_s[-1]
 
 
+def fetch_all(port: int, topic: str, mib: int) -> None:
+    """Fetch a partition as obstore reads an object: into memory, without decoding the records."""
+    buffer, offset = memoryview(bytearray(8 * MIB)), 0
+    with socket.create_connection(("127.0.0.1", port)) as connection:
+
+        def fetch(offset: int, max_wait_ms: int) -> int:
+            wanted = FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=4 * MIB)
+            topics = (FetchTopic(topic=topic, partitions=(wanted,)),)
+            request = FetchRequest(max_wait_ms=max_wait_ms, min_bytes=1, topics=topics)
+            connection.sendall(framed(ApiKey.FETCH, FETCH, request))
+            size_bytes = int.from_bytes(connection.recv(4, socket.MSG_WAITALL))
+            return connection.recv_into(buffer, size_bytes, socket.MSG_WAITALL)
+
+        records_at = fetch(mib * MIB // len(VALUE), 0)  # the records are the response's last field
+        while offset < mib * MIB // len(VALUE):
+            position, end = records_at, fetch(offset, 500)
+            while position + BATCH_HEAD.size <= end:
+                base_offset, length, last_offset_delta = BATCH_HEAD.unpack_from(buffer, position)
+                if (position := position + 12 + length) <= end:
+                    offset = base_offset + last_offset_delta + 1
+
+
+def fetch_for_ever(port: int, topic: str, mib: int) -> None:
+    while True:
+        fetch_all(port, topic, mib)
+
+
+@contextmanager
+def cold_reader(port: int, topic: str, mib: int) -> Iterator[None]:
+    """Read a topic again and again, in a process that does not compete for this one's GIL."""
+    process = multiprocessing.get_context("spawn").Process(target=fetch_for_ever, args=(port, topic, mib))
+    process.start()
+    try:
+        yield
+    finally:
+        process.kill()
+        process.join()
+
+
 def latencies_ms(servers: str, topic: str, count: int) -> tuple[float, float]:
-    """Return the median and the 99th percentile of one record at a time."""
+    """Return the median and the 99th percentile of one record at a time, with pauses of a millisecond."""
+    taken = []
     with Producer(servers, linger_ms=0) as producer:
-        taken = [timed(lambda: (producer.send(topic, b"x"), producer.flush())) for _ in range(count + 1)][1:]
-    return round(1000 * statistics.median(taken), 1), round(1000 * sorted(taken)[len(taken) * 99 // 100], 1)
+        for _ in range(count + 1):
+            taken.append(1000 * timed(lambda: (producer.send(topic, b"x"), producer.flush())))
+            time.sleep(0.001)
+    return statistics.median(taken[1:]), percentile(taken[1:], 0.99)
 
 
 @contextmanager
@@ -116,8 +183,8 @@ def slow_puts(port: int, delay_s: float) -> Iterator[None]:
 
 
 class Bench:
-    def __init__(self, directory: Path, minio: MinioBucket, mib: int, kafka_jars: Path | None) -> None:
-        self.directory, self.minio, self.mib, self.kafka_jars = directory, minio, mib, kafka_jars
+    def __init__(self, directory: Path, minio: MinioBucket, mib: int) -> None:
+        self.directory, self.minio, self.mib = directory, minio, mib
 
     def _fresh(self) -> Path:
         return self.directory / uuid.uuid4().hex
@@ -126,16 +193,19 @@ class Bench:
     def _broker(self, url: str | None = None) -> Iterator[tuple[Server, Admin]]:
         server, self._http_port = Ottla(self._fresh()), free_port()
         server.settings = f"{TIERING}ottla.remote.storage.url={url or f's3://lake/{server.directory.name}'}\n"
+        server.settings += f"ottla.remote.cache.bytes={CACHE_MIB * MIB}\n"
         server.settings += f"ottla.http.listeners=HTTP://127.0.0.1:{self._http_port}"
         with server, Admin(server.bootstrap) as admin:
             yield server, admin
 
-    def _requests(self, operation: str = "") -> int:
+    def _requests(self, operation: str = "") -> float:
+        return self._metric(f'ottla_remote_requests_total{{operation="{operation}')
+
+    def _metric(self, prefix: str) -> float:
         with socket.create_connection(("127.0.0.1", self._http_port)) as connection:
             connection.sendall(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             lines = connection.makefile().read().splitlines()
-        prefix = f'ottla_remote_requests_total{{operation="{operation}'
-        return sum(int(line.split()[-1]) for line in lines if line.startswith(prefix))
+        return sum(float(line.split()[-1]) for line in lines if line.startswith(prefix))
 
     def _obstore(self) -> dict[str, float]:
         store, content = open_store(f"s3://lake/{self._fresh().name}"), os.urandom(8 * MIB)
@@ -150,29 +220,36 @@ class Bench:
             "one GET ms": one_s * 1000,
         }
 
-    def tiered(self) -> dict[str, Any]:
-        found: dict[str, Any] = self._obstore()
+    def tiered(self) -> dict[str, float]:
+        found = self._obstore()
         with self._broker() as (server, admin):
             servers = server.bootstrap
             admin.topics.create([NewTopic(name=name, configs=SEGMENTS) for name in ("cold", "hot")])
             fill(servers, "cold", self.mib)
+            found["local read by a Consumer MiB/s"] = self.mib / read(servers, "cold", self.mib)[1]
             admin.configs.alter(ResourceType.TOPIC, "cold", OFFLOADED)
             found["upload MiB/s"] = (self.mib - 16) / timed(lambda: wait_uploaded(admin, "cold", self.mib))
             wait_uploaded(admin, "cold", self.mib, EARLIEST_LOCAL)
-            admin.configs.alter(ResourceType.TOPIC, "hot", OFFLOADED | {"segment.ms": "100"})
-            found["quiet producer (p50, p99) ms"] = latencies_ms(servers, "hot", 1000)
+            before_s = server.cpu_seconds()
+            found["cold read MiB/s"] = self.mib / timed(lambda: fetch_all(server.port, "cold", self.mib))
+            found["broker CPU s per cold GiB"] = (server.cpu_seconds() - before_s) * 1024 / self.mib
             first_s, last_s = read(servers, "cold", self.mib)
-            found |= {"first cold record ms": first_s * 1000, "cold read MiB/s": self.mib / last_s}
-            server.kill(signal.SIGTERM)  # empties the cache
-            server.start()
-            with ThreadPoolExecutor(1) as pool:
-                pool.submit(read, servers, "cold", self.mib)
-                found["beside a cold reader"] = latencies_ms(servers, "hot", 1000)
+            found |= {"first cold record ms": first_s * 1000, "cold read by a Consumer MiB/s": self.mib / last_s}
+
+            def produce(when: str) -> None:
+                found[f"p50 {when} ms"], found[f"p99 {when} ms"] = latencies_ms(servers, "hot", 2000)
+
+            admin.configs.alter(ResourceType.TOPIC, "hot", OFFLOADED | {"segment.ms": "1000"})
+            produce("when quiet")
+            before = self._requests("get")
+            with cold_reader(server.port, "cold", self.mib):
+                until(lambda: self._requests("get") > before + 20)
+                produce("beside a cold reader")
             with self.minio.frozen():
-                found["while the store hangs"] = latencies_ms(servers, "hot", 1000)
+                produce("while the store hangs")
         return found
 
-    def cpu(self) -> dict[str, Any]:
+    def cpu(self) -> dict[str, float]:
         def seconds_per_gib(server: Server, admin: Admin) -> float:
             for name in ("warm", "measured"):
                 admin.topics.create([NewTopic(name=name, configs=SEGMENTS)])
@@ -184,78 +261,88 @@ class Bench:
 
         with self._broker(f"file://{self._fresh()}") as (server, admin):
             found = {"Ottla CPU s per tiered GiB": seconds_per_gib(server, admin)}
-        if self.kafka_jars is not None:
-            settings = f"{TIERING}{KAFKA_TIERING}rsm.config.dir={self._fresh()}\n"
-            with (
-                ApacheKafka(self._fresh(), self.kafka_jars, settings=settings) as kafka,
-                Admin(kafka.bootstrap) as admin,
-            ):
-                found["Kafka CPU s per tiered GiB"] = seconds_per_gib(kafka, admin)
+        jars, settings = install("kafka_tiering") / "lib", f"{TIERING}{KAFKA_TIERING}rsm.config.dir={self._fresh()}\n"
+        with ApacheKafka(self._fresh(), jars, settings=settings) as kafka, Admin(kafka.bootstrap) as admin:
+            found["Kafka CPU s per tiered GiB"] = seconds_per_gib(kafka, admin)
         return found
 
-    def diskless(self) -> dict[str, Any]:
-        found: dict[str, Any] = self._obstore()
+    def diskless(self) -> dict[str, float]:
+        """Write one GiB, which is one cycle of the write-ahead log, and wait until its second copy is written."""
+        found = self._obstore()
         with self._broker() as (server, admin):
-            admin.topics.create([NewTopic(name="t", partitions=100, configs={"diskless.enable": "true"})])
-            fill(server.bootstrap, "t", 88, 100)  # every partition serves after this
-            before = self._requests("put")
-            found["diskless MiB/s"] = self.mib / timed(lambda: fill(server.bootstrap, "t", self.mib, 100))
-            time.sleep(5)
-            found["PUTs per GiB (trimming begins at 1 GiB)"] = (self._requests("put") - before) * 1024 / self.mib
+            admin.topics.create([NewTopic(name="t", partitions=100, configs=DISKLESS)])
+            write_each(server.bootstrap, "t", 100)
+            before, mib = self._requests("put"), TRIM_BYTES // MIB
+            fill_s = timed(lambda: fill(server.bootstrap, "t", mib, 100))
+            trim_s = timed(lambda: until(lambda: self._metric("ottla_diskless_wal_bytes") < TRIM_BYTES / 8, 0.1))
+            found |= {"MiB/s before trimming": mib / fill_s, "MiB/s": mib / (fill_s + trim_s)}
+            time.sleep(3)
+            found["PUTs per GiB"] = self._requests("put") - before
             before = self._requests()
             time.sleep(5)
             found["requests in 5 idle seconds"] = self._requests() - before
-        with slow_puts(self.minio.port, 0.1), self._broker() as (server, admin):
-            admin.topics.create([NewTopic(name="t", configs={"diskless.enable": "true"})])
-            found["acknowledgement with slow PUTs (p50, p99) ms"] = latencies_ms(server.bootstrap, "t", 100)
         return found
 
-    def moves(self) -> dict[str, Any]:
+    def acknowledgement(self) -> dict[str, float]:
+        with slow_puts(self.minio.port, 0.1), self._broker() as (server, admin):
+            admin.topics.create([NewTopic(name="t", configs=DISKLESS)])
+            return dict(zip(("p50 ms", "p99 ms"), latencies_ms(server.bootstrap, "t", 200), strict=True))
+
+    @contextmanager
+    def _cluster(self) -> Iterator[tuple[LocalCluster, Admin]]:
         settings = dict(line.split("=") for line in TIERING.splitlines())
         settings["ottla.remote.storage.url"] = f"s3://lake/{self._fresh().name}"
-        found = {}
         with LocalCluster(self.directory, brokers=2, controllers=1, settings=settings) as cluster:
+            with Admin(cluster.bootstrap_servers) as admin:
+                until(lambda: len(admin.describe_cluster().brokers) == 2)
+                yield cluster, admin
+
+    def replica(self) -> dict[str, float]:
+        with self._cluster() as (cluster, admin):
+            admin.topics.create([NewTopic(name="t", replication_factor=1, configs=SEGMENTS)])
+            assign(admin, "t", [1])
+            fill(cluster.bootstrap_servers, "t", self.mib)
+            found = {"new replica without tiering s": timed(lambda: assign(admin, "t", [1, 2]))}
+            assign(admin, "t", [1])
+            admin.configs.alter(ResourceType.TOPIC, "t", OFFLOADED)
+            wait_uploaded(admin, "t", self.mib, EARLIEST_LOCAL)
+            return found | {"new replica with tiering s": timed(lambda: assign(admin, "t", [1, 2]))}
+
+    def moves(self) -> dict[str, float]:
+        """Move a partition, and kill its broker, until a write succeeds. The work depends on the write-ahead log."""
+        found = {}
+        with self._cluster() as (cluster, admin):
             servers = cluster.bootstrap_servers
-            with Admin(servers) as admin, Producer(servers, linger_ms=0) as producer:
-
-                def leader(topic: str) -> int:
-                    return admin.topics.describe(topic)[0].partitions[0].leader_id
-
-                def write(topic: str) -> None:
-                    producer.send(topic, b"x")
-                    producer.flush()
-
-                def move(topic: str) -> None:
-                    target = 3 - leader(topic)
-                    admin.replicas.reassign({TopicPartition(topic, 0): [target]})
-                    until(lambda: leader(topic) == target)
-                    write(topic)
-
-                for name, configs in (("local", {}), ("tiered", OFFLOADED), ("diskless", {"diskless.enable": "true"})):
-                    admin.topics.create([NewTopic(name=name, replication_factor=1, configs=SEGMENTS | configs)])
-                    fill(servers, name, self.mib)
-                    if configs:
-                        wait_uploaded(admin, name, self.mib)
-                    found[f"move of a {name} partition s"] = timed(lambda: move(name))  # noqa: B023
-                if leader("diskless") == 1:
-                    move("diskless")
-                cluster.nodes[2].kill()
-                found["takeover after kill -9 s"] = timed(lambda: write("diskless"))
+            for topic, partitions, mib in (("one", 1, 48), ("many", 100, min(self.mib, 896))):
+                admin.topics.create([NewTopic(name=topic, partitions=partitions, configs=DISKLESS)])
+                assign(admin, topic, [1])
+                fill(servers, topic, mib, partitions)
+                write, what = partial(write_each, servers, topic, partitions), f"{partitions} with {mib} MiB s"
+                found[f"move of {what}"] = timed(partial(assign, admin, topic, [2])) + timed(write)
+                fill(servers, topic, mib, partitions)
+                found[f"takeover of {what}"] = timed(cluster.nodes[2].kill) + timed(write)
+                cluster.nodes[2].start()
+                until(lambda: len(admin.describe_cluster().brokers) == 2)
         return found
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("names", nargs="*", default=["tiered", "cpu", "diskless", "moves"])
+    parser.add_argument(
+        "names", nargs="*", default=["tiered", "cpu", "diskless", "acknowledgement", "replica", "moves"]
+    )
     parser.add_argument("--mib", type=int, default=1024)
-    parser.add_argument("--kafka-jars", type=Path)
+    parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as temporary, MinioBucket(Path(temporary, "minio")) as minio:
-        os.environ.update(minio.environment)
-        bench = Bench(Path(temporary), minio, options.mib, options.kafka_jars)
-        for name in options.names:
-            for figure, value in getattr(bench, name)().items():
-                print(f"{name}: {figure}: {round(value, 2) if isinstance(value, float) else value}", flush=True)
+    for name in options.names:
+        rounds: list[dict[str, float]] = []
+        for _ in range(options.rounds):
+            with tempfile.TemporaryDirectory() as temporary, MinioBucket(Path(temporary, "minio")) as minio:
+                os.environ.update(minio.environment)
+                rounds.append(getattr(Bench(Path(temporary), minio, options.mib), name)())
+        for figure in rounds[0]:
+            values = [round(found[figure], 2) for found in rounds]
+            print(f"{name}: {figure}: {statistics.median(values)} {values}", flush=True)
 
 
 if __name__ == "__main__":
