@@ -1,6 +1,6 @@
 """The coordinators' CPU under sixteen confluent-kafka clients: `python -m bench.coordinators --jars .tools/java/lib`.
 
-Each broker runs each load for a while before it is measured, so that Kafka's JIT has compiled the hot paths.
+Kafka runs each load for a while before it is measured, so that its JIT has compiled the hot paths. Ottla has no JIT.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from bench.wire import create_topic, find_coordinator
 
 CLIENTS = 16
 ROUNDS = 5
+OTTLA_WARM_S = 3.0
 TOPIC = "coordinated"
 FIGURE = "CPU µs"
 
@@ -99,12 +100,13 @@ def main() -> None:
         if arguments.jars:
             servers.append(ApacheKafka(Path(directory, "kafka"), arguments.jars))
         for server in servers:
+            warm_s = arguments.warm_seconds if isinstance(server, ApacheKafka) else OTTLA_WARM_S
             with server:
                 create_topic(server.port, TOPIC, partitions=8)
                 for number in range(CLIENTS):
                     find_coordinator(server.port, f"{commits.__name__}-{number}")
                 for name, (load, _) in LOADS.items():
-                    cost_us = cpu_us(server, load, warm_s=arguments.warm_seconds, seconds=arguments.seconds)
+                    cost_us = cpu_us(server, load, warm_s=warm_s, seconds=arguments.seconds)
                     found[server.name][name] = {FIGURE: cost_us}
     goals = [Scenario(name, lambda *_: {}, (Goal(FIGURE, ratio_max=goal),)) for name, (_, goal) in LOADS.items()]
     print(table(rows(goals, found[ApacheKafka.name], found[Ottla.name])))

@@ -100,6 +100,22 @@ class Quick:
         return self.dispatcher.begin(CLIENT, self.request(body, version))
 
 
+def test_a_synchronous_handler_that_returns_a_coroutine_runs_again_in_a_task() -> None:
+    ran = []
+
+    async def wait() -> HeartbeatResponse:
+        ran.append(True)
+        await trio.lowlevel.checkpoint()
+        return HeartbeatResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS)
+
+    quick = Quick(wait())
+    assert quick.begin() is NEEDS_TASK
+    assert not ran
+    quick.outcome = wait()
+    assert heartbeat_code(trio.run(quick.dispatcher, CLIENT, quick.request())) is ErrorCode.REBALANCE_IN_PROGRESS
+    assert quick.metrics.apis[ApiKey.HEARTBEAT].requests == 2
+
+
 def test_a_synchronous_handler_responds_immediately() -> None:
     quick = Quick(HeartbeatResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS))
     found = quick.begin()

@@ -167,6 +167,10 @@ class CoordinatedTopic:
         lead = self._led.get(partition)
         return None if lead is None else lead[1]
 
+    @property
+    def exists(self) -> bool:
+        return self._partition_count > 0
+
     def partition_for(self, key: str) -> int:
         """Return the partition of a key. Raise `KafkaError` (NOT_COORDINATOR) if the topic does not exist yet."""
         if not self._partition_count:

@@ -38,7 +38,7 @@ from ottla.broker.coordinator.core.shard import (
     Write,
     coordinator_error,
 )
-from ottla.broker.network.pending_reply import PendingReply
+from ottla.broker.network.pending_reply import PendingReply, result_of
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.tasks import start_unless_stopped
 from ottla.errors import ErrorCode, KafkaError
@@ -334,8 +334,7 @@ class CoordinatorRuntime(Generic[M]):
 
     async def write(self, partition: int, decide: Callable[[M, int, Instant], Outcome]) -> object:
         """Like `write_nowait`, but wait for the reply."""
-        found = self.write_nowait(partition, decide)
-        return await found.wait() if isinstance(found, PendingReply) else found
+        return await result_of(self.write_nowait(partition, decide))
 
     def write_nowait(
         self, partition: int, decide: Callable[[M, int, Instant], Outcome], now: Instant | None = None

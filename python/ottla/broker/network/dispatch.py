@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from inspect import iscoroutinefunction
+from inspect import iscoroutine, iscoroutinefunction
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import WeakValueDictionary
@@ -87,6 +87,8 @@ class Dispatcher:
             self._throttle(context, monotonic_ns() - started_ns)
             return self._encode(context, correlation_id, self._failed(context, error, started_ns))
         self._throttle(context, monotonic_ns() - started_ns)
+        if response is NEEDS_TASK:
+            return NEEDS_TASK
         if isinstance(response, PendingReply):
             return response.then(partial(self._finish, context, request, started_ns))
         self._count(context, started_ns)
@@ -177,13 +179,16 @@ class Dispatcher:
             self._charge(context, work.take_worked_ns())
 
     def _handle(self, handler: Handler, context: RequestContext, message: Any) -> Any:
-        """Call a synchronous handler with the authorized part of a request. Return a response or a `PendingReply`."""
+        """Call a plain handler with the authorized part of a request. The result is as for `begin`, not encoded."""
         verdict = self._access.check(context, message)
-        if verdict is None:
-            return handler(context, message)
-        if verdict.request is None:
+        if verdict is not None and verdict.request is None:
             return verdict.finish(None)
-        response = handler(context, verdict.request)
+        response = handler(context, message if verdict is None else verdict.request)
+        if iscoroutine(response):
+            response.close()
+            return NEEDS_TASK
+        if verdict is None:
+            return response
         if isinstance(response, PendingReply):
             return response.then(lambda get: _finished(verdict, get()))
         return _finished(verdict, response)

@@ -2,6 +2,8 @@
 
 A handler is a method `handle_<api>(context, request)` of a class in an `api` module. One that waits for nothing, or
 only for a coordinator, is a plain function that returns the response or a `PendingReply`. The others are async.
+A plain function may return a coroutine for a rare case. It is then called again in a task, so it must have no effect
+before that.
 
 An `api` module is imported on its first request: importing all messages would add a third to the startup time.
 """

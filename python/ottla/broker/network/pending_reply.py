@@ -77,9 +77,15 @@ def finished(begin: Get, finish: Callable[[Get], R]) -> R | PendingReply:
     try:
         found = begin()
     except Exception as error:
-        return finish(partial(_raise, error))
+        return finish(partial(raise_error, error))
     return found.then(finish) if isinstance(found, PendingReply) else finish(lambda: found)
 
 
-def _raise(error: Exception) -> None:
+async def result_of(found: object) -> Any:
+    """Return a result, or wait for it if it is a `PendingReply`."""
+    return await found.wait() if isinstance(found, PendingReply) else found
+
+
+def raise_error(error: Exception) -> None:
+    """With `partial`, a `Get` that fails."""
     raise error

@@ -5,11 +5,11 @@ Source: Kafka's `KafkaApis` and `TransactionCoordinator` (KIP-98, KIP-664, KIP-8
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 from ottla._common.expressions import InvalidExpression, compiled
 from ottla._common.topics import CONSUMER_OFFSETS, is_internal
@@ -34,6 +34,7 @@ from ottla._protocol.messages.list_transactions import TransactionState as Liste
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.pending_reply import Get, PendingReply, finished, raise_error, result_of
 from ottla.broker.network.time_slices import map_in_slices, offload, pause
 from ottla.broker.transactions.core.transaction import NEVER_LISTED, STATE_LABELS, TopicPartition, Transaction
 from ottla.broker.transactions.runtime import TransactionCoordinator
@@ -42,6 +43,10 @@ from ottla.errors import ErrorCode, KafkaError
 if TYPE_CHECKING:
     from ottla.broker.coordinator.core.shard import Instant
     from ottla.broker.transactions.core.machine import TransactionMachine
+
+T = TypeVar("T")
+R = TypeVar("R")
+_Results: TypeAlias = tuple[AddPartitionsToTxnTopicResult, ...]
 
 _FENCED_KNOWN_FROM_VERSION: Final = 2
 """The first version of AddPartitionsToTxn, AddOffsetsToTxn and EndTxn that supports PRODUCER_FENCED."""
@@ -61,33 +66,40 @@ class TransactionApi:
 
     # Adding to a transaction
 
-    async def handle_add_partitions_to_txn(
+    def handle_add_partitions_to_txn(
         self, context: RequestContext, request: AddPartitionsToTxnRequest
-    ) -> AddPartitionsToTxnResponse:
+    ) -> AddPartitionsToTxnResponse | PendingReply | Awaitable[AddPartitionsToTxnResponse]:
         if context.version >= _BATCHED_FROM_VERSION:
-            results = [
-                AddPartitionsToTxnResult(
-                    transactional_id=transaction.transactional_id, topic_results=await self._add(context, transaction)
-                )
-                for transaction in request.transactions
-            ]
-            return AddPartitionsToTxnResponse(results_by_transaction=tuple(results))
+            if len(request.transactions) != 1:
+                return self._add_each(context, request)
+            return finished(
+                partial(self._add, context, request.transactions[0]), lambda get: _by_transaction(request, [get()])
+            )
         transaction = AddPartitionsToTxnTransaction(
             transactional_id=request.v3_and_below_transactional_id,
             producer_id=request.v3_and_below_producer_id,
             producer_epoch=request.v3_and_below_producer_epoch,
             topics=request.v3_and_below_topics,
         )
-        return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=await self._add(context, transaction))
+        return finished(
+            partial(self._add, context, transaction),
+            lambda get: AddPartitionsToTxnResponse(results_by_topic_v3_and_below=get()),
+        )
 
-    async def _add(
-        self, context: RequestContext, asked: AddPartitionsToTxnTransaction
-    ) -> tuple[AddPartitionsToTxnTopicResult, ...]:
+    async def _add_each(
+        self, context: RequestContext, request: AddPartitionsToTxnRequest
+    ) -> AddPartitionsToTxnResponse:
+        results = []
+        for transaction in request.transactions:
+            await pause()
+            results.append(await result_of(self._add(context, transaction)))
+        return _by_transaction(request, results)
+
+    def _add(self, context: RequestContext, asked: AddPartitionsToTxnTransaction) -> _Results | PendingReply:
         """Add or verify the partitions of one transaction. If any is rejected, none is added.
 
         A response with per-partition errors lists each partition once, because Kafka collects them in a map.
         """
-        await pause()
         partitions = [(topic.name, index) for topic in asked.topics for index in topic.partitions]
         image = self.metadata.image
         refused = {at: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION for at in partitions if image.partition(*at) is None}
@@ -95,53 +107,69 @@ class TransactionApi:
             refused |= {at: ErrorCode.TOPIC_AUTHORIZATION_FAILED for at in partitions if is_internal(at[0])}
         if refused:
             return _by_topic((at, refused.get(at, ErrorCode.OPERATION_NOT_ATTEMPTED)) for at in partitions)
+        if not asked.transactional_id:
+            return _as_asked(asked, ErrorCode.INVALID_REQUEST)
         producer = (asked.transactional_id, asked.producer_id, asked.producer_epoch)
+        if not asked.verify_only:
+            rules = _NEW_RULES if context.version >= _ADD_BY_NEW_RULES_FROM_VERSION else _OLD_RULES
+            return finished(
+                lambda: self.transactions.add(*producer, partitions, client_version=rules),
+                lambda get: _as_asked(asked, _error_of(get, context.version)),
+            )
         try:
-            if not asked.transactional_id:
-                raise KafkaError(ErrorCode.INVALID_REQUEST)
-            if asked.verify_only:
-                errors = self.transactions.verify(*producer, partitions)
-            else:
-                rules = _NEW_RULES if context.version >= _ADD_BY_NEW_RULES_FROM_VERSION else _OLD_RULES
-                error = await self.transactions.add(*producer, partitions, client_version=rules)
-                return _as_asked(asked, _known(error, context.version))
+            errors = self.transactions.verify(*producer, partitions)
         except KafkaError as failure:
             return _as_asked(asked, _known(failure.code, context.version))
         return _by_topic((at, _known(errors[at], context.version)) for at in partitions)
 
-    async def handle_add_offsets_to_txn(
+    def handle_add_offsets_to_txn(
         self, context: RequestContext, request: AddOffsetsToTxnRequest
-    ) -> AddOffsetsToTxnResponse:
+    ) -> AddOffsetsToTxnResponse | PendingReply | Awaitable[AddOffsetsToTxnResponse]:
         """Add the group's `__consumer_offsets` partition to the transaction."""
-        try:
-            if not request.transactional_id:
-                raise KafkaError(ErrorCode.INVALID_REQUEST)
-            await self.groups.ensure_topic()
-            error = await self.transactions.add(
-                request.transactional_id,
-                request.producer_id,
-                request.producer_epoch,
-                [(CONSUMER_OFFSETS, self.groups.partition_for(request.group_id))],
-                client_version=_OLD_RULES,
-            )
-        except KafkaError as failure:
-            error = failure.code
-        return AddOffsetsToTxnResponse(error_code=_known(error, context.version))
+        if not request.transactional_id:
+            return AddOffsetsToTxnResponse(error_code=ErrorCode.INVALID_REQUEST)
+
+        def add() -> object:
+            at = CONSUMER_OFFSETS, self.groups.partition_for(request.group_id)
+            producer = request.transactional_id, request.producer_id, request.producer_epoch
+            return self.transactions.add(*producer, [at], client_version=_OLD_RULES)
+
+        def finish(get: Get) -> AddOffsetsToTxnResponse:
+            return AddOffsetsToTxnResponse(error_code=_error_of(get, context.version))
+
+        if self.groups.topic.exists:
+            return finished(add, finish)
+        return _finished_after(self.groups.ensure_topic, lambda _: add(), finish)
 
     # Ending a transaction
 
-    async def handle_end_txn(self, context: RequestContext, request: EndTxnRequest) -> EndTxnResponse:
+    def handle_end_txn(
+        self, context: RequestContext, request: EndTxnRequest
+    ) -> EndTxnResponse | PendingReply | Awaitable[EndTxnResponse]:
         rules = _NEW_RULES if context.version >= _END_BY_NEW_RULES_FROM_VERSION else _OLD_RULES
+        transactions, transactional_id = self.transactions, request.transactional_id
+
+        def end(spare: int | None = None) -> object:
+            return transactions.end(request, client_version=rules, spare=spare)
+
+        def failed(error: ErrorCode) -> EndTxnResponse:
+            return EndTxnResponse(error_code=_known(error, context.version), producer_id=-1, producer_epoch=-1)
+
+        def finish(get: Get) -> EndTxnResponse:
+            try:
+                response: EndTxnResponse = get()
+            except KafkaError as failure:
+                return failed(failure.code)
+            return response if response.error_code is ErrorCode.NONE else failed(response.error_code)
+
+        if not transactional_id:
+            return failed(ErrorCode.INVALID_REQUEST)
         try:
-            if not request.transactional_id:
-                raise KafkaError(ErrorCode.INVALID_REQUEST)
-            response = await self.transactions.end(request, client_version=rules)
+            if transactions.needs_producer_id(transactional_id):
+                return _finished_after(partial(transactions.spare_producer_id, transactional_id), end, finish)
         except KafkaError as failure:
-            response = EndTxnResponse(error_code=failure.code, producer_id=-1, producer_epoch=-1)
-        if response.error_code is ErrorCode.NONE:
-            return response
-        error = _known(response.error_code, context.version)
-        return EndTxnResponse(error_code=error, producer_id=-1, producer_epoch=-1)
+            return failed(failure.code)
+        return finished(end, finish)
 
     # Administration
 
@@ -208,7 +236,35 @@ def _known(error: ErrorCode, version: int) -> ErrorCode:
     return ErrorCode.INVALID_PRODUCER_EPOCH if is_new else error
 
 
-def _as_asked(asked: AddPartitionsToTxnTransaction, error: ErrorCode) -> tuple[AddPartitionsToTxnTopicResult, ...]:
+def _error_of(get: Get, version: int) -> ErrorCode:
+    """Return the error code that `get` returns or raises, as this version knows it."""
+    try:
+        return _known(get(), version)
+    except KafkaError as failure:
+        return _known(failure.code, version)
+
+
+async def _finished_after(
+    prepare: Callable[[], Awaitable[T]], begin: Callable[[T], object], finish: Callable[[Get], R]
+) -> R:
+    """Like `finished`, for a request that must first wait for something other than its coordinator."""
+    try:
+        result = await result_of(begin(await prepare()))
+    except KafkaError as failure:
+        return finish(partial(raise_error, failure))
+    return finish(lambda: result)
+
+
+def _by_transaction(request: AddPartitionsToTxnRequest, results: Iterable[_Results]) -> AddPartitionsToTxnResponse:
+    return AddPartitionsToTxnResponse(
+        results_by_transaction=tuple(
+            AddPartitionsToTxnResult(transactional_id=transaction.transactional_id, topic_results=found)
+            for transaction, found in zip(request.transactions, results, strict=True)
+        )
+    )
+
+
+def _as_asked(asked: AddPartitionsToTxnTransaction, error: ErrorCode) -> _Results:
     """Return the same error for every entry of the request, in order and including duplicates."""
     return tuple(
         AddPartitionsToTxnTopicResult(
@@ -222,9 +278,7 @@ def _as_asked(asked: AddPartitionsToTxnTransaction, error: ErrorCode) -> tuple[A
     )
 
 
-def _by_topic(
-    errors: Iterable[tuple[TopicPartition, ErrorCode]],
-) -> tuple[AddPartitionsToTxnTopicResult, ...]:
+def _by_topic(errors: Iterable[tuple[TopicPartition, ErrorCode]]) -> _Results:
     return tuple(
         [
             AddPartitionsToTxnTopicResult(

@@ -21,6 +21,7 @@ from ottla.broker.coordinator.runtime import CoordinatorRuntime
 from ottla.broker.metadata.core.features import TRANSACTION_VERSION_FEATURE
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import Published
+from ottla.broker.network.pending_reply import PendingReply, result_of
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.tasks import start_unless_stopped
 from ottla.broker.transactions.core.config import TransactionConfig
@@ -28,7 +29,7 @@ from ottla.broker.transactions.producer_ids import ProducerIds
 from ottla.errors import ErrorCode
 
 if TYPE_CHECKING:
-    from ottla._protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
+    from ottla._protocol.messages.end_txn import EndTxnRequest
     from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
     from ottla.broker.transactions.core.ending import PendingCompletion
     from ottla.broker.transactions.core.machine import TransactionMachine
@@ -144,32 +145,32 @@ class TransactionCoordinator:
         """Initialize a transactional producer."""
         transactional_id = request.transactional_id or ""
         partition = self.partition_for(transactional_id)
-        spare = await self._spare_producer_id(partition, transactional_id)
+        spare = await self.spare_producer_id(transactional_id)
         answered = await self.runtime.write(
             partition,
             lambda machine, token, now: machine.init_producer_id(request, token, now, spare_producer_id=spare),
         )
         return cast("InitProducerIdResponse", answered)
 
-    async def end(self, request: EndTxnRequest, *, client_version: int) -> EndTxnResponse:
-        """Commit or abort a transaction."""
-        partition = self.partition_for(request.transactional_id)
-        spare = await self._spare_producer_id(partition, request.transactional_id)
-        answered = await self.runtime.write(
-            partition,
+    def end(self, request: EndTxnRequest, *, client_version: int, spare: int | None) -> object | PendingReply:
+        """Commit or abort a transaction. The result is an `EndTxnResponse`. `spare` is from `spare_producer_id`."""
+        return self.runtime.write_nowait(
+            self.partition_for(request.transactional_id),
             lambda machine, token, now: machine.end(
                 request, token, now, client_version=client_version, spare_producer_id=spare
             ),
         )
-        return cast("EndTxnResponse", answered)
 
-    async def _spare_producer_id(self, partition: int, transactional_id: str) -> int | None:
-        """Return a new producer id if the next transition of the transactional id may need one."""
-        if not self.runtime.read(partition, lambda machine, _: machine.needs_producer_id(transactional_id)):
-            return None
-        return await self._producer_ids.take()
+    def needs_producer_id(self, transactional_id: str) -> bool:
+        """Return whether the next transition of the transactional id may need a new producer id."""
+        partition = self.partition_for(transactional_id)
+        return self.runtime.read(partition, lambda machine, _: machine.needs_producer_id(transactional_id))
 
-    async def add(
+    async def spare_producer_id(self, transactional_id: str) -> int | None:
+        """Return a new producer id if `needs_producer_id`."""
+        return await self._producer_ids.take() if self.needs_producer_id(transactional_id) else None
+
+    def add(
         self,
         transactional_id: str,
         producer_id: int,
@@ -177,15 +178,14 @@ class TransactionCoordinator:
         partitions: Collection[TopicPartition],
         *,
         client_version: int,
-    ) -> ErrorCode:
-        """Add partitions to a transaction, all or none."""
-        answered = await self.runtime.write(
+    ) -> object | PendingReply:
+        """Add partitions to a transaction, all or none. The result is an `ErrorCode`."""
+        return self.runtime.write_nowait(
             self.partition_for(transactional_id),
             lambda machine, token, now: machine.add_partitions(
                 transactional_id, producer_id, producer_epoch, partitions, token, now, client_version=client_version
             ),
         )
-        return cast(ErrorCode, answered)
 
     def verify(
         self, transactional_id: str, producer_id: int, producer_epoch: int, partitions: Collection[TopicPartition]
@@ -208,8 +208,8 @@ class TransactionCoordinator:
         """Add or verify the partitions that a producer is writing to. Implements `verifier.AddPartitions`."""
         if verify_only:
             return self.verify(transactional_id, producer_id, producer_epoch, partitions)
-        error = await self.add(
-            transactional_id, producer_id, producer_epoch, partitions, client_version=ADDED_BY_BROKERS
+        error: ErrorCode = await result_of(
+            self.add(transactional_id, producer_id, producer_epoch, partitions, client_version=ADDED_BY_BROKERS)
         )
         return dict.fromkeys(partitions, error)
 
@@ -237,8 +237,9 @@ class TransactionCoordinator:
 
     async def _throttle(self) -> None:
         """Wait for a limiter token, which caps the number of completions in one event loop iteration."""
-        async with self._limiter:
-            pass
+        if len(self._completing) > COMPLETIONS_PER_ITERATION:
+            async with self._limiter:
+                pass
 
     async def _write_markers(self, partition: int, completion: PendingCompletion, epoch: int) -> bool:
         """Write a transaction's markers, retrying until each partition has one or no longer needs one.
