@@ -16,8 +16,12 @@ import ottla
 from ottla.client import LATEST, NewTopic, ResourceType, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.connect.api import RetriableError
+from ottla.connect.connectors.mirror.clusters import Clusters
+from ottla.connect.connectors.mirror.config import MirrorConfig
 from ottla.connect.connectors.mirror.connectors import MirrorSourceConfig, MirrorSourceTask
 from ottla.connect.connectors.mirror.limits import AFTER, UNLIMITED
+from ottla.connect.connectors.mirror.migration import Migration
+from ottla.errors import ErrorCode, KafkaError
 from tests.kit.migration import fill, migrate, unread, write
 from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
@@ -131,6 +135,34 @@ def test_a_copy_that_retention_overtakes_continues_and_fails_at_the_end(pair: tu
         process.terminate()
         assert "to 21 of overtaken-0" in process.communicate(timeout=60)[1]
         assert process.returncode == 1
+
+
+def test_a_source_whose_log_has_diverged_fails_the_copy(pair: tuple[str, str]) -> None:
+    """After an unclean election, the consumer raises the same error code as after retention."""
+    old, new = pair
+    recreate(old, "diverged", 3)
+    errors = [KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, "the log was truncated")]
+
+    class Diverging(Clusters):
+        async def poll(self, records_max: int) -> list[Any]:
+            if errors:
+                raise errors.pop()
+            return await super().poll(records_max)
+
+    async def copy() -> None:
+        policy = "IdentityReplicationPolicy"
+        clusters = Diverging(
+            MirrorConfig(source_cluster_bootstrap_servers=old, topics=("diverged",), replication_policy_class=policy)
+        )
+        migration, target = Migration(clusters, lambda *_: None, print), {"bootstrap.servers": new}
+        async with AsyncExitStack() as stack:
+            await clusters.open_source(stack)
+            await clusters.open_target(stack, target)
+            await migration.open(stack, target)
+            with pytest.raises(KafkaError, match="truncated"):
+                await migration.round(follow=False)
+
+    trio.run(copy)
 
 
 def test_records_that_the_targets_settings_reject_are_copied(pair: tuple[str, str]) -> None:

@@ -80,11 +80,13 @@ class Migration:
         for group, checkpoints in (await clusters.checkpoints()).items():
             self.groups[group] = await clusters.sync_group(group, checkpoints)
 
-    async def _assign(self) -> None:
-        offsets = {p: self._clusters.runs.next_offset(p) for p in self.partitions}
-        for partition, deleted in (await self._clusters.assign(offsets)).items():
+    async def _assign(self) -> bool:
+        """Resume each partition after its last copied record. Return whether the source has deleted later ones."""
+        skipped = await self._clusters.assign({p: self._clusters.runs.next_offset(p) for p in self.partitions})
+        for partition, deleted in skipped.items():
             self.incomplete.add(partition)
             self._on_notice(deleted_text(partition, deleted))
+        return bool(skipped)
 
     async def _save_positions(self) -> None:
         """Record the progress past markers and aborted records, whose later deletion is not a loss."""
@@ -119,8 +121,9 @@ class Migration:
             except KafkaError as error:
                 if error.code is not ErrorCode.OFFSET_OUT_OF_RANGE:
                     raise
-                await consumer.assign([])  # retention has overtaken the copy
-                await self._assign()
+                await consumer.assign([])
+                if not await self._assign():  # not retention: a new leader's log has diverged from the copy
+                    raise
                 continue
             if records:
                 await self._copy(records)
