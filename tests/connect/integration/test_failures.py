@@ -122,6 +122,18 @@ def test_a_dead_letter_cannot_choose_another_target(servers: str, worker: Connec
         worker.rest.ask("DELETE", f"/connectors/{name}")
 
 
+def test_a_router_can_repair_the_topic_of_a_dead_letter(servers: str, worker: ConnectWorker, tmp_path: Path) -> None:
+    with Producer(servers) as producer:
+        producer.send_and_wait("misnamed", b"1", headers=[("__connect.errors.topic", b"shop.order lines")])
+    router = {"type": "RegexRouter", "regex": ".* (.*)", "replacement": "repaired-$1"}
+    settings = {f"transforms_route_{name}": text for name, text in router.items()}
+    settings |= {"transforms": "route", "errors_deadletterqueue_topic_name": "misnamed"}
+    make_source(worker, tmp_path / "in", "routed", **settings)
+    assert worker.rest.ask("POST", "/connectors/routed/replay")[2] == {"sent": 1, "failed": 0}
+    assert len(records_in(servers, "repaired-lines")) == 1
+    worker.rest.ask("DELETE", "/connectors/routed")
+
+
 def test_a_slow_receiver_gets_no_record_twice(servers: str, worker: ConnectWorker) -> None:
     """One poll takes longer than `max.poll.interval.ms`. The task commits during it, and is restarted in its middle."""
     received: list[int] = []

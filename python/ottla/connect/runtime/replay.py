@@ -282,9 +282,9 @@ class _Source:
         deliveries = []
         for letter in letters:
             try:
-                self._parts.transforms.check_topic(letter.topic)
                 made = self._parts.transforms.apply(source_record(letter))
                 if made is not None:
+                    self._parts.transforms.check_topic(made.topic)
                     produced = self._parts.converters.to_kafka(made, time.time_ns() // 1_000_000)
                     deliveries.append((letter, await send_one(self._producer, produced)))
             except (StageError, ConnectError, ValueError) as error:
