@@ -84,7 +84,7 @@ async def _serve(pages: Mapping[str, Page], security: PortSecurity, hosts: Allow
             method, given = request.method, header_table(request.headers)
             path = request.target.decode("latin-1").partition("?")[0]
             try:
-                if problem := await origin_problem(given, hosts, peer.local_address):
+                if problem := await origin_problem(given, hosts):
                     status, text = 403, problem + "\n"
                 elif await security.authenticate(given.get("authorization", ""), path=path, peer=peer.peer) is None:
                     status, text = 401, "the credentials are missing or wrong\n"
