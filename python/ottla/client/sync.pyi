@@ -372,7 +372,8 @@ class Consumer(Generic[K, V]):
         Args:
             topics: Topic names.
             pattern: Instead of names, a Python regular expression that must match a topic's whole name. Internal topics
-                never match. New topics are found every `metadata_max_age_ms`, in both group protocols.
+                and the consumer's dead-letter topic never match. New topics are found every `metadata_max_age_ms`, in
+                both group protocols.
 
         Raises:
             ValueError: The consumer has no `group_id`, the pattern is invalid, or both or neither argument is given.
@@ -536,7 +537,7 @@ class Consumer(Generic[K, V]):
                 A second SIGTERM ends the process.
 
         Raises:
-            Exception: The handler's last error, if there is no `dead_letter_topic`.
+            Exception: The handler's last error, if there is no `dead_letter_topic` or the record comes from it.
             KafkaError: As for `poll`.
         """
     def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:

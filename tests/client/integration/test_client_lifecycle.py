@@ -196,6 +196,41 @@ def test_run_uses_the_dead_letter_topic_of_the_consumer(broker: EmbeddedBroker, 
     broker.assert_records(dead, ["0"], timeout_s=60)
 
 
+@pytest.mark.parametrize("owner", ["consumer", "run"])
+def test_a_pattern_does_not_match_the_dead_letter_topic(broker: EmbeddedBroker, owner: str) -> None:
+    topic = create(broker, 2)
+    dead = create(broker, 1, f"{topic}.dead")
+    options: dict[str, Any] = {"group_id": topic, "auto_offset_reset": "earliest"}
+    assigned = []
+    with sync.Consumer(
+        broker.bootstrap_servers, dead_letter_topic=dead if owner == "consumer" else None, **options
+    ) as consumer:
+
+        def handle(record: ConsumerRecord) -> None:
+            if record.offset == 0:
+                raise ValueError("rejected")
+            assigned.extend(consumer.assignment())
+            consumer.request_stop()
+
+        consumer.subscribe(pattern=f"{topic}.*")
+        consumer.run(handle, dead_letter_topic=dead if owner == "run" else None)
+    assert assigned == [TopicPartition(topic, 0)]
+    broker.assert_records(dead, ["0", "0"], timeout_s=60)
+
+
+def test_a_record_of_the_dead_letter_topic_is_not_written_to_it_again(broker: EmbeddedBroker) -> None:
+    dead = create(broker, 1)
+
+    def handle(record: ConsumerRecord) -> None:
+        raise ValueError("rejected")
+
+    with sync.Consumer(broker.bootstrap_servers, group_id=dead, auto_offset_reset="earliest") as consumer:
+        consumer.subscribe(dead)
+        with pytest.raises(ValueError, match="already in the dead-letter topic"):
+            consumer.run(handle, dead_letter_topic=dead)
+    broker.assert_records(dead, ["0"], timeout_s=60)
+
+
 @pytest.mark.anyio
 async def test_clients_start_and_close_without_a_block(broker: EmbeddedBroker) -> None:
     topic, producer = create(broker, 0), Producer(broker.bootstrap_servers, linger_ms=10_000)

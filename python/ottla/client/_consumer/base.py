@@ -24,6 +24,8 @@ from ottla.errors import ErrorCode, KafkaError
 class ConsumerBase(Client):
     """The base class of `Consumer`: everything except reading records."""
 
+    _dead_letter_topic: str | None = None
+
     def __init__(
         self,
         servers: object,
@@ -75,7 +77,8 @@ class ConsumerBase(Client):
         Args:
             topics: Topic names.
             pattern: Instead of names, a Python regular expression that must match a topic's whole name. Internal topics
-                never match. New topics are found every `metadata_max_age_ms`, in both group protocols.
+                and the consumer's dead-letter topic never match. New topics are found every `metadata_max_age_ms`, in
+                both group protocols.
 
         Raises:
             ValueError: The consumer has no `group_id`, the pattern is invalid, or both or neither argument is given.
@@ -90,6 +93,8 @@ class ConsumerBase(Client):
             raise ValueError(f"pattern={pattern!r} is not a regular expression: {error}") from error
         reader, names = self._open_reader, [] if topics is None else sorted(set(topic_names(topics)))
         with self._lock:
+            if self._dead_letter_topic is not None:
+                reader.exclude(self._dead_letter_topic)
             reader.subscribe(names, compiled)
 
     async def assign(self, partitions: Collection[TopicPartition]) -> None:

@@ -332,10 +332,13 @@ class Consumer(ConsumerBase, Generic[K, V]):
                 A second SIGTERM ends the process.
 
         Raises:
-            Exception: The handler's last error, if there is no `dead_letter_topic`.
+            Exception: The handler's last error, if there is no `dead_letter_topic` or the record comes from it.
             KafkaError: As for `poll`.
         """
         reader = self._open_reader
+        if dead_letter_topic is not None:
+            with self._lock:
+                reader.exclude(dead_letter_topic)
         was_automatic, reader.auto_commit = reader.auto_commit, False
         stop = Event()
         self._stop_run = partial(scheduler(defers=True), stop.set)

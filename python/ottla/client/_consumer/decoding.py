@@ -113,7 +113,10 @@ def dead_letter_producer(client: Client) -> Producer:
 
 
 async def send_dead_letter(producer: Producer, topic: str, record: ConsumerRecord[Any, Any], error: Exception) -> None:
-    """Write the original record with headers that describe the error."""
+    """Write the original record with headers that describe the error. Raise `error` if that would be a loop."""
+    if record.topic == topic:
+        error.add_note(f"the record at offset {record.offset} is already in the dead-letter topic {topic}")
+        raise error
     await producer.send_and_wait(
         topic, record.raw_value, key=record.raw_key, headers=dead_letter_headers(record, error)
     )

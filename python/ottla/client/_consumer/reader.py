@@ -80,6 +80,8 @@ class Reader:
         """The subscription, or `None` with manual assignment."""
         self._pattern: re.Pattern[str] | None = None
         """If set, `_topics` are the topics that matched it at the last metadata refresh."""
+        self._excluded: set[str] = set()
+        """The dead-letter topics, which no pattern matches."""
         self._member: Member | None = None
         self._losses = 0
         """The value of `Member.losses` when the current assignment was received."""
@@ -99,12 +101,18 @@ class Reader:
 
     def subscribe(self, topics: list[str], pattern: re.Pattern[str] | None = None) -> None:
         if pattern is not None:
-            topics = [topic for topic in self._topics or () if pattern.fullmatch(topic)]
+            topics = [topic for topic in self._topics or () if pattern.fullmatch(topic) and topic not in self._excluded]
         self._topics, self._pattern, self._metadata_due_ms = topics, pattern, 0
         self._is_active, self.wants_poll = False, True
         if self._member is not None:
             self._member.subscribe(topics)
         self.wakeup.notify()
+
+    def exclude(self, topic: str) -> None:
+        """Keep a dead-letter topic out of this and all later subscriptions by pattern."""
+        self._excluded.add(topic)
+        if self._pattern is not None and topic in (self._topics or ()):
+            self.subscribe([], self._pattern)
 
     @on_client_thread
     async def assign(self, partitions: list[TopicPartition]) -> None:
@@ -235,6 +243,7 @@ class Reader:
         else:
             await self._network.refresh(None)
             topics = {t.name for t in view.topics.values() if not t.is_internal and pattern.fullmatch(t.name)}
+            topics -= self._excluded
             if pattern is self._pattern and sorted(topics) != self._topics:
                 self._topics, self.wants_poll = sorted(topics), True
                 if self._member is not None:
