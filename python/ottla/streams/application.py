@@ -84,6 +84,8 @@ class Streams:
         for spec in topology.nodes.values():
             if self.settings.group_protocol == "streams" and isinstance(spec, SourceSpec) and spec.pattern is not None:
                 raise ValueError(f"group.protocol: {spec.name} reads a pattern, which needs the classic protocol")
+        if (dead := self.config.dead_letter_topic) in topology.source_topics():
+            raise ValueError(f"errors.dead.letter.queue.topic.name: {dead} is an input, so failures would loop")
         self.error: BaseException | None = None
         """The error that stopped the instance, if any."""
         self._listener = state_listener
@@ -407,6 +409,8 @@ class Streams:
                 has no `application.server`, or it has not reached the query's `position_bound`.
             RuntimeError: The instance has not been started.
         """
+        if self._state == "ERROR":
+            raise StreamsError(f"store {store} is not available: the application failed: {self.error}")
         return Interactive(self.environment, self._query_here).query(store, query, partition=partition, standby=standby)
 
     def query_metadata_for_key(self, store: str, key: Any) -> KeyQueryMetadata:

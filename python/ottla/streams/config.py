@@ -54,7 +54,7 @@ def log_and_fail(failed: FailedRecord, error: Exception) -> Verdict:
 
 
 def log_and_continue(failed: FailedRecord, error: Exception) -> Verdict:
-    """Skip the record, and count it in `Task.dropped`."""
+    """Skip the record. A running application counts it in `Streams.status`, and logs a summary once a minute."""
     return "continue"
 
 

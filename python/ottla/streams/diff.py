@@ -20,6 +20,9 @@ def differences(old: Topology, new: Topology, config: StreamsConfig) -> list[str
         one, other = old.stores[name], new.stores[name]
         if one.kind != other.kind:
             found.append(f"! store {name}: was {one.kind}, is {other.kind}; the application must be reset")
+        elif one.window_size_ms != other.window_size_ms:
+            sizes = f"{one.window_size_ms} to {other.window_size_ms} ms"
+            found.append(f"! store {name}: the window size changes from {sizes}; the application must be reset")
         elif one.retention_ms != other.retention_ms:
             found.append(f"~ store {name}: keeps {other.retention_ms} ms instead of {one.retention_ms}")
     topics = [{topic.name: topic for topic in each.internal_topics(config)} for each in (old, new)]
@@ -35,7 +38,7 @@ def differences(old: Topology, new: Topology, config: StreamsConfig) -> list[str
             found.append(f"! topic {name}: the partition count changes from {counts}; the application must be reset")
         if one_topic.config != other_topic.config:
             changed = sorted(dict(one_topic.config.items() ^ other_topic.config.items()))
-            found.append(f"~ topic {name}: {', '.join(changed)} changes; existing topics keep their settings")
+            found.append(f"~ topic {name}: {', '.join(changed)} changes; only a longer retention is applied")
     inputs = [_inputs(each) for each in (old, new)]
     for topic in sorted(inputs[1] - inputs[0]):
         found.append(f"+ input {topic}")

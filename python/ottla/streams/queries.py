@@ -134,7 +134,8 @@ def _rows(store: Any, query: Query) -> Iterator[Row]:
         else:
             yield from store.find_sessions(query.key, query.first_ms, query.last_ms)
     else:
-        raise StreamsError(f"store {store.name} does not support a {type(query).__name__}")
+        detail = " with as_of_ms" if isinstance(query, KeyQuery) and query.as_of_ms is not None else ""
+        raise StreamsError(f"store {store.name} does not support a {type(query).__name__}{detail}")
 
 
 # ---- between instances: JSON, with keys and values as the store's serdes write them ----

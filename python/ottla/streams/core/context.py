@@ -55,6 +55,8 @@ class TaskContext:
     """The punctuation schedules by kind of time. A kind is absent until a processor schedules one."""
     dropped: Counter[tuple[str, str]] = field(default_factory=Counter)
     """The number of dropped records, by (node, reason)."""
+    last_skipped: dict[tuple[str, str], str] = field(default_factory=dict)
+    """The place and the error of the last record that a handler skipped, by (node, reason)."""
     commit_requested: bool = False
 
     @property

@@ -43,6 +43,7 @@ def should_fail(context: TaskContext, handler: ErrorHandler, node: str, error: E
         context.collector.rows.append(_dead_letter(context, topic, error))
     if verdict == "continue":
         context.drop(node, type(error).__name__)
+        context.last_skipped[node, type(error).__name__] = f"{location(at)}: {error}"[:500]
     return verdict != "continue"
 
 

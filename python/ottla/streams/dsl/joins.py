@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final
 
 from ottla.streams.dsl.flow import Flow, Table
@@ -46,6 +47,13 @@ def join_streams(
     """Join two streams. Unmatched records of `this` have results if `left`, and those of `other` if `outer`."""
     options = joined or _DEFAULTS
     name, plan = options.name, this.plan
+    if not plan.config.kafka_exact:
+        options = replace(
+            options,
+            key_serde=options.key_serde or this.key_serde or other.key_serde,
+            value_serde=options.value_serde or this.value_serde,
+            other_value_serde=options.other_value_serde or other.value_serde,
+        )
     this = _by_key(this, None if name is None else f"{name}-left", options.key_serde, options.value_serde)
     other = _by_key(other, None if name is None else f"{name}-right", options.key_serde, options.other_value_serde)
     this.copartition(other)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import re
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
@@ -357,6 +358,27 @@ class ThreadClient:
         await self.network.refresh_until_known(
             [topic.name], auto_create=False, timeout_ms=self._settings.request_timeout_ms
         )
+
+    async def extend_retention(self, topic: str, configs: Mapping[str, str]) -> None:
+        """Make an existing changelog keep its records for as long as `configs` ask. Raises retriable errors only."""
+        wanted = {key: configs[key] for key in ("retention.ms", "min.compaction.lag.ms") if key in configs}
+        if not wanted:
+            return
+        client = ConfigsClient(self.network)
+        try:
+            found = await client.describe(ResourceType.TOPIC, topic, keys=wanted)
+            if short := {e.name: wanted[e.name] for e in found if _duration(e.value) < _duration(wanted[e.name])}:
+                await client.alter(ResourceType.TOPIC, topic, short)
+                logger.warning("%s kept records for less time than its store, and now has %s", topic, short)
+        except KafkaError as error:
+            if error.retriable:
+                raise
+            logger.warning("cannot ensure that %s has at least %s, which a restore needs: %s", topic, wanted, error)
+
+
+def _duration(text: str | None) -> float:
+    """The value of a retention setting, in which -1 means no limit."""
+    return math.inf if text is None or int(text) < 0 else int(text)
 
 
 def _by_partition(slices: list[RecordSlice]) -> dict[TopicPartition, list[SourceRecord]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
@@ -17,7 +17,7 @@ from ottla.streams.node_specs import SourceSpec
 from ottla.streams.records import Headers
 from ottla.streams.runtime.assignment import Assigned
 from ottla.streams.runtime.client import ThreadClient
-from ottla.streams.runtime.layout import Layout, TaskId, plan_layout
+from ottla.streams.runtime.layout import Layout, TaskId, plan_layout, renumbered
 from ottla.streams.runtime.settings import RuntimeSettings
 from ottla.streams.runtime.snapshots import Snapshots
 from ottla.streams.runtime.state_directory import StateDirectory
@@ -116,28 +116,46 @@ class Environment:
         """Recompute the tasks, since topics or partitions may have been added."""
         counts: dict[str, int] = call(client.partition_counts)
         layout = plan_layout(self.topology, self.config, counts)
+        if not self._is_prepared:
+            self._check_renumbered(layout, counts)
         for name, plan in sorted(layout.internal.items()):
+            configs = {"message.timestamp.type": "CreateTime"} | dict(plan.configs)
+            configs |= {key: str(value) for key, value in self.settings.topic_configs.items()}
             if name not in counts and name in self.topic_ids:
                 continue  # recreating a deleted topic would hide the data loss; `watch_topics` stops the instance
             if name not in counts:
-                configs = {"message.timestamp.type": "CreateTime"} | dict(plan.configs)
                 topic = NewTopic(
                     name=name,
                     partitions=plan.partitions,
                     replication_factor=self.settings.replication_factor,
-                    configs=configs | {key: str(value) for key, value in self.settings.topic_configs.items()},
+                    configs=configs,
                 )
                 call(client.create_topic, topic)
             elif counts[name] != plan.partitions:
                 raise StreamsError(
                     f"topic {name} has {counts[name]} partitions, but the application needs {plan.partitions}: "
-                    f"`ottla streams reset` deletes it"
+                    "`ottla streams reset` deletes it. If an input got more partitions, also add `repartition()` after "
+                    "it, because the old and new records of a key are now in different partitions"
                 )
+            elif plan.is_changelog and not self._is_prepared:
+                call(client.extend_retention, name, configs)
         self.layout = layout
         matched = {topic for topics in layout.matched.values() for topic in topics}
         for name in {*layout.topics, *layout.internal, *self.topology.global_topics} - matched:
             if name in client.network.view.topics:
                 self.topic_ids.setdefault(name, client.network.view.topic_id(name))
+
+    def _check_renumbered(self, layout: Layout, existing: Collection[str]) -> None:
+        """Raise StreamsError if a store would start empty only because its generated name has changed."""
+        for old, new in renumbered(layout, existing, self.settings.application_id):
+            if layout.internal[new].is_changelog and not self.config.kafka_exact:
+                raise StreamsError(
+                    f"the topology has changed: a store without a name would start empty in {new}, and {old} would no "
+                    "longer be used. To keep the state, undo the change or give the store its former generated name. "
+                    f"`ottla streams reset {self.settings.application_id}` rebuilds it from the input, and "
+                    f"`ottla topics delete {old}` discards it."
+                )
+            logger.warning("the topology has changed: %s replaces %s, whose records will not be read", new, old)
 
     def stores(self, task: TaskId) -> list[str]:
         """The names of a task's stores."""
@@ -148,6 +166,10 @@ class Environment:
         """The partitions from which a task's stores are restored."""
         topics = {self.topology.changelog_topic(store, self.settings.application_id) for store in self.stores(task)}
         return [TopicPartition(topic, task.partition) for topic in sorted(filter(None, topics))]
+
+    def window_sizes(self, task: TaskId) -> dict[str, int]:
+        """The window size of each of a task's stores that has one. Stored windows have a start, but no end."""
+        return {name: size for name in self.stores(task) if (size := self.topology.stores[name].window_size_ms)}
 
     def store_prototype(self, name: str) -> Any:
         """An empty instance of a store, for its type and serdes, or the real store if it is global.

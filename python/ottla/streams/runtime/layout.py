@@ -5,6 +5,7 @@ Source: Kafka's RepartitionTopics, CopartitionedTopicsEnforcer and ChangelogTopi
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -68,6 +69,8 @@ def plan_layout(topology: Topology, config: StreamsConfig, counts: Mapping[str, 
     """
     known = dict(counts)
     own = {topic.name for topic in topology.internal_topics(config)}
+    if config.dead_letter_topic is not None:
+        own.add(config.dead_letter_topic)
     matched = {
         spec.pattern.pattern: tuple(sorted(topic for topic in counts.keys() - own if spec.pattern.fullmatch(topic)))
         for spec in topology.nodes.values()
@@ -126,6 +129,20 @@ def plan_layout(topology: Topology, config: StreamsConfig, counts: Mapping[str, 
         matched=matched,
         counts={topology.full_topic_name(topic, application_id): count for topic, count in known.items()},
     )
+
+
+def renumbered(layout: Layout, existing: Collection[str], application_id: str) -> list[tuple[str, str]]:
+    """Pair each internal topic that is yet to be created with the unused ones that differ only in a generated number.
+
+    An added or removed step shifts the numbers in the generated names of all later steps.
+    """
+
+    def stem(topic: str) -> str:
+        return re.sub(r"(?<=[A-Z])-\d{10}(?=-)", "-#", topic.removeprefix(application_id))
+
+    unused = sorted(t for t in existing if t.startswith(f"{application_id}-") and t not in layout.internal)
+    missing = sorted(layout.internal.keys() - set(existing))
+    return [(old, new) for new in missing for old in unused if stem(old) == stem(new)]
 
 
 def _topics(topology: Topology, node: str, matched: Mapping[str, tuple[str, ...]]) -> tuple[str, ...]:

@@ -31,6 +31,11 @@ def changelog_marker(cluster_id: str | None, topic: str, topic_id: uuid.UUID | N
     return f"/{zlib.crc32(f'{cluster_id}/{topic}'.encode()):08x}", 0 if topic_id is None else topic_id.int % 2**63
 
 
+def window_marker(store: str) -> str:
+    """The name under which a store's window size is committed with the clocks."""
+    return f"/w{zlib.crc32(store.encode()):08x}"
+
+
 def encode_times(topic: str, times: Mapping[str, int]) -> str:
     """Encode the result of `Task.times` for the offset of one topic."""
     head = _HEAD.pack(_VERSION, times.get(topic, NO_TIMESTAMP))

@@ -116,12 +116,20 @@ def _query_of(shape: Any, key: str | None, options: dict[str, str]) -> Query:
                 return parsed
         return shape.key_serde.deserialize(text.encode())
 
+    def accept(*names: str) -> None:
+        if unknown := sorted(options.keys() - {*names, "standby"}):
+            raise ValueError(f"{unknown[0]} does not apply here: use {', '.join(names)} or standby")
+
     times: dict[str, Any] = {name: int(options[name]) for name in ("first_ms", "last_ms") if name in options}
     if isinstance(shape, WindowStore | SessionStore):
+        accept("first_ms", "last_ms")
         return WindowQuery(key=typed(key), **times)
     if key is None:
+        accept("first", "last", "reverse")
         reverse = options.get("reverse") in ("1", "true")
         return RangeQuery(first=typed(options.get("first")), last=typed(options.get("last")), reverse=reverse)
     if times:
+        accept("first_ms", "last_ms")
         return VersionsQuery(key=typed(key), **times)
+    accept("as_of_ms", "first_ms", "last_ms")
     return KeyQuery(key=typed(key), as_of_ms=int(options["as_of_ms"]) if "as_of_ms" in options else None)

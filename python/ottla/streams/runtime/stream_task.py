@@ -22,7 +22,7 @@ from ottla.streams.runtime.client import Changelog, Polled, converted
 from ottla.streams.runtime.disk import TaskDatabase
 from ottla.streams.runtime.environment import Environment, Restoration
 from ottla.streams.runtime.layout import TaskId
-from ottla.streams.runtime.offset_metadata import decode_times, encode_times
+from ottla.streams.runtime.offset_metadata import decode_times, encode_times, window_marker
 from ottla.streams.stores.cache import CacheBudget
 
 IDLE_CHECKPOINT_MS: Final = 30_000
@@ -30,6 +30,9 @@ IDLE_CHECKPOINT_MS: Final = 30_000
 SAVE_INTERVAL_MS: Final = 5_000
 """The minimum time between commits of the local file. After a crash, the changelogs supply what it lacks."""
 RESTORE_SAVE_INTERVAL_MS: Final = 30_000
+DROP_LOG_INTERVAL_MS: Final = 60_000
+"""The minimum time between two warnings about the records that a node drops for the same reason."""
+_ROUTINE_DROPS: Final = frozenset({"stale subscription response", "not the latest version"})
 _CURRENT: Final = "current at"
 _FAMILIES: Final = {"TimestampedKeyValueStore": "KeyValueStore", "LruStore": "KeyValueStore"}
 """Store types that can restore from the changelog of another type."""
@@ -70,6 +73,8 @@ class StreamTask:
         """Whether the stores are consistent with `positions`, and ahead of the local file."""
         self._times: dict[str, int] = {}
         self._restored_records = 0
+        self._logged_drops: dict[tuple[str, str], tuple[int, int]] = {}
+        """By (node, reason): the count at the last warning, and the earliest time of the next one."""
         self._environment = environment
         self._database: TaskDatabase | None = None
         stores = environment.stores(task_id)
@@ -106,7 +111,8 @@ class StreamTask:
         """For each changelog, the offset after the last record that the stores reflect."""
         self.ends = {p: self.positions[p] if p in self.inputs else found.end for p, found in changelogs.items()}
         """The offsets to restore to. For an input that is also a changelog, the committed offset once it is known."""
-        self._changelog_ids = {p: found.marker for p, found in changelogs.items() if p not in self.inputs}
+        self._markers = dict(found.marker for p, found in changelogs.items() if p not in self.inputs)
+        self._markers |= {window_marker(store): size for store, size in environment.window_sizes(task_id).items()}
 
     def _open_database(self, directory: Path, changelogs: Mapping[TopicPartition, Changelog], node: str | None) -> None:
         """Open the local file if it is usable, or else a snapshot, or else an empty database."""
@@ -249,7 +255,7 @@ class StreamTask:
         only a punctuation produced output.
         """
         queues, times = self.task.inputs.queues, self.task.times()
-        times |= dict(self._changelog_ids.values())
+        times |= self._markers
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         for partition in self.inputs:
             queue = queues.get(partition.topic)
@@ -267,6 +273,7 @@ class StreamTask:
             self.positions |= {p: offset for p, offset in self.committed.items() if p in self.positions}
             self.ends = dict(self.positions)
             self.sent.clear()
+            self._log_drops()
         self.checkpoint_ms = now_ms()
         if not self.restoration().remaining_records:
             self._current_ms = wall_ms()
@@ -274,6 +281,20 @@ class StreamTask:
         self.save(if_due=True)
         if self.positions:
             environment.state.progress[self.task_id] = sum(self.positions.values())
+
+    def _log_drops(self, *, is_closing: bool = False) -> None:
+        context = self.task.context
+        for (node, reason), count in context.dropped.items():
+            logged, due_ms = self._logged_drops.get((node, reason), (0, 0))
+            if count == logged or reason in _ROUTINE_DROPS or (now_ms() < due_ms and not is_closing):
+                continue
+            self._logged_drops[node, reason] = count, now_ms() + DROP_LOG_INTERVAL_MS
+            detail = ""
+            if (node, reason) in context.last_skipped:
+                detail = f"; the last was {context.last_skipped[node, reason]}"
+            elif reason == "expired window" and (ahead_s := (context.stream_time - wall_ms()) // 1000) > 0:
+                detail = f"; a record from the future has put stream time {ahead_s} s ahead of this host's clock"
+            logger.warning("task %s: %s dropped %d record(s): %s%s", self.task_id, node, count - logged, reason, detail)
 
     def save(self, *, if_due: bool = False) -> None:
         """Commit the local file as of the last `checkpoint`, after which nothing may have been processed.
@@ -296,6 +317,7 @@ class StreamTask:
         """Close the processors, and roll the stores back to the last `save`. Raises StreamsError."""
         try:
             if self.is_running:
+                self._log_drops(is_closing=True)
                 self.task.close()
                 return
             self.save()

@@ -17,7 +17,7 @@ from ottla.streams.runtime.assignment import Share
 from ottla.streams.runtime.client import Changelog, Polled, ThreadClient
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.layout import TaskId
-from ottla.streams.runtime.offset_metadata import decode_times
+from ottla.streams.runtime.offset_metadata import decode_times, window_marker
 from ottla.streams.runtime.stream_task import StreamTask
 from ottla.streams.stores.cache import CacheBudget
 
@@ -96,9 +96,15 @@ class TaskManager:
         changelogs: Mapping[TopicPartition, Changelog],
         committed: Mapping[TopicPartition, OffsetAndMetadata],
     ) -> None:
-        """Raise StreamsError if the committed offsets belong to state that was logged to a deleted changelog."""
+        """Raise StreamsError if the committed offsets belong to a deleted changelog, or to windows of another size."""
         for source in committed.keys() & self._environment.layout.inputs[task_id]:
             markers = decode_times(source.topic, committed[source].metadata)
+            for store, size_ms in self._environment.window_sizes(task_id).items():
+                if (before_ms := markers.get(window_marker(store), size_ms)) != size_ms:
+                    raise StreamsError(
+                        f"store {store} has windows of {size_ms} ms, but another topology wrote windows of {before_ms} "
+                        "ms to it. Give it another name, or run `ottla streams reset`."
+                    )
             for partition, found in changelogs.items():
                 name, number = found.marker
                 if markers.get(name, number) != number:

@@ -68,6 +68,8 @@ class StoreBuilder:
     """Determines the default settings of the changelog topic."""
     retention_ms: int = 0
     """How long windows, sessions or old versions are kept."""
+    window_size_ms: int = 0
+    """The size of the windows, or 0 if the stored rows do not depend on one."""
     ttl_ms: int | None = None
     in_memory: bool = False
     """Keep this store in memory, regardless of `dsl.store.suppliers.class`."""
@@ -344,6 +346,7 @@ def window_store(
         name=name,
         build=build,
         kind="windowed",
+        window_size_ms=0 if duplicates else size_ms,
         retention_ms=retention_ms,
         caching=caching,
         logging=logging,
