@@ -256,9 +256,10 @@ def test_dev_starts_four_parts_and_cleans_up_at_ctrl_c(tmp_path: Path) -> None:
                 wait_until(lambda: "No connectors yet" in get(console, "/connectors").text)
                 wait_until(lambda: "No subjects yet" in get(console, "/schemas").text)
             for url in (f"{addresses['connect worker']}/connectors", f"{addresses['schema registry']}/subjects/s"):
-                for site, is_refused in (("http://rebound.example", True), ("null", True), ("http://localhost", False)):
+                own = url[: url.index("/", len("http://"))]
+                for site in ("http://rebound.example", "null", "http://localhost", own):
                     answer = httpx.post(url, json={}, headers={"origin": site}, timeout=60)
-                    assert (answer.status_code == 403) is is_refused
+                    assert (answer.status_code == 403) is (site != own)
             parts = psutil.Process(dev.pid).children()
             assert [os.getpgid(part.pid) for part in parts] == [dev.pid] * 4
             os.killpg(dev.pid, signal.SIGINT)
