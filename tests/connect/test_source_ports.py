@@ -21,3 +21,8 @@ def test_no_security_setting_is_ignored(config_type: type) -> None:
 def test_required_scopes_reach_the_port() -> None:
     config = read_config(EndpointConfig, {"topic": "t", "ottla.oauthbearer.required.scopes": "push"})
     assert texts_of(config)["ottla.oauthbearer.required.scopes"] == "push"
+
+
+def test_the_type_of_a_store_is_accepted_as_on_other_ports() -> None:
+    assert refusals(EndpointConfig, {"ssl.keystore.type": "PKCS12", "ssl.truststore.type": "PEM"}) == []
+    assert refusals(SyslogConfig, {"ssl.keystore.type": "PKCS12"}) != []

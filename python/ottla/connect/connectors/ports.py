@@ -36,7 +36,7 @@ def _check_url(text: str) -> str | None:
 class PortConfig:
     refused = (
         (
-            SECURITY_KEYS,
+            rf"(?!ssl\.(key|trust)store\.type$)(?:{SECURITY_KEYS})",  # a store's format is detected
             f"use token, {PASSWORD_FILE}, oauthbearer.expected.issuer, ssl.keystore.location or ssl.client.auth",
         ),
     )
