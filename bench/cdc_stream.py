@@ -45,6 +45,7 @@ def create(server: Any, run: Any) -> None:
         f"total DECIMAL(10,2), created {moment})"
     )
     run("INSERT INTO orders (id) VALUES (0)")
+    run("DROP TABLE zz_end")  # the snapshot must be complete with the first record
 
 
 def fill(server: Any, run: Any, rows: int, per_transaction: int) -> None:

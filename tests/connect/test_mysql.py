@@ -129,6 +129,20 @@ def test_ddl(statement: str, expected: list[Any]) -> None:
     assert [(c.kind, c.table, c.origin, c.defaults) for c in ddl.parse(statement, "shop")] == expected
 
 
+@pytest.mark.parametrize(
+    ("statement", "expected"),
+    [
+        ("REPLACE LOW_PRIORITY INTO `shop`.`a` SELECT * FROM b", {A}),
+        ("INSERT other.a SELECT * FROM a", set()),
+        ("UPDATE (SELECT * FROM c WHERE x) s JOIN a SET x = (SELECT x FROM b)", {A, C}),
+        ("DELETE FROM a WHERE b = 'c'", {A}),
+        ("LOAD DATA INFILE 'a' INTO TABLE b", {B}),
+    ],
+)
+def test_the_tables_that_a_statement_may_change(statement: str, expected: set[TableId]) -> None:
+    assert {A, B, C}.intersection(ddl.changed_by(statement, "shop")) == expected
+
+
 def test_a_key_change_becomes_a_delete_and_a_create() -> None:
     change = Change(TABLE, "u", {"id": 1, "name": "x"}, {"id": 2, "name": "x"}, {})
     records = records_of(change, now_ms=5, offset={"pos": 1}, tombstones=True)

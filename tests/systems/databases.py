@@ -101,9 +101,12 @@ class MongoDb(Server):
 
 
 class PostgreSql(Server):
-    """The user postgres needs no password, and all others do. Use it with `with`, which removes its data."""
+    """The user postgres needs no password, and all others do. Use it with `with`, which removes its data.
 
-    def __init__(self, directory: Path, *more: str, is_latest: bool = False) -> None:
+    With `primary`, it starts as a standby of that server.
+    """
+
+    def __init__(self, directory: Path, *more: str, is_latest: bool = False, primary: Server | None = None) -> None:
         if is_latest:
             home = install("postgresql-18").resolve() / "bin"
         else:
@@ -115,10 +118,19 @@ class PostgreSql(Server):
         if os.geteuid() == 0:  # PostgreSQL refuses to run as root
             shutil.chown(self._data, "nobody")
             user = ["setpriv", "--reuid=nobody"]
-        initdb = [f"{home}/initdb", "-D", self._data, "-U", "postgres", "-E", "UTF8", "--no-locale", "--no-sync"]
-        subprocess.run([*user, *initdb], check=True, capture_output=True, cwd="/")
+        create = [f"{home}/initdb", "-E", "UTF8", "--no-locale"]
+        if primary:
+            create = [
+                f"{home}/pg_basebackup",
+                "-Rc",
+                "fast",
+                "-d",
+                f"host=127.0.0.1 port={primary.port} dbname=postgres",
+            ]
+        create += ["-D", self._data, "-U", "postgres", "--no-sync"]
+        subprocess.run([*user, *create], check=True, capture_output=True, cwd="/")
         Path(self._data, "pg_hba.conf").write_text(
-            "host all postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 scram-sha-256\n"
+            "host all,replication postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 scram-sha-256\n"
         )
         options = ["-D", self._data, "-p", str(port), "-h", "127.0.0.1", "-k", "", "--wal_level=logical"]
         options += ["--dynamic_shared_memory_type=mmap", "--max_replication_slots=30"]
@@ -134,7 +146,7 @@ class PostgreSql(Server):
     def execute(self, sql: str, *parameters: Any) -> list[tuple[Any, ...]]:
         with self.connect() as connection:
             cursor = connection.execute(sql, parameters or None)
-            return cursor.fetchall() if cursor.description else []
+            return cursor.fetchall() if cursor.description is not None else []
 
     def is_ready(self) -> bool:
         with suppress(psycopg.OperationalError):

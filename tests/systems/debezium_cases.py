@@ -55,16 +55,19 @@ def session(server: Any) -> Iterator[tuple[dict[str, Any], Callable[[str], Any]]
     """Create the database `shop` again. Yield the connector's settings and a function that runs a statement."""
     settings = {"topic.prefix": "db", "database.hostname": "127.0.0.1", "database.port": server.port}
     if isinstance(server, MongoDb):
-        with server.connect() as client:
+        with server.connect() as client, client.start_session() as own:
             client.drop_database("shop")
             kind = "io.debezium.connector.mongodb.MongoDbConnector"
-            more = {"connector.class": kind, "mongodb.connection.string": server.url, "database.include.list": "shop"}
-            yield (
-                settings | more,
-                lambda line: client["admin" if "renameCollection" in line else "shop"].command(
-                    json_util.loads(line, json_options=_DATES)
-                ),
-            )
+            url = f"{server.url}&replicaSet=rs"  # Debezium needs the name
+            more = {"connector.class": kind, "mongodb.connection.string": url, "database.include.list": "shop"}
+
+            def run(line: str) -> Any:
+                if step := {"BEGIN": own.start_transaction, "COMMIT": own.commit_transaction}.get(line):
+                    return step()
+                database = client["admin" if "renameCollection" in line else "shop"]
+                return database.command(json_util.loads(line, json_options=_DATES), session=own)
+
+            yield settings | more, run
         return
     if isinstance(server, PostgreSql):
         wait_until(lambda: not server.execute("SELECT FROM pg_replication_slots WHERE active"), lambda: "slot in use")

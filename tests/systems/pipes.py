@@ -24,7 +24,7 @@ from ottla.connect.settings import read_config
 from ottla.testing.broker import BrokerProcess
 from tests.kit.changes import assert_same_bytes
 from tests.kit.connect_worker import distributed
-from tests.systems.servers import Server, classpath, free_port, wait_until
+from tests.systems.servers import Server, classpath, free_port, install, wait_until
 
 PATIENCE_S = 300
 _WORKER = {
@@ -69,7 +69,10 @@ def debezium_command(main: str, settings: dict[str, Any], directory: Path) -> li
     }
     lines = "".join(f"{name}={value}\n" for name, value in (texts(more) | texts(settings)).items())
     (file := directory / "engine").write_text(lines.replace("\\", "\\\\"))
-    return ["java", "-Dfile.encoding=UTF-8", "-Duser.timezone=UTC", "-cp", classpath("debezium"), main, str(file)]
+    path = classpath("debezium")
+    if "mongodb.connection.string" in texts(settings):  # that connector has another version
+        path = f"{install('debezium')}/classes:{classpath('debezium-mongodb')}"
+    return ["java", "-Dfile.encoding=UTF-8", "-Duser.timezone=UTC", "-cp", path, main, str(file)]
 
 
 def debezium(settings: dict[str, Any], directory: Path, *arguments: Any) -> list[str]:

@@ -129,6 +129,23 @@ def test_collections_that_are_added_or_renamed(server: MongoDb, shop: Any, caplo
         assert told(source, 1) == [("later", "incremental", "later")]
 
 
+def test_transaction_metadata_survives_a_restart(server: MongoDb, shop: Any) -> None:
+    """The last transaction gets its END record although no event follows."""
+    shop.create_collection("carts")
+    with Source(settings(server), provide_transaction_metadata=True, max_batch_size=1) as source:
+        source.poll()
+    with shop.client.start_session() as session, session.start_transaction():
+        shop.carts.insert_many(({"_id": n} for n in range(3)), session=session)
+    values: list[Any] = []
+    while len(values) < 5:
+        with source:
+            values += source.values(1)
+    begin, *changes, end = values
+    assert (begin["status"], end["status"], end["event_count"], end["ts_ms"]) == ("BEGIN", "END", 3, begin["ts_ms"])
+    assert [change["transaction"]["total_order"] for change in changes] == [1, 2, 3]
+    assert {begin["id"], end["id"]} == {change["transaction"]["id"] for change in changes}
+
+
 def test_documents_are_unwrapped(server: MongoDb, shop: Any) -> None:
     id_, unwrap = ObjectId(), Transforms({"transforms": "a", "transforms.a.type": "ExtractNewDocumentState"})
     with Source(settings(server), snapshot_mode="no_data", capture_target="shop") as source:
@@ -202,3 +219,30 @@ def test_an_offset_of_debezium(server: MongoDb, shop: Any, has_token: bool) -> N
     source.context.on_offsets([({"server_id": "db"}, offset)])
     with source:
         assert [record.key for record in source.records(1)] == [{"id": "2"}]
+
+
+@pytest.mark.parametrize("more", [{}, {"capture_target": "shop"}])
+def test_the_collection_of_the_last_event_is_removed_from_the_list(server: MongoDb, shop: Any, more: Any) -> None:
+    """The server resumes after an event only if the stream's filter lets that event pass."""
+    with Source(settings(server), collection_include_list="shop.carts,shop.old", max_batch_size=1, **more) as source:
+        source.poll()
+        shop.old.insert_one({"_id": 1})
+        source.records(1)
+    shop.carts.insert_one({"_id": 2})
+    source.settings["collection_include_list"] = "shop.carts"
+    with source:
+        assert told(source, 1) == [("carts", None, 2)]
+
+
+def test_a_restart_after_the_watched_database_was_dropped(server: MongoDb, shop: Any) -> None:
+    shop.carts.insert_one({"_id": 0})
+    source = Source(settings(server), snapshot_mode="no_data", capture_target="shop")
+    for n in range(1, 3):
+        with source:
+            shop.client.drop_database("shop")
+            for _ in range(n):
+                source.poll()
+            source.context.on_offsets([({"server_id": "db"}, source.task.offset)])
+        shop.carts.insert_one({"_id": n})
+        with source:
+            assert told(source, 1) == [("carts", None, n)]

@@ -263,7 +263,7 @@ def test_a_purged_log(server: MariaDb) -> None:
         return len(server.execute("SHOW BINARY LOGS")) == 1
 
     wait_until(is_purged, lambda: "the old log is still there")
-    with source, pytest.raises(ConnectError, match=r"snapshot\.mode=when_needed"):
+    with pytest.raises(ConnectError, match=r"snapshot\.mode=when_needed"), source:
         source.records(1)
     source.settings["snapshot_mode"] = "when_needed"
     with source:
@@ -278,7 +278,7 @@ def test_passwords_and_grants(server: MariaDb) -> None:
     with pytest.raises(ConfigError, match="GRANT SELECT, REPLICATION SLAVE, REPLICATION CLIENT"):
         connector(reader).validate()
     run(server, "GRANT SELECT, REPLICATION CLIENT ON *.* TO reader")
-    with Source(reader) as source, pytest.raises(ConfigError, match="REPLICATION SLAVE"):
+    with pytest.raises(ConfigError, match="REPLICATION SLAVE"), (source := Source(reader)):
         source.records(1)
     run(server, "GRANT REPLICATION SLAVE ON *.* TO reader; INSERT t VALUES (1, 1)")
     with source:

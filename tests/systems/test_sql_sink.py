@@ -146,6 +146,28 @@ def test_a_full_target(server: Any) -> None:
     assert server.execute("SELECT next_offset FROM shop.offsets") == [(None,)]
 
 
+def test_a_lost_connection_or_table_is_not_blamed_on_a_record(server: Any) -> None:
+    """[DBZ-7772] The task fails, and writes the record after its restart."""
+
+    def disconnect() -> None:
+        if isinstance(server, PostgreSql):
+            others = "backend_type = 'client backend' AND pid <> pg_backend_pid()"
+            server.execute(f"SELECT pg_terminate_backend(pid, 9000) FROM pg_stat_activity WHERE {others}")
+        else:
+            server.execute("KILL %s", *task._target.execute("SELECT CONNECTION_ID()")[0])
+
+    for n, cause in enumerate((None, "ALTER TABLE shop.t DROP n", "DROP TABLE shop.t")):
+        with sink(server) as task:
+            task.put(records((1, {"n": -1})))
+            server.execute(cause) if cause else disconnect()
+            with pytest.raises(ConnectError):
+                task.put(records((1, {"n": n})))
+            assert not task.context.reported
+        with sink(server) as task:
+            task.put(records((1, {"n": n})))
+        assert server.execute("SELECT * FROM shop.t") == [(1, n)]
+
+
 def test_bad_settings(server: Any) -> None:
     is_postgresql = isinstance(server, PostgreSql)
     server.execute(f"CREATE USER guest {'PASSWORD' if is_postgresql else 'IDENTIFIED BY'} 'secret'")

@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from ottla.connect.api import DataError, Json, SourceRecord
-from ottla.connect.connectors.changes.envelope import Advance, Operation, Table, row_record
+from ottla.connect.connectors.changes.envelope import Advance, Operation, Table, as_dict, row_record
 from ottla.connect.convert.json import JsonConverter
 from ottla.connect.convert.json_writer import plain_test
 from ottla.connect.pipeline import Converters, Produced, SourceBatch, StageError
@@ -48,7 +48,9 @@ def create():
         last_source, last_operation, last_ms, parts = source, operation, ms, None
         source = {{**source}} if position is None else advance(source, position)
         for name, default in defaults:
-            if source[name] is None: source[name] = default
+            if type(source) is dict:
+                if source[name] is None: source[name] = default
+            elif getattr(source, name) is None: setattr(source, name, default)
         value = encode(Envelope(before, after, source, None, operation, ms, ms * 1000, ms * 1000000))
         return topic, None, key, {start}value{end}, now_ms, []
     return write
@@ -62,7 +64,7 @@ class _Images(msgspec.Struct, gc=False):
 
 
 class _Envelope(_Images, gc=False):
-    source: Json
+    source: Any
     transaction: None
     op: str
     ts_ms: int
@@ -85,7 +87,7 @@ def _compile(table: Table[Any], advance: Advance, keys: JsonConverter, values: J
     defaults = {f.name: f.schema.default for f in table.source.fields if f.schema.default and values.replaces_null}
 
     def ending(source: Any, position: int | None, operation: str, ms: int) -> list[bytes]:
-        source = source if position is None else advance(source, _HOLE)
+        source = source if position is None else as_dict(advance(source, _HOLE))
         source = {**source, **{name: default for name, default in defaults.items() if source[name] is None}}
         text = encode(_Envelope(None, None, source, None, operation, ms, ms * 1000, ms * 1_000_000))
         return (text[text.index(b',"source"') :] + b"}" * bool(beginning)).split(b"%d" % _HOLE)
@@ -140,7 +142,7 @@ class ChangeBatch(SourceBatch):
             entry.source_offset = self.source_offset
             return entry
         table, operation, before, after, source, position, ms = entry
-        source = source if position is None else self._advance(source, position)
+        source = source if position is None else as_dict(self._advance(source, position))
         value = {
             "before": None, "after": table.row(before if after is None else after), "source": source,
             "transaction": None, "op": operation, "ts_ms": ms, "ts_us": ms * 1000, "ts_ns": ms * 1_000_000,

@@ -125,12 +125,16 @@ class ChangesConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class SignalsConfig(ChangesConfig):
-    """The settings of the sources that have incremental snapshots."""
+    """The settings of the sources that have incremental snapshots and transaction metadata."""
 
     signal_data_collection: Annotated[
         str | None, Setting("The table or collection of signals, as SCHEMA.NAME, with id, type and data.")
     ] = None
     incremental_snapshot_chunk_size: Annotated[int, Setting("Number of rows per snapshot chunk.", minimum=1)] = 2048
+    provide_transaction_metadata: Annotated[
+        bool, Setting("Number the changes of each transaction, and write its BEGIN and END to a topic.")
+    ] = False
+    topic_transaction: Annotated[str, Setting("The transaction topic's name after topic.prefix.")] = "transaction"
 
     @property
     def lists(self) -> dict[str, str]:
@@ -207,10 +211,6 @@ class LogConfig(SignalsConfig, TablesConfig):
         str, Setting("avro: replace characters that Avro does not allow in schema names.", choices=("none", "avro"))
     ] = "none"
     skip_messages_without_change: Annotated[bool, Setting("Skip updates that change no captured column.")] = False
-    provide_transaction_metadata: Annotated[
-        bool, Setting("Number the changes of each transaction, and write its BEGIN and END to a topic.")
-    ] = False
-    topic_transaction: Annotated[str, Setting("The transaction topic's name after topic.prefix.")] = "transaction"
     heartbeat_action_query: Annotated[str | None, Setting("A statement to run at each heartbeat.")] = None
 
     @property

@@ -9,6 +9,8 @@ from functools import cached_property
 from operator import itemgetter
 from typing import Any, Final, Generic, Literal, NamedTuple, Protocol, TypeVar
 
+import msgspec
+
 from ottla.connect.api import INT64, STRING, Header, Json, Schema, SourceRecord, optional, struct
 
 Row = Mapping[str, Any]
@@ -21,11 +23,15 @@ Shortcut = tuple[type, Converter]
 
 It returns what `msgspec.json` writes as the converter would with decimals in base64, or raises an exception.
 """
-Advance = Callable[[Any, int], Json]
-"""Returns a new dictionary: a row's `source`, from what a run of rows shares and from the row's own position."""
+Advance = Callable[[Any, int], Any]
+"""Returns a row's `source`, from what a run of rows shares and from the row's own position.
+
+The result is a new dictionary, or a new `msgspec.Struct`, which is faster to build and to write.
+"""
 
 UNAVAILABLE: Final = "__debezium_unavailable_value"
 """The placeholder for a large value that an update did not change and the database log therefore omits."""
+VERSION: Final = "ottla"
 NEW_KEY: Final = "__debezium.newkey"
 OLD_KEY: Final = "__debezium.oldkey"
 TRANSACTION: Final = optional(
@@ -58,8 +64,13 @@ def source_schema(package: str, **own: Schema) -> Schema:
 
 def source_of(connector: str, prefix: str, db: str, ts_ms: int, *, snapshot: bool = False, **own: Any) -> Json:
     """Return a value of `source_schema`. `ts_ms` is the time of the change in the database."""
-    shared = {"version": "ottla", "connector": connector, "name": prefix, "ts_ms": ts_ms}
+    shared = {"version": VERSION, "connector": connector, "name": prefix, "ts_ms": ts_ms}
     return {**shared, "snapshot": "true" if snapshot else None, "db": db, "sequence": None, **times(ts_ms), **own}
+
+
+def as_dict(source: Any) -> Json:
+    """Return the result of `Advance` as a dictionary."""
+    return source if type(source) is dict else msgspec.structs.asdict(source)
 
 
 def times(ts_ms: int) -> dict[str, int]:

@@ -11,7 +11,16 @@ from ottla.connect.api import ConnectError, Json, SourceContext, SourceRecord
 from ottla.connect.connectors.changes.batch import ChangeBatch, Entries
 from ottla.connect.connectors.changes.chunks import Chunk, Scan, Snapshot
 from ottla.connect.connectors.changes.config import LogConfig
-from ottla.connect.connectors.changes.envelope import Change, Operation, Row, Table, TableId, mark, snapshot_records
+from ottla.connect.connectors.changes.envelope import (
+    Change,
+    Operation,
+    Row,
+    Table,
+    TableId,
+    as_dict,
+    mark,
+    snapshot_records,
+)
 from ottla.connect.connectors.changes.signals import lists_offset, on_signal, queue_added
 from ottla.connect.connectors.changes.task import WAIT_S, Batches, TablesTask, now_ms
 from ottla.connect.connectors.changes.transactions import Transactions
@@ -90,7 +99,7 @@ class LogTask(TablesTask[L]):
         """Return `source` for the current position."""
         raise NotImplementedError
 
-    def advanced(self, shared: Any, position: int) -> Json:
+    def advanced(self, shared: Any, position: int) -> Any:
         """Implement `Advance`."""
         raise NotImplementedError
 
@@ -247,7 +256,7 @@ class LogTask(TablesTask[L]):
             return
         if operation == "u" and config.skip_messages_without_change and before == after:
             return
-        source = source if position is None else self.advanced(source, position)
+        source = source if position is None else as_dict(self.advanced(source, position))
         made = self.on_change(Change(table, operation, table.row(before), table.row(after), source))
         records += self.transactions.numbered(made, table.id, self.transaction_id()) if self.transactions else made
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from typing import Any, Final
 
-from ottla.connect.api import INT64, STRING, SourceRecord, array, optional, struct
-from ottla.connect.connectors.changes.config import LogConfig
+from ottla.connect.api import INT64, STRING, Json, SourceRecord, array, optional, struct
+from ottla.connect.connectors.changes.config import SignalsConfig
 from ottla.connect.connectors.changes.envelope import TableId, named
 
 _KEY: Final = named(struct({"id": STRING}), "connector.common.TransactionMetadataKey")
@@ -28,10 +29,20 @@ _VALUE: Final = named(
 class Transactions:
     """The counts of the current transaction. One without a captured change gets no records."""
 
-    def __init__(self, config: LogConfig) -> None:
+    def __init__(self, config: SignalsConfig, offset: Json | None = None) -> None:
+        """`offset` restores the counts, for a source that does not read a transaction from its beginning again."""
         self._topic, self._partition = config.topic(config.topic_transaction), config.partition
-        self._counts: Counter[TableId] = Counter()
-        self._id = ""
+        self._id, counts = json.loads((offset or {}).get("transaction_counts", '["", []]'))
+        self._counts = Counter({TableId(*table): count for table, count in counts})
+
+    @property
+    def current(self) -> str | None:
+        """The id of the transaction that has a BEGIN record, but no END record yet."""
+        return self._id if self._counts else None
+
+    @property
+    def offset(self) -> Json:
+        return {"transaction_counts": json.dumps([self._id, [*self._counts.items()]])} if self._counts else {}
 
     def numbered(self, records: list[SourceRecord], table: TableId, transaction: str) -> list[SourceRecord]:
         """Fill in `transaction` of a change's records. Return them, after a BEGIN record if they are the first."""

@@ -17,7 +17,7 @@ _WITHOUT_DEFAULT: Final = """
     field.renames capture.start.op.time"""
 _FALSE: Final = """
     provide.transaction.metadata skip.messages.without.change include.schema.comments include.query slot.drop.on.stop
-    slot.failover gtid.ignore.on.recovery openlineage.integration.enabled lob.enabled
+    gtid.ignore.on.recovery openlineage.integration.enabled lob.enabled
     mongodb.ssl.invalid.hostname.allowed"""
 
 UNSUPPORTED: Final[Mapping[str, tuple[str, ...]]] = {

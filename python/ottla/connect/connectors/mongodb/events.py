@@ -44,6 +44,11 @@ def _text(document: Any) -> str | None:
     return None if document is None else document_text(document)
 
 
+def transaction_of(event: Json) -> str | None:
+    """Return Debezium's id of an event's multi-document transaction, if it is part of one."""
+    return f"{_text(event['lsid'])}:{int(event['txnNumber'])}" if "lsid" in event and "txnNumber" in event else None
+
+
 def records_of(config: MongoDbConfig, event: Json, offset: Json, *, now_ms: int) -> list[SourceRecord]:
     """Return the record for an event whose type is in `OPERATIONS`, followed by a tombstone for a deletion.
 

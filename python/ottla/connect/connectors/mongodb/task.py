@@ -24,8 +24,9 @@ from ottla.connect.connectors.changes.config import list_expression
 from ottla.connect.connectors.changes.envelope import TableId
 from ottla.connect.connectors.changes.signals import lists_offset, on_signal, queue_added
 from ottla.connect.connectors.changes.task import INITIAL_SNAPSHOT, LOST, WAIT_S, Batches, ChangesTask, now_ms
+from ottla.connect.connectors.changes.transactions import Transactions
 from ottla.connect.connectors.mongodb.config import MongoDbConfig
-from ottla.connect.connectors.mongodb.events import OPERATIONS, records_of
+from ottla.connect.connectors.mongodb.events import OPERATIONS, records_of, transaction_of
 
 log = logging.getLogger("ottla.connect.mongodb")
 
@@ -73,7 +74,7 @@ def open_client(config: MongoDbConfig) -> MongoClient[Any]:
         raise ConfigError(_ADDRESS, f"{_ADDRESS} must look like mongodb://HOST:PORT/?replicaSet=NAME") from None
 
 
-def _pipeline(config: MongoDbConfig) -> list[Json]:
+def _pipeline(config: MongoDbConfig, token: str | None) -> list[Json]:
     """Have the server drop the events of other collections, before it looks up their documents."""
 
     def is_captured(place: str) -> Json:
@@ -95,11 +96,18 @@ def _pipeline(config: MongoDbConfig) -> list[Json]:
     if config.signal_data_collection:
         database, _, collection = config.signal_data_collection.partition(".")
         wanted.append({"ns.db": database, "ns.coll": collection})
+    if token:  # the server resumes only after an event that passes the filter, which may have changed since
+        wanted.append({"clusterTime": bson.Timestamp(*divmod(_token_position(token), 1 << 32))})
     return [{"$match": {"$or": wanted}}]
 
 
 def _position(time: bson.Timestamp) -> int:
     return time.time << 32 | time.inc
+
+
+def _token_position(token: str) -> int:
+    """A resume token starts with a type byte and its cluster time."""
+    return int(token[2:18], 16)
 
 
 def _id_text(document: Json) -> str:
@@ -123,7 +131,7 @@ def _imported(offset: Json) -> Json:
 
 def watch(client: MongoClient[Any], config: MongoDbConfig, offset: Json) -> ChangeStream[Any]:
     """Open the change stream after an offset, or at the current time."""
-    token, pipeline = offset.get("resume_token"), _pipeline(config)
+    pipeline = _pipeline(config, token := offset.get("resume_token"))
     if client.server_info()["versionArray"] >= [7]:  # an event may exceed 16 MB, since it has up to three documents
         pipeline.append({"$changeStreamSplitLargeEvent": {}})
     full = "updateLookup" if config.capture_mode_full_update_type == "lookup" else "required"
@@ -216,6 +224,7 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
         names = ("resume_token", "sec", "ord")
         self._resume: Json = {name: self.offset[name] for name in names if name in self.offset}
         self._snapshot_end: int = self.offset.get("snapshot_end", 0)
+        self._transactions = Transactions(self.config, self.offset if self.config.provide_transaction_metadata else {})
         while True:  # dropping the watched database ends a stream
             with watch(self._client, self.config, self._resume) as stream:
                 while stream.alive:
@@ -223,7 +232,7 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
 
     def _update_offset(self) -> None:
         end = {"snapshot_end": self._snapshot_end} if self._reached < self._snapshot_end else {}
-        self.offset = {**self._resume, **end, **self._chunks.offset, **self._lists}
+        self.offset = {**self._resume, **end, **self._chunks.offset, **self._lists, **self._transactions.offset}
 
     def _next(self, stream: Any) -> list[SourceRecord]:
         if scan := self._chunks.next_scan():
@@ -236,16 +245,33 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
             while event is not None and (split := event.pop("splitEvent", None)) and split["fragment"] < split["of"]:
                 event |= stream.next()
             token = stream.resume_token["_data"]
-            # A token starts with a type byte and its cluster time. More events of a transaction may have the same time.
-            self._reached = max(self._reached, int(token[2:18], 16) - (event is not None))
+            # More events of a transaction may have the same time.
+            self._reached = max(self._reached, _token_position(token) - (event is not None))
+            transaction = transaction_of(event) if event and self.config.provide_transaction_metadata else None
+            if self._transactions.current not in (None, transaction):
+                # The stream has no event for a commit. All events of a transaction have its commit time.
+                committed = _token_position(self._resume["resume_token"])
+                if event is None and _token_position(token) <= committed:
+                    break
+                records += self._stamped(self._transactions.end((committed >> 32) * 1000))
             records += self._take_chunk()
-            self._resume = {"resume_token": token}
-            is_wanted = event is not None and self._on_event(event)
-            self._update_offset()
-            if is_wanted:
-                records += records_of(self.config, event, self.offset, now_ms=now_ms())
+            self._resume, made = {"resume_token": token}, []
+            if event is not None and self._on_event(event):
+                made = records_of(self.config, event, {}, now_ms=now_ms())
+                if transaction:
+                    made = self._transactions.numbered(
+                        made, TableId(event["ns"]["db"], event["ns"]["coll"]), transaction
+                    )
+            records += self._stamped(made)
             if event is None or self._chunks.next_scan():
                 break
+        return records
+
+    def _stamped(self, records: list[SourceRecord]) -> list[SourceRecord]:
+        """Advance the offset, and give it to the records."""
+        self._update_offset()
+        for record in records:
+            record.source_offset = self.offset
         return records
 
     def _on_event(self, event: Json) -> bool:

@@ -20,6 +20,7 @@ from ottla._auth.tls import client_context
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.config import plain_names
 from ottla.connect.connectors.changes.envelope import Row, TableId
+from ottla.connect.connectors.changes.task import LOST
 from ottla.connect.connectors.mysql.columns import NOW, SOURCE, Column, Table, key_text, quote
 from ottla.connect.connectors.mysql.config import MySqlConfig
 from ottla.connect.connectors.mysql.ddl import default_of
@@ -71,6 +72,15 @@ def tls_settings(mode: str, ca_file: str | None) -> dict[str, Any]:
     return {"ssl": context}
 
 
+class PositionLost(ConnectError):
+    """The server's binary log does not continue the connector's offset."""
+
+    def __init__(self, config: MySqlConfig, reason: str) -> None:
+        where = f"{config.database_hostname}:{config.database_port}"
+        self.problem = f"{where} no longer has the binary log at this connector's position: {reason}"
+        super().__init__(f"{self.problem}. {LOST}.")
+
+
 def explain(config: MySqlConfig, error: pymysql.MySQLError) -> Exception:
     """Translate a driver error into one that names the setting at fault and the fix."""
     code, text = (*error.args, "", "")[:2]
@@ -84,11 +94,10 @@ def explain(config: MySqlConfig, error: pymysql.MySQLError) -> Exception:
         return ConfigError("database.user", f"{user} lacks a privilege at {where}: {text}. It needs: {grants}")
     if code in (2003, 2005):
         return ConnectError(f"No MySQL server responds at {where} (database.hostname, database.port): {text}")
+    if code in (1236, 4052) and "same server_" in text:
+        return ConnectError(f"Another replica of {where} has this connector's database.server.id: {text}")
     if code == 1236:
-        return ConnectError(
-            f"{where} no longer has the binary log at this connector's position: {text}. Changes may be lost. "
-            "Set snapshot.mode=when_needed to read all rows again, and have the server keep its logs for longer."
-        )
+        return PositionLost(config, text)
     return ConnectError(f"{where}: {text} ({code})")
 
 
@@ -177,17 +186,31 @@ class Database:
         return rows[0]
 
     def committed(self) -> tuple[str, int, str | None]:
-        """Return the file and offset after the transactions now visible to queries, and their GTIDs, if any."""
+        """Return the file and offset after the transactions now visible to queries, and their GTIDs, if usable."""
         if self.is_mariadb:
             status = dict(self.query("SHOW STATUS LIKE 'binlog_snapshot_%'"))
             at = status["Binlog_snapshot_file"], int(status["Binlog_snapshot_position"])
-            return *at, self.query("SELECT BINLOG_GTID_POS(%s, %s)", at)[0][0] or None
-        row, has_gtids = self._status(), self.query("SELECT @@gtid_mode")[0][0] == "ON"
-        has_gtids &= not re.search(r":\D", row[4])  # the log reader does not support tagged GTIDs: use positions
-        return row[0], row[1], (has_gtids and row[4].replace("\n", "")) or None
+            return *at, self.query("SELECT BINLOG_GTID_POS(%s, %s)", at)[0][0]
+        row = self._status()
+        is_tagged = re.search(r":\D", row[4])  # the log reader does not support tagged GTIDs: use positions
+        return row[0], row[1], row[4].replace("\n", "") if self.has_gtids and not is_tagged else None
 
-    def has_log(self, file: str) -> bool:
-        return any(row[0] == file for row in self.query("SHOW BINARY LOGS"))
+    @cached_property
+    def has_gtids(self) -> bool:
+        return self.is_mariadb or self.query("SELECT @@gtid_mode") == [("ON",)]
+
+    def identity(self) -> str:
+        """Return what distinguishes this server from its replicas."""
+        return str(self.query("SELECT @@server_id" if self.is_mariadb else "SELECT @@server_uuid")[0][0])
+
+    def missing(self, gtids: str) -> str:
+        """Return those of `gtids` that MySQL has not executed. MariaDB checks this when its log is requested."""
+        sql = "SELECT GTID_SUBTRACT(%s, @@global.gtid_executed)"
+        return "" if self.is_mariadb else _text(self.query(sql, [gtids])[0][0]).replace("\n", "")
+
+    def log_size(self, file: str) -> int | None:
+        """Return the size in bytes of a file of the binary log, or None if there is no such file."""
+        return next((row[1] for row in self.query("SHOW BINARY LOGS") if row[0] == file), None)
 
     def tables(self) -> list[TableId]:
         """Return the captured tables that currently exist."""

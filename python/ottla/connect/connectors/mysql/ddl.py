@@ -142,6 +142,18 @@ def parse(statement: str, database: str) -> list[TableChange]:
     return [TableChange(kind="CREATE", table=table, origin=like, defaults=defaults, is_conditional=is_conditional)]
 
 
+def changed_by(statement: str, database: str) -> list[TableId]:
+    """Return the table of an INSERT or REPLACE. For other DML, return all names before its SET or WHERE."""
+    tokens, found, depth = _tokens(statement), list[TableId](), 0
+    if tokens.take().upper() in ("INSERT", "REPLACE"):
+        tokens.skip("LOW_PRIORITY", "DELAYED", "HIGH_PRIORITY", "IGNORE", "INTO")
+        return [tokens.table(database)]
+    while (word := tokens.peek()) and (depth or word not in ("SET", "WHERE")):
+        depth += (word == "(") - (word == ")")
+        found.append(tokens.table(database))
+    return found
+
+
 def _columns(tokens: _Tokens) -> dict[str, str | None]:
     return {part.name().lower(): part.default() for part in tokens.parts() if part.peek() not in _NOT_COLUMNS}
 

@@ -25,7 +25,9 @@ class Dump:
     """The events after a GTID set, or else after a position. The caller must close it."""
 
     def __init__(self, config: MySqlConfig, file: str, offset: int, gtids: MySqlGtids | MariaDbGtids | None) -> None:
-        self._config, self._buffer, self._parts = config, bytearray(), list[bytes]()
+        self._config, self._buffer = config, bytearray()
+        self._removed = 0
+        """The size of the headers inside the first event, which `receive` has left out."""
         self._silent_s = 0.0
         server_id = config.database_server_id or random.randrange(100_000, 1 << 31)
         session = ["SESSION net_write_timeout=600", "@mariadb_slave_capability=4"]
@@ -54,14 +56,21 @@ class Dump:
     def close(self) -> None:
         self._connection.close()
 
-    def receive(self, wait_s: float) -> list[bytes] | None:
-        """Return the events that the next bytes complete, or None if no bytes arrive within `wait_s`.
+    def consume(self, size_bytes: int) -> None:
+        """Remove the packets that were read from the beginning of what `receive` returned."""
+        del self._buffer[: size_bytes and size_bytes + self._removed]
+
+    def receive(self, wait_s: float) -> bytes | None:
+        """Return the packets that are not consumed, or None if no bytes arrive within `wait_s`.
+
+        A packet has a header of four bytes, a status byte and an event. The result is empty until it starts with a
+        whole event. It may end with part of one, or with an error, whose status is not 0.
 
         Raises:
             ConnectError: The server reported an error, closed the connection, or sent no heartbeat for a minute.
         """
-        if events := self._split():
-            return events
+        if packets := self._packets():
+            return packets
         began_s, host = time.monotonic(), self._config.database_hostname
         try:
             self._socket.settimeout(wait_s)
@@ -77,29 +86,26 @@ class Dump:
             raise ConnectError(f"{host} ended the connection to its binary log")
         self._silent_s = 0
         self._buffer += data
-        return self._split()
+        return self._packets()
 
-    def _split(self) -> list[bytes]:
-        """Remove the complete packets from the buffer. Each has a status byte and an event, or part of a large one."""
-        size = len(self._buffer)
-        if size < 4 or size < 4 + (_PACKET_HEADER(self._buffer)[0] & _PACKET_MAX):
-            return []
-        data, at, events, parts = bytes(self._buffer), 0, list[bytes](), self._parts
-        while at + 4 <= size and (end := at + 4 + (length := _PACKET_HEADER(data, at)[0] & _PACKET_MAX)) <= size:
-            if parts or length == _PACKET_MAX:
-                parts.append(data[at + 4 : end])
-                if length < _PACKET_MAX:
-                    events.append(b"".join(parts)[1:])
-                    parts.clear()
-            elif not data[at + 4]:
-                events.append(data[at + 5 : end])
-            elif events:  # return the events read so far before raising the error
-                break
-            else:
-                raise self._error(data[at + 4 : end])
-            at = end
-        del self._buffer[:at]
-        return events
+    def _packets(self) -> bytes:
+        buffer, end, length = self._buffer, 0, _PACKET_MAX
+        later_headers: list[int] = []
+        while length == _PACKET_MAX:  # a large event continues in the next packet
+            if len(buffer) < end + 4:
+                return b""
+            later_headers += [end] if end else []
+            length = _PACKET_HEADER(buffer, end)[0] & _PACKET_MAX
+            end += 4 + length
+        if len(buffer) < end:
+            return b""
+        if buffer[4]:
+            raise self._error(bytes(buffer[4:end]))
+        packets = bytearray(buffer) if later_headers else buffer
+        for at in reversed(later_headers):
+            del packets[at : at + 4]
+        self._removed = 4 * len(later_headers)
+        return bytes(packets)
 
     def _error(self, packet: bytes) -> Exception:
         if packet[0] != 0xFF:

@@ -48,7 +48,7 @@ class MariaDbGtids:
     """The last transaction of each replication domain, as in `0-1-5,1-1-3`."""
 
     def __init__(self, text: str) -> None:
-        self._last = {part.partition("-")[0]: part for part in text.split(",")}
+        self._last = {part.partition("-")[0]: part for part in text.split(",") if part}
 
     def add(self, origin: str, _: int, gtid: str) -> None:
         self._last[origin] = gtid

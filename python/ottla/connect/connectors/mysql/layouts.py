@@ -33,7 +33,9 @@ ROW_EVENTS: Final[dict[int, Operation]] = {
 }
 """The types of row events: versions 1 and 2, MariaDB's compressed forms of both, and MySQL's partial update."""
 _WITH_EXTRA_DATA: Final = frozenset({30, 31, 32, 39, 169, 170, 171})
+_INSERTS: Final = frozenset({23, 30})
 _PARTIAL_UPDATE: Final = 39
+UNDECODABLE: Final = (ValueError, LookupError, struct.error, zlib.error)
 _BINARY: Final = {"varchar": "varbinary", "char": "binary", "text": "blob"}
 _HIDDEN: Final = re.compile(r"!hidden!.*|DB_ROW_HASH_\d+|[0-9a-f]{32}")
 _ROW_END: Final = "\0row_end"
@@ -56,6 +58,8 @@ class Layout:
         self._bitmap_size = (len(fields) + 7) // 8
         self._readers: dict[tuple[bytes, int], ReadImage] = {}
         self._bitmap, self._read = b"", image_reader(fields)
+        self.last_insert: tuple[int, bytes, ReadImage] = 0, b"", self._read
+        """The type of the last uncompressed insert event, its bytes from index 27 up to its rows, and their decoder."""
 
     def changes(self, kind: int, event: bytes, end: int) -> list[RowChange]:
         """Decode a row event whose checksum starts at `end`.
@@ -74,6 +78,8 @@ class Layout:
         if operation == "u":
             bitmap, at = event[at : at + size], at + size
             read_after = read if bitmap == self._bitmap else self._reader(bitmap)
+        elif kind in _INSERTS:
+            self.last_insert = kind, event[27:at], read
         try:
             if kind > 165:
                 event = inflated(event[at:end])
@@ -87,7 +93,7 @@ class Layout:
                 found.append((operation, row, after))
             if at != end:
                 raise ValueError(f"the rows end {at - end} bytes after the event")
-        except (ValueError, LookupError, struct.error, zlib.error) as error:
+        except UNDECODABLE as error:
             raise ConnectError(
                 f"A logged row of {self.table.id} cannot be decoded: {error}. Correct the row or put its column in "
                 "column.exclude.list. If the table was altered, SET GLOBAL binlog_row_metadata = 'FULL', " + READ_AGAIN

@@ -8,21 +8,26 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, closing, nullcontext
 from typing import Any
 
+import msgspec
+
 from ottla.connect.api import ConnectError, Json, SourceRecord
 from ottla.connect.connectors.changes.batch import Entries
-from ottla.connect.connectors.changes.envelope import TableId, source_of
+from ottla.connect.connectors.changes.envelope import VERSION, TableId, as_dict
 from ottla.connect.connectors.changes.log_task import LogTask
 from ottla.connect.connectors.changes.task import WAIT_S, Batches
 from ottla.connect.connectors.mysql import ddl
-from ottla.connect.connectors.mysql.binary_log import BinaryLog, Rows, Statement
-from ottla.connect.connectors.mysql.columns import quote
+from ottla.connect.connectors.mysql.binary_log import BinaryLog, Rows, Shortcut, Statement
+from ottla.connect.connectors.mysql.columns import SOURCE, quote
 from ottla.connect.connectors.mysql.config import MySqlConfig
-from ottla.connect.connectors.mysql.database import Database
+from ottla.connect.connectors.mysql.database import Database, PositionLost
 from ottla.connect.connectors.mysql.dump import Dump
 from ottla.connect.connectors.mysql.layouts import READ_AGAIN, Layouts
+from ottla.connect.connectors.mysql.resumption import current, resumed
 from ottla.connect.connectors.mysql.schema_changes import schema_change, table_change
 
 log = logging.getLogger("ottla.connect.mysql")
+
+_Source: Any = msgspec.defstruct("Source", [field.name for field in SOURCE.fields], gc=False)
 
 
 def _names(statement: str, table: TableId) -> bool:
@@ -46,27 +51,32 @@ class MySqlTask(LogTask[MySqlConfig]):
         database.check()
         if "file" not in offset or not str(offset.get("snapshot") or "[").startswith("["):
             offset = {}  # Debezium did not finish its snapshot
-        if offset and config.snapshot_mode == "when_needed" and not database.has_log(offset["file"]):
-            log.warning("the server no longer has %s: reading all rows again", offset["file"])
-            offset = {}
-        start = offset or dict(zip(("file", "pos", "gtids"), database.committed(), strict=True))
+        try:
+            start = resumed(config, database, offset) if offset else current(config, database)
+        except PositionLost as error:
+            if config.snapshot_mode != "when_needed":
+                raise
+            log.warning("%s. Reading all rows again", error.problem)
+            offset, start = {}, current(config, database)
         tables = [table for table in database.tables() if self.describe(table)]
         if not tables:
             log.warning("there is no table to read: check the include lists and the grants of database.user")
         initial = tables if offset.get("snapshot") or (not offset and config.takes_snapshot) else []
         self.rows_expected = database.estimate(initial) if initial else 0
         self._layouts = Layouts(config, database, self.describe)
-        self._log = BinaryLog(start, self._layouts, is_mariadb=database.is_mariadb)
+        self._shortcut = Shortcut(config.max_batch_size)
+        self._log = BinaryLog(
+            start, self._layouts, self._shortcut, is_mariadb=database.is_mariadb, reports_ends=bool(self.transactions)
+        )
 
         self._items: Iterator[Rows | Statement | None] = iter(())
-        own: dict[str, Any] = dict.fromkeys(("table", "server_id", "gtid", "file", "pos", "row", "thread", "query"))
-        own["row"] = 0
-        self._source = dict(source_of("mariadb" if database.is_mariadb else "mysql", config.topic_prefix, "", 0, **own))
+        self._kind, self._prefix = "mariadb" if database.is_mariadb else "mysql", config.topic_prefix
         return {**self._log.offset, **self.plan(offset, initial)}
 
     def _run(self) -> Batches:
         binary_log = self._log
-        self._dump = Dump(self.config, *binary_log.committed, binary_log.gtids)
+        gtids = binary_log.gtids if str(binary_log.gtids) else None  # older files may be from before GTIDs were enabled
+        self._dump = Dump(self.config, *binary_log.committed, gtids)
         self.resources.callback(self._dump.close)
         binary_log.checksum_size = 4 * self._dump.has_checksums
         yield from self.follow()
@@ -84,39 +94,47 @@ class MySqlTask(LogTask[MySqlConfig]):
     def source(self, table: TableId, ts_ms: int | None = None) -> dict[str, Any]:
         at = self._log
         ts_us, position = (at.time_us, at.start) if ts_ms is None else (ts_ms * 1000, at.end)
-        return self.advanced((table, ts_us, at.server_id, at.gtid, at.thread, at.file, position), 0)
+        return {**as_dict(self.advanced((table, ts_us, at.server_id, at.gtid, at.thread, at.file, position), 0))}
 
-    def advanced(self, shared: Any, position: int) -> dict[str, Any]:
-        found = self._source.copy()
-        table, ts_us, found["server_id"], found["gtid"], found["thread"], found["file"], found["pos"] = shared
-        found["ts_ms"], found["ts_us"], found["ts_ns"] = ts_us // 1000, ts_us, ts_us * 1000
-        (found["db"], found["table"]), found["row"] = table, position
-        return found
+    def advanced(self, shared: Any, position: int) -> Any:
+        (database, table), ts_us, server_id, gtid, thread, file, start = shared
+        return _Source(
+            VERSION, self._kind, self._prefix, ts_us // 1000, None, database, None, ts_us, ts_us * 1000,
+            table, server_id, gtid, file, start, position, thread, None,
+        )  # fmt: skip
 
     def read_log(self, records: Entries) -> bool:
         limit, ms, at = self.config.max_batch_size, self.now_ms, self._log
+        self._shortcut.records, self._shortcut.now_ms, plain = records, ms, self._shortcut.layouts
+        plain.clear()
         for item in self._items:
+            if isinstance(item, Statement):
+                records += self._on_ddl(item) if item.is_ddl else self._reject_statement(item)
+                plain.clear()
+                continue  # the source offset moves past this statement with the next item
             if item is None:
                 if self.transactions:
                     records += self.transactions.end(self._log.time_us // 1000)
-            elif isinstance(item, Statement):
-                records += self._on_ddl(item) if item.is_ddl else self._reject_statement(item)
-                continue  # the source offset moves past this statement with the next item
             else:
                 layout, changes, delivered = item
                 table = layout.table
                 source = table.id, at.time_us, at.server_id, at.gtid, at.thread, at.file, at.start
                 if changes[0][0] != "c" or delivered or layout.is_versioned or not self.has_plain_inserts(table):
                     self._on_rows(records, item, source)
+                    if self.chunks.scans:  # a signal may have started a snapshot
+                        plain.clear()
                 elif len(changes) == 1:
                     records.append((table, "c", None, changes[0][2], source, 0, ms))
+                    plain.add(layout)
                 else:
                     records += [(table, "c", None, change[2], source, row, ms) for row, change in enumerate(changes)]
             if len(records) >= limit:
                 return True
-        if (events := self._dump.receive(0 if records else WAIT_S)) is None:
+        self._dump.consume(at.consumed)
+        at.consumed = 0
+        if (packets := self._dump.receive(0 if records else WAIT_S)) is None:
             return False
-        self._items = self._log.read(events)
+        self._items = at.read(packets)
         return True
 
     def _on_rows(self, records: Entries, rows: Rows, source: Any) -> None:
@@ -137,6 +155,9 @@ class MySqlTask(LogTask[MySqlConfig]):
         for change in changes:
             if change.kind == "ALTER" and change.origin is not None and change.origin != change.table:
                 self.chunks.on_renamed(change.origin, change.table if self.config.wants(change.table) else None)
+                if self.config.wants(change.table) and not self.config.wants(change.origin):
+                    text = "%s was renamed to %s. If its rows differ from the topic's, signal an incremental snapshot"
+                    log.warning(text, change.origin, change.table)
             elif change.kind == "TRUNCATE" and (table := self.describe(change.table)):
                 self.emit(records, table, "t", None, None, self.source(table.id))
         if self.config.include_schema_changes:
@@ -160,9 +181,9 @@ class MySqlTask(LogTask[MySqlConfig]):
         return records
 
     def _reject_statement(self, statement: Statement) -> list[SourceRecord]:
-        text = statement.text
+        changed = {str(table).lower() for table in ddl.changed_by(statement.text, statement.database)}
         for table in self.database.tables():
-            if _names(text, table) and (table.database == statement.database or table.database in text):
+            if str(table).lower() in changed:
                 raise ConnectError(
                     f"The binary log holds a statement instead of the rows that it changed in {table}. Keep sessions "
                     f"from setting binlog_format to STATEMENT or MIXED, {READ_AGAIN}"

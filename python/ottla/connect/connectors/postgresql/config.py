@@ -33,6 +33,7 @@ class PostgresConfig(LogConfig):
     database_sslkey: Annotated[str | None, Setting("The client's key, a PEM file.", paths=library_path)] = None
     plugin_name: Annotated[str, Setting("The output plugin.", choices=("pgoutput",))] = "pgoutput"
     slot_name: Annotated[str, Setting("The replication slot: one for each connector.", check=_check_name)] = "debezium"
+    slot_failover: Annotated[bool, Setting("Let standbys synchronize the slot, from PostgreSQL 17 on.")] = False
     publication_name: Annotated[str, Setting("The publication to follow.", check=_check_name)] = "dbz_publication"
     publication_autocreate_mode: Annotated[
         str,

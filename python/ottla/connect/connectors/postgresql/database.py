@@ -19,8 +19,12 @@ from ottla.connect.paths import libpq_login
 
 _SESSION: Final = (
     "--DateStyle=ISO --TimeZone=UTC --IntervalStyle=postgres --bytea_output=hex --extra_float_digits=3 "
-    "--lc_monetary=C --row_security=off --statement_timeout=0 --idle_in_transaction_session_timeout=0"
+    "--lc_monetary=C --row_security=off --statement_timeout=0 --idle_in_transaction_session_timeout=0 "
+    "--client_min_messages=warning"
 )
+_NEWER_TIMEOUTS: Final = """
+    SELECT set_config(name, '0', false) FROM pg_settings
+    WHERE name IN ('idle_session_timeout', 'transaction_timeout')"""
 _KEY: Final = """
     SELECT attname FROM (
         SELECT i.* FROM pg_index i JOIN pg_class c ON c.oid = indexrelid
@@ -66,7 +70,7 @@ def explained() -> Iterator[None]:
 
 
 def open_connection(config: PostgresConfig, **more: Any) -> psycopg.Connection[Any]:
-    return psycopg.connect(
+    connection = psycopg.connect(
         host=config.database_hostname,
         port=config.database_port,
         dbname=config.database_dbname,
@@ -86,6 +90,8 @@ def open_connection(config: PostgresConfig, **more: Any) -> psycopg.Connection[A
         **libpq_login(config.database_password and config.database_password.reveal()),
         **more,
     )
+    connection.execute(_NEWER_TIMEOUTS)
+    return connection
 
 
 class Database:

@@ -28,7 +28,8 @@ _TABLES: Final = """
             AND leaf.relreplident <> 'f' AND pg_get_replica_identity_index(leaf.oid) IS NULL)
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
     WHERE relkind IN ('r', 'p') AND relpersistence = 'p' AND nspname NOT IN ('pg_catalog', 'information_schema')"""
-_LISTED: Final = "SELECT prrelid FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid WHERE pubname = %s"
+_LISTED: Final = """
+    SELECT prrelid, r.oid FROM pg_publication_rel r JOIN pg_publication p ON p.oid = prpubid WHERE pubname = ANY(%s)"""
 
 
 class _Table(NamedTuple):
@@ -43,7 +44,7 @@ class Publication:
     """The connector's publications. `query` runs a statement with parameters and returns its rows."""
 
     def __init__(self, config: PostgresConfig, query: Callable[..., list[Any]]) -> None:
-        self._config, self._query = config, query
+        self._config, self._query, self._warned = config, query, dict[TableId, str]()
         self._name, self._inserts = config.publication_name, config.publication_name[:55] + "_inserts"
 
     def names(self) -> list[str]:
@@ -80,9 +81,14 @@ class Publication:
                 )
 
     @property
-    def is_listed_instead_of_all(self) -> bool:
-        """Whether `update` has to add new tables that FOR ALL TABLES would include."""
-        return self._config.publication_autocreate_mode == "all_tables" and len(self.names()) == 2
+    def is_for_all_tables(self) -> bool:
+        return bool(self._query("SELECT FROM pg_publication WHERE pubname = %s AND puballtables", self._name))
+
+    @property
+    def _is_managed(self) -> bool:
+        """Whether the connector lists the tables: on request, or in place of FOR ALL TABLES."""
+        mode = self._config.publication_autocreate_mode
+        return mode == "filtered" or (mode == "all_tables" and len(self.names()) == 2)
 
     def create(self) -> None:
         """Create the publications unless they exist."""
@@ -99,26 +105,40 @@ class Publication:
             statements.append(f"CREATE PUBLICATION \"{self._inserts}\" WITH (publish = 'insert, truncate', {options})")
         self._query("; ".join(statements))
 
-    def update(self) -> list[TableId]:
-        """Make listed publications hold the captured tables. Return the tables that were added."""
-        if self._config.publication_autocreate_mode != "filtered" and not self.is_listed_instead_of_all:
-            return []
-        everything, statements, added, earlier = self._all(), [], [], set[int]()
-        for name in self.names():
-            listed = {oid for (oid,) in self._query(_LISTED, name)}
-            earlier |= listed
+    def update(self, last_entry: int | None, *, keeps_others: bool = False) -> tuple[list[TableId], int | None]:
+        """Make listed publications hold the captured tables.
+
+        Args:
+            last_entry: What an earlier call returned. The tables that were added after that call count as added, since
+                a crash may have followed before their snapshots were stored.
+            keeps_others: Leave tables that are not captured, which another connector would add again and again.
+
+        Returns:
+            The tables that were added, and the highest OID of the publications' entries, if they are listed.
+        """
+        if not self._is_managed:
+            return [], None
+        everything, statements, names = self._all(), [], self.names()
+        added, earlier = list[TableId](), set[int]()
+        for name in names:
+            listed = dict(self._query(_LISTED, [name]))
+            known = {oid for oid, entry in listed.items() if last_entry is None or entry <= last_entry}
+            earlier |= known
             for table_id, table in everything.items():
-                belongs = self._config.wants(table_id) and table.has_identity == (name == self._name)
+                is_wanted, is_kept = self._config.wants(table_id), keeps_others and table.oid in listed
+                belongs = (is_wanted or is_kept) and table.has_identity == (name == self._name)
                 if belongs != (table.oid in listed):
                     sql = SQL("ALTER PUBLICATION {} {} TABLE ONLY {}")
                     statements.append(
                         sql.format(Identifier(name), SQL("ADD" if belongs else "DROP"), Identifier(*table_id))
                     )
-                    added += [table_id] * belongs
+                if belongs and is_wanted and table.oid not in known:
+                    added.append(table_id)
         if statements:
             self._query(SQL("; ").join(statements))
+        last_entry = max((entry for _, entry in self._query(_LISTED, names)), default=0)
         # Omit new partitions of tables that were already published: their changes were captured from the start.
-        return [table for table in added if earlier.isdisjoint(everything[table].ancestors)]
+        return [table for table in added if earlier.isdisjoint(everything[table].ancestors)], last_entry
 
     def tables(self, *, warns: bool = False) -> dict[TableId, int]:
         """Return the OIDs of the tables to snapshot. Each row of a partitioned table is in only one of them."""
@@ -140,8 +160,10 @@ class Publication:
             else:
                 problem = _PARTITIONED if table.is_partitioned or table.ancestors else _UNPUBLISHED
                 found |= {name: table.oid} if table.is_readable else {}
-            if problem and warns:
-                log.warning(problem, {"table": name, "publication": self._name})
+            if warns and problem != self._warned.get(name, ""):
+                self._warned[name] = problem
+                if problem:
+                    log.warning(problem, {"table": name, "publication": self._name})
         return found
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import select
 import struct
 import time
@@ -11,9 +12,18 @@ from typing import Any, Final
 import psycopg
 from psycopg import errors, pq
 
-from ottla.connect.api import ConnectError
+from ottla.connect.api import ConnectError, Json
 
 _STATUS_INTERVAL_S: Final = 5
+
+
+class PublicationMissing(ConnectError):
+    """The slot has reached a change that was made while its publication did not exist."""
+
+
+def _lsn(text: str) -> int:
+    high, low = text.split("/")
+    return int(high, 16) << 32 | int(low, 16)
 
 
 class Replication:
@@ -22,13 +32,53 @@ class Replication:
     def __init__(self, connection: psycopg.Connection[Any], slot: str) -> None:
         self._connection, self._libpq, self._slot = connection, connection.pgconn, slot
         self._received, self._status_at_s = 0, 0.0
+        self.is_streaming, self._skipped = False, ""
+        connection.add_notice_handler(self._on_notice)
+
+    def _on_notice(self, notice: errors.Diagnostic) -> None:
+        # From version 18 on, a missing publication is only a warning, and the changes are skipped.
+        if self.is_streaming and notice.sqlstate == "55000":
+            self._skipped = notice.message_primary or notice.sqlstate
+
+    def identity(self) -> Json:
+        """Return the entries of a source offset that say whose WAL it points into."""
+        system, timeline, *_ = self._connection.execute("IDENTIFY_SYSTEM").fetchall()[0]
+        # A standby's timeline can change while it streams.
+        return {"system": system} if self._is_standby() else {"system": system, "timeline": int(timeline)}
+
+    def _is_standby(self) -> bool:
+        return bool(self._connection.execute("SELECT pg_is_in_recovery()").fetchall()[0][0])
+
+    def has_position(self, offset: Json) -> bool:
+        """Return whether this server's WAL is the one that was read, up to the offset."""
+        system, timeline, end, _ = self._connection.execute("IDENTIFY_SYSTEM").fetchall()[0]
+        ends = {int(timeline): _lsn(end)}
+        if offset.get("timeline", int(timeline)) < int(timeline):
+            history = self._connection.execute(f"TIMELINE_HISTORY {timeline}").fetchall()[0][1]
+            text = history if isinstance(history, str) else history.decode()
+            ends |= {int(number): _lsn(lsn) for number, lsn in re.findall(r"^(\d+)\s+(\w+/\w+)", text, re.MULTILINE)}
+        limit = ends.get(offset.get("timeline", int(timeline)), -1)
+        return bool(offset.get("system", system) == system and offset.get("lsn_commit", 0) <= limit)
+
+    def has_failover_slots(self) -> bool:
+        return self._libpq.server_version >= 170_000 and not self._is_standby()
+
+    def enable_failover(self) -> None:
+        self._connection.execute(f'ALTER_REPLICATION_SLOT "{self._slot}" (FAILOVER true)')
+
+    def drop_slot(self) -> None:
+        """Drop the slot, as soon as no other connection uses it."""
+        self._connection.execute(f'DROP_REPLICATION_SLOT "{self._slot}" WAIT')
+
+    def close(self) -> None:
+        self._connection.close()
         self.is_streaming = False
 
-    def create_slot(self) -> tuple[int, str]:
+    def create_slot(self, *, has_failover: bool) -> tuple[int, str]:
         """Create the slot. Return its position and the name of a snapshot at exactly that position."""
-        row = self._connection.execute(f'CREATE_REPLICATION_SLOT "{self._slot}" LOGICAL pgoutput').fetchall()[0]
-        high, low = row[1].split("/")
-        return int(high, 16) << 32 | int(low, 16), row[2]
+        command = f'CREATE_REPLICATION_SLOT "{self._slot}" LOGICAL pgoutput' + " (FAILOVER true)" * has_failover
+        row = self._connection.execute(command).fetchall()[0]
+        return _lsn(row[1]), row[2]
 
     def start(self, lsn: int, publications: Sequence[str]) -> None:
         command = f'START_REPLICATION SLOT "{self._slot}" LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} '
@@ -47,9 +97,12 @@ class Replication:
                 return None
             self._libpq.consume_input()
             size, found = self._libpq.get_copy_data(1)
+        if self._skipped:
+            raise PublicationMissing(self._skipped)
         if size < 0:
             if (result := self._libpq.get_result()) and result.status == pq.ExecStatus.FATAL_ERROR:
-                raise errors.error_from_result(result)
+                error = errors.error_from_result(result)
+                raise PublicationMissing(error.diag.message_primary) if error.sqlstate == "42704" else error
             raise ConnectError("PostgreSQL has ended the replication: it is shutting down")
         return bytes(found)
 

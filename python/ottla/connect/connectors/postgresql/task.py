@@ -33,13 +33,15 @@ from ottla.connect.connectors.postgresql.columns import SOURCE
 from ottla.connect.connectors.postgresql.config import PostgresConfig
 from ottla.connect.connectors.postgresql.database import Database, explained, open_connection
 from ottla.connect.connectors.postgresql.pgoutput import OPERATIONS, START, Relation, Unavailable, Values
-from ottla.connect.connectors.postgresql.replication import Replication
+from ottla.connect.connectors.postgresql.replication import PublicationMissing, Replication
 
 log = logging.getLogger("ottla.connect.postgresql")
 
 _HEADER: Final = struct.Struct(">cQ").unpack_from
 _OID: Final = struct.Struct(">I").unpack_from
 _IMPORTED: Final = ("lsn", "lsn_proc", "lsn_events_processed", "txId")
+_CATALOG_PAUSE: Final = 20
+"""How many times longer than a check of the publication the pause after it is, since a catalog can be large."""
 _MESSAGE_KEY: Final = named(api.struct({"prefix": optional(STRING)}), "connector.postgresql.MessageKey")
 
 
@@ -79,7 +81,8 @@ class PostgresTask(LogTask[PostgresConfig]):
 
     In the offset, `lsn_commit` points after the last complete transaction. `transaction` is the commit position of the
     next one, and `changes` is the number of its changes that were read. Debezium names that transaction by `txId`, and
-    its last change by `lsn_proc`.
+    its last change by `lsn_proc`. `system` and `timeline` identify the WAL, and `published` is the last entry of the
+    publication whose table has been queued for a snapshot.
     """
 
     explained = staticmethod(explained)
@@ -88,9 +91,8 @@ class PostgresTask(LogTask[PostgresConfig]):
     def connect(self, offset: Json) -> Json:
         config, enter = self.config, self.resources.enter_context
         self.database = database = Database(config, enter(closing(open_connection(config))))
-        self._replication = Replication(
-            enter(closing(open_connection(config, replication="database"))), config.slot_name
-        )
+        self._replication = enter(closing(self._open_replication()))
+        self._identity, self._published = self._replication.identity(), offset.get("published")
         self._exported: str | None = None
         own: dict[str, Any] = dict.fromkeys(("schema", "table", "txId", "lsn", "xmin", "origin", "origin_lsn"))
         self._source = dict(source_of("postgresql", config.topic_prefix, config.database_dbname, 0, **own))
@@ -102,13 +104,20 @@ class PostgresTask(LogTask[PostgresConfig]):
             self.follows, start = False, {"lsn_commit": 0, **(offset or {"snapshot": True})}
         else:
             database.publication.create()
-            added = database.publication.update()
+            added, self._published = database.publication.update(self._published)
             start, offset = self._start(offset)
         self._wanted = database.publication.tables(warns=self.follows)
         self._lsn = start["lsn_commit"]
         if start.get("snapshot"):  # these offset entries belong to the initial snapshot, not to a chunked snapshot
             offset = {name: value for name, value in offset.items() if name not in INITIAL_SNAPSHOT}
-        return {name: value for name, value in start.items() if name != "lists"} | dict(self.plan(offset, (), added))
+        kept = {name: value for name, value in start.items() if name not in ("lists", "timeline", "published")}
+        return {**kept, **self._server_offset(), **self.plan(offset, (), added)}
+
+    def _open_replication(self) -> Replication:
+        return Replication(open_connection(self.config, replication="database"), self.config.slot_name)
+
+    def _server_offset(self) -> Json:
+        return self._identity if self._published is None else {**self._identity, "published": self._published}
 
     def _start(self, offset: Json) -> tuple[dict[str, Any], Json]:
         """Find or create the slot. Return the offset to start at, and the committed one if it is usable."""
@@ -123,19 +132,28 @@ class PostgresTask(LogTask[PostgresConfig]):
         lsn = slots[0][0] if slots and not slots[0][1] else None
         if "lsn" in offset and offset.get("snapshot"):  # Debezium did not finish its snapshot
             offset = {}
-        if "lsn" in offset and lsn is not None:  # Debezium advances an idle replication slot past its stored offset
+        has_failover = config.slot_failover and self._replication.has_failover_slots()
+        if has_failover and lsn is not None:
+            self._replication.enable_failover()
+        elif config.slot_failover and not has_failover:
+            log.warning("slot.failover has no effect: it needs a primary of PostgreSQL 17 or later")
+        problem = f"The slot {config.slot_name} (slot.name) was dropped, invalidated, or moved by another reader"
+        if offset and not self._replication.has_position(offset):
+            problem = (
+                "The server's WAL lacks the stored position: it was restored, replaced, or promoted while it lagged"
+            )
+        elif "lsn" in offset and lsn is not None:  # Debezium advances an idle replication slot past its stored offset
             return {**offset, "lsn_commit": max(lsn, offset.get("lsn_commit", 0))}, offset
-        if offset and lsn is not None and lsn <= offset.get("lsn_commit", lsn):
+        elif offset and lsn is not None and lsn <= offset.get("lsn_commit", lsn):
             return {"lsn_commit": lsn, **offset}, offset
         if offset:
-            problem = f"The slot {config.slot_name} (slot.name) was dropped, invalidated, or moved by another reader"
             if config.snapshot_mode != "when_needed":
                 raise ConnectError(f"{problem}. {LOST}.")
             log.warning("%s: reading all rows again", problem)
         if lsn is None:
             if slots:
                 database.query("SELECT pg_drop_replication_slot(%s)", config.slot_name)
-            lsn, self._exported = self._replication.create_slot()
+            lsn, self._exported = self._replication.create_slot(has_failover=has_failover)
         return {"lsn_commit": lsn, "snapshot": config.takes_snapshot}, {}
 
     def source(self, table: TableId, ts_ms: int) -> dict[str, Any]:
@@ -189,14 +207,28 @@ class PostgresTask(LogTask[PostgresConfig]):
         self._delivered = offset.get("transaction", 0), offset.get("changes", 0)
         self._imported = {name: offset[name] for name in _IMPORTED if "lsn_proc" in offset and name in offset}
         self._imported_count = 0
-        update_at_s = time.monotonic() if publication.is_listed_instead_of_all else float("inf")
-        for records in self.follow():
-            yield records
-            self._replication.keep_alive(wants_position=self.chunks.pending is not None)
-            if time.monotonic() >= update_at_s:
-                update_at_s = time.monotonic() + ADVANCE_INTERVAL_S
-                for table in publication.update():
-                    self.chunks.add(table)
+        update_at_s = float("inf") if publication.is_for_all_tables else 0
+        try:
+            for records in self.follow():
+                yield records
+                self._replication.keep_alive(wants_position=self.chunks.pending is not None)
+                if (began_s := time.monotonic()) >= update_at_s:  # a new or recreated table is not published yet
+                    added, self._published = publication.update(self._published, keeps_others=True)
+                    for table in added:
+                        self.chunks.add(table)
+                    publication.tables(warns=True)
+                    update_at_s = began_s + ADVANCE_INTERVAL_S + _CATALOG_PAUSE * (time.monotonic() - began_s)
+        except PublicationMissing as error:
+            raise self._without_publication(error) from error
+
+    def _without_publication(self, error: PublicationMissing) -> ConnectError:
+        problem = f"Changes were made while the publication (publication.name) did not exist ({error})"
+        if self.config.snapshot_mode != "when_needed":
+            return ConnectError(f"{problem}. {LOST}.")
+        self._replication.close()
+        with closing(self._open_replication()) as replication:
+            replication.drop_slot()
+        return ConnectError(f"{problem}. With snapshot.mode=when_needed, the task reads all rows when it restarts.")
 
     def log_position(self) -> int:
         return int(self._lsn)
@@ -204,7 +236,7 @@ class PostgresTask(LogTask[PostgresConfig]):
     def log_offset(self) -> Json:
         transaction, count = max(self._delivered, (self._transaction, self._count))
         partial = {"transaction": transaction, "changes": count} if transaction else {}
-        return {"lsn_commit": self._lsn, **partial, **self._imported}
+        return {"lsn_commit": self._lsn, **partial, **self._imported, **self._server_offset()}
 
     def transaction_id(self) -> str:
         return f"{self._source['txId']}:{self._transaction}"
