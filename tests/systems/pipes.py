@@ -63,6 +63,8 @@ def debezium_command(main: str, settings: dict[str, Any], directory: Path) -> li
     more = {
         "name": "engine",
         "poll.interval.ms": 10,
+        "connect.timeout.ms": PATIENCE_S * 1000,  # on a busy host, loading the driver takes longer than the defaults
+        "connection.validation.timeout.ms": PATIENCE_S * 1000,
         "database.server.id": 77,
         "offset.storage.file.filename": directory / "offsets",
         "schema.history.internal": "io.debezium.relational.history.MemorySchemaHistory",
