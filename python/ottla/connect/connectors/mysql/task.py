@@ -149,7 +149,12 @@ class MySqlTask(LogTask[MySqlConfig]):
     def _on_ddl(self, statement: Statement) -> Entries:
         changes, records = ddl.parse(statement.text, statement.database), Entries()
         self._layouts.on_ddl(changes)
+        origins = (change.origin for change in changes if change.kind == "ALTER")
+        changed = {table.table.lower() for table in (*origins, *(change.table for change in changes)) if table}
         for table_id in [table for table in self._described if _names(statement.text, table)]:
+            if changes and table_id.table.lower() not in changed:  # the catalog may be ahead of the cached definition
+                self.chunks.on_altered(table_id)
+                continue
             self.on_altered(table_id)
             self.describe(table_id)  # describe it now, before later DDL statements change the catalog again
         for change in changes:
