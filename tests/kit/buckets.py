@@ -35,6 +35,7 @@ def storage_settings(directory: Path) -> dict[str, str]:
     if not (storage := os.environ.get("OTTLA_COMPAT_STORAGE")):
         return {}
     more = {"ottla_topic_storage_default": storage, "ottla_remote_delete_delay_ms": "5000"}
+    more["log_retention_ms"] = "-1"  # some tests write old timestamps, and retention is checked at once
     return bucket_settings(directory / "bucket", log_roll_ms="200", log_local_retention_bytes="1", **more)
 
 
