@@ -36,7 +36,7 @@ from ottla.broker.node import Server, unwrap_error
 from ottla.broker.remote.bucket import Bucket, Conflict, concurrently
 from ottla.broker.remote.core import layout
 from ottla.broker.remote.folder import Folder
-from ottla.broker.storage.data_dirs import DataDirs, kafka_uuid, open_data_dirs, sync_directory
+from ottla.broker.storage.data_dirs import VOLUME_ENTRIES, DataDirs, kafka_uuid, open_data_dirs, sync_directory
 from ottla.client import LATEST, Admin, OffsetAndMetadata
 from ottla.errors import KafkaError
 from ottla.offline.bucket import StoredPartition, open_bucket, read_folders, read_snapshot
@@ -77,15 +77,17 @@ def restore(url: str, directory: Path, *, node_id: int = 1, at_ms: int | None = 
         OSError: The directory is not empty, or the store or the disk failed.
         KafkaError: The restored node could not repair its offsets or transactions.
     """
-    is_used = any(path.name != "lost+found" for path in directory.glob("*"))
+    is_used = any(path.name not in VOLUME_ENTRIES for path in directory.glob("*"))
     if is_used and not (directory / UNFINISHED).exists():
         raise FileExistsError(f"{directory} is not empty: choose a new --data-dir")
     bucket, cluster, tag = open_bucket(url)
     directory.mkdir(0o700, parents=True, exist_ok=True)  # it gets records and SCRAM credentials
     for path in sorted(directory.iterdir(), key=lambda path: path.name == UNFINISHED):
+        if path.name in VOLUME_ENTRIES:
+            continue
         if path.is_file():
             path.unlink()
-        elif path.name != "lost+found":
+        else:
             shutil.rmtree(path)
     cluster_id = cluster.cluster_id if at_ms is None else None
     dirs = open_data_dirs([str(directory)], node_id=node_id, metadata_dir=str(directory), cluster_id=cluster_id)

@@ -43,6 +43,19 @@ def test_a_directory_that_cannot_be_used_is_offline_and_the_others_keep_their_id
     assert open_data_dirs(paths, node_id=1) == whole
 
 
+def test_a_new_volume_counts_as_empty(tmp_path: Path) -> None:
+    for name in ("lost+found", ".snapshot"):
+        (tmp_path / name).mkdir()
+    (tmp_path / ".gitkeep").touch()
+    assert open_data_dirs([str(tmp_path)], node_id=1) == open_data_dirs([str(tmp_path)], node_id=1)
+
+
+def test_a_directory_with_other_entries_is_not_formatted(tmp_path: Path) -> None:
+    (tmp_path / ".topic-0").mkdir()
+    with pytest.raises(InvalidDataDirectory, match=r"it contains \.topic-0"):
+        open_data_dirs([str(tmp_path)], node_id=1)
+
+
 def test_the_metadata_directory_must_be_usable(tmp_path: Path, paths: list[str]) -> None:
     open_data_dirs(paths, node_id=1)
     break_disk(tmp_path / "a")

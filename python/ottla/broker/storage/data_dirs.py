@@ -29,6 +29,10 @@ EARLY_DIRECTORY_ID: Final = Path(METADATA_PARTITION) / "directory-id"
 LOCK: Final = ".lock"
 SECURITY: Final = "security"
 """The subdirectory for the keys and passwords of `ottla serve --secure`. It may exist before formatting."""
+VOLUME_ENTRIES: Final = frozenset(
+    {"lost+found", ".snapshot", ".snapshots", ".zfs", ".DS_Store", ".gitignore", ".gitkeep", ".keep"}
+)
+"""What a new volume or a mounted project folder may contain. Other names with a leading dot can be partitions."""
 DIRECTORY_IDS_RESERVED: Final = 100
 """The number of reserved ids, starting at 0. Source: Kafka's DirectoryId.reserved."""
 
@@ -268,9 +272,12 @@ def _read(path: Path, *, others: Sequence[str] = ()) -> dict[str, str] | None:
         if found.get("version") not in VERSIONS:
             raise InvalidDataDirectory(f"{path} is corrupt: its version is {found.get('version')!r}, not 0 or 1")
         return found
-    left_over = {LOCK, SECURITY, _temporary_path(path).name, *others}
-    if any(entry.name not in left_over and not entry.name.startswith("lost+") for entry in path.parent.iterdir()):
-        raise InvalidDataDirectory(f"{path.parent} is not empty and has no {META_PROPERTIES}")
+    left_over = {LOCK, SECURITY, _temporary_path(path).name, *VOLUME_ENTRIES, *others}
+    if foreign := {entry.name for entry in path.parent.iterdir()} - left_over:
+        raise InvalidDataDirectory(
+            f"{path.parent} is not empty and has no {META_PROPERTIES}: it contains {min(foreign)}. "
+            f"For a new node, choose an empty directory, such as a subdirectory. Otherwise restore {META_PROPERTIES}"
+        )
     return None
 
 

@@ -40,7 +40,9 @@ def test_a_restore_keeps_what_a_static_setting_has_kept(tmp_path: Path, policy: 
         with Producer(old.bootstrap_servers) as producer:
             for value in numbered(5):
                 producer.send("orders", value, key=b"same", timestamp_ms=1000)
+    (snapshots := tmp_path / "new/.snapshot").mkdir(parents=True)  # as on a new NFS volume
     restore(settings["ottla.remote.storage.url"], tmp_path / "new")
+    assert snapshots.exists()
     with ottla.embedded(tmp_path / "new", settings=settings) as new:
         assert [record.value for record in new.records("orders")] == numbered(5)
 
