@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -52,6 +53,15 @@ def test_the_linters_accept_the_chart_the_workflows_and_the_scripts() -> None:
         ("replica=5", "replica"),
         ("external.enabled=true,external.domain=example.org", "set external.insecure=true"),
         ("external.enabled=true,external.insecure=true", "set external.domain"),
+        (
+            "external.enabled=true,external.insecure=true,external.type=NodePort,"
+            "external.loadBalancerSourceRanges={10.0.0.0/8}",
+            "does not restrict node ports",
+        ),
+        (r"config.ssl\.key\.password=x", "ssl.key.password would be readable"),
+        (r"console.enabled=true,console.config.oidc\.client\.secret=x", "oidc.client.secret would be readable"),
+        (r"connect.enabled=true,connect.config.producer\.sasl\.jaas\.config=M password=x", "would be readable"),
+        ("bucket.url=s3://key:x@b/p", "use bucket.existingSecret"),
     ],
 )
 def test_unsafe_or_misspelt_values_are_rejected(values: str, message: str) -> None:
@@ -73,6 +83,29 @@ def test_a_bucket_and_other_settings_reach_the_brokers() -> None:
     assert expected.items() <= settings.items()
     (container,) = objects["StatefulSet", "ottla"]["spec"]["template"]["spec"]["containers"]
     assert container["envFrom"] == [{"secretRef": {"name": "aws"}}]
+
+
+def test_a_number_that_helm_would_round_is_rejected() -> None:
+    done = helm("template", CHART, "--set-json", 'config={"log.flush.interval.messages": 9223372036854775807}')
+    assert "put it in quotation marks" in done.stderr
+
+
+def test_settings_that_reveal_no_secret_are_accepted() -> None:
+    config = {
+        "ssl.key.password": "${env:KEY_PASSWORD}",
+        "listener.name.client.oauthbearer.sasl.jaas.config": "OAuthBearerLoginModule required;",
+        "log.flush.interval.messages": "9223372036854775807",
+    }
+    objects = render("replicas=3", "--set-json", f"config={json.dumps(config)}")
+    assert config.items() <= parse_properties(objects["ConfigMap", "ottla"]["data"]["broker.properties"]).items()
+
+
+@pytest.mark.parametrize("empty", ["ADMIN_PASSWORD", "NODE_PASSWORD"])
+def test_a_pod_does_not_start_with_an_empty_password(empty: str) -> None:
+    variables = {"POD_NAME": "ottla-0", "POD_IP": "10.0.0.1", "ADMIN_PASSWORD": "a", "NODE_PASSWORD": "b", empty: ""}
+    command = ["/bin/sh", str(CHART / "files/start.sh"), "broker"]
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (1, "cannot start: a password in the chart's secret is empty\n")
 
 
 def test_a_console_without_https_listens_only_on_loopback() -> None:

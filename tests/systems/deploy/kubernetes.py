@@ -87,6 +87,25 @@ def other_values_are_accepted(release: Release) -> None:
     print(f"the API server accepts {len(output.splitlines())} objects of other values", flush=True)
 
 
+def controllers_cannot_change(release: Release) -> None:
+    """Two new controllers would form an empty cluster. No pod runs in this namespace."""
+    name, one = ("ottla", "--namespace", "voters"), {"replicas": 1, "controllers": 1}
+    options = ["--namespace", "voters", "--kubeconfig", str(release.api.kubeconfig)]
+    assert (done := release.helm("install", *name, "--create-namespace", values=one)).returncode == 0, done.stderr
+    claim = "/api/v1/namespaces/voters/persistentvolumeclaims/data-ottla-0"
+    wait_until(lambda: release.api.client.get(claim).is_success, timeout_s=300, pause_s=0.5)
+
+    rendered = release.helm("template", *name, "--show-only", "templates/brokers.yaml", values={}).stdout
+    command = [str(TOOLS / "kubernetes/bin/kubectl"), "apply", "-f-", *options]
+    done = subprocess.run(command, input=rendered, capture_output=True, text=True, check=False)
+    assert "updates to statefulset spec" in done.stderr, done
+
+    subprocess.run([str(TOOLS / "helm/bin/helm"), "uninstall", "ottla", *options], check=True)
+    assert "cannot change" in (done := release.helm("install", *name, values={})).stderr, done
+    assert (done := release.helm("install", *name, "--dry-run=server", values=one)).returncode == 0, done.stderr
+    print("the number of controllers cannot change with kubectl apply, or by installing again", flush=True)
+
+
 def cold_start(release: Release) -> None:
     api, kubelet = release.api, release.kubelet
     hosts = [f"ottla.{DOMAIN}", GATEWAY, *(f"ottla-{name}.{DOMAIN}" for name in ("headless", *SERVICES))]
@@ -175,6 +194,7 @@ def services(release: Release) -> None:
 def main(image: Image, directory: Path) -> None:
     release = Release(image, directory)
     other_values_are_accepted(release)
+    controllers_cannot_change(release)
     cold_start(release)
     with writing(SERVERS, "load") as written:
         rolling_restart(release)

@@ -18,6 +18,10 @@ case ${ADMIN_PASSWORD-}${NODE_PASSWORD-} in
     exit 1
     ;;
 esac
+if [ -z "$ADMIN_PASSWORD" ] || [ -z "${NODE_PASSWORD-unused}" ]; then
+  echo "cannot start: a password in the chart's secret is empty" >&2
+  exit 1
+fi
 
 # Ottla's commands read this file too: kubectl exec POD -- ottla topics list
 cp /etc/ottla/client.properties $client

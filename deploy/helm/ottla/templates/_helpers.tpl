@@ -49,6 +49,14 @@ http{{ if .Values.tls.existingSecret }}s{{ end }}
 {{/* A map as the lines of a properties file. YAML's numbers are floats, which would be printed as 1e+06. */}}
 {{- define "ottla.properties" -}}
 {{- range $key, $value := . }}
+{{- if and (kindIs "float64" $value) (ge (float64 (trimPrefix "-" (toString $value))) 9007199254740992.0) }}
+{{- fail (printf "Helm rounds a number as large as that of %s: put it in quotation marks" $key) }}
+{{- end }}
+{{- $isSecret := regexMatch "(password|secret|jaas\\.config|user\\.info|keystore\\.key|secret\\.key)$" $key }}
+{{- $hasNoSecret := and (hasSuffix "jaas.config" $key) (not (regexMatch "(?i)password|secret|user_" (toString $value))) }}
+{{- if and $isSecret $value (not $hasNoSecret) (not (contains "${" (toString $value))) }}
+{{- fail (printf "%s would be readable in a ConfigMap: write ${env:NAME}, set config.providers=env, and take NAME from a secret in extraEnv" $key) }}
+{{- end }}
 {{ $key }}={{ kindIs "string" $value | ternary (toString $value) (toJson $value) | replace "\\" "\\\\" | replace "\n" "\\n" }}
 {{- end }}
 {{- end -}}

@@ -43,6 +43,9 @@ ssl.keystore.location=/etc/ottla-tls
 ssl.truststore.location=/etc/ottla-tls/ca.crt
 {{- end }}
 {{- with .Values.bucket.url }}
+{{- if regexMatch "://[^/]*:[^/]*@|\\?" . }}
+{{- fail "bucket.url must have no credentials and no query: use bucket.existingSecret" }}
+{{- end }}
 remote.log.storage.system.enable=true
 ottla.remote.storage.url={{ . }}
 {{- end }}

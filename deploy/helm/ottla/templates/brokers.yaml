@@ -4,7 +4,8 @@
 {{- fail (printf "controllers is %v, but replicas is only %v: set controllers=1 for fewer than three brokers" .Values.controllers .Values.replicas) }}
 {{- end }}
 {{- /* New pods with a longer list of voters could form a second cluster among themselves. */}}
-{{- $installed := dig "metadata" "annotations" "ottla/controllers" "" (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- $previous := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | default (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) }}
+{{- $installed := dig "metadata" "annotations" "ottla/controllers" "" $previous }}
 {{- if and $installed (ne $installed (toString .Values.controllers)) }}
 {{- fail (printf "controllers is %v, but the cluster was installed with %s, which cannot change: set it back" .Values.controllers $installed) }}
 {{- end }}
@@ -126,6 +127,9 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
+        # This outlasts `helm uninstall`. It is also immutable, which protects installations without Helm's `lookup`.
+        annotations:
+          ottla/controllers: {{ .Values.controllers | quote }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.persistence.storageClass }}

@@ -6,6 +6,9 @@
 {{- if and (eq $external.type "LoadBalancer") (not $external.domain) (lt (len $external.hosts) (int .Values.replicas)) }}
 {{- fail "each broker must advertise the address of its load balancer: set external.domain, or one entry per broker in external.hosts" }}
 {{- end }}
+{{- if and (eq $external.type "NodePort") $external.loadBalancerSourceRanges }}
+{{- fail "external.loadBalancerSourceRanges does not restrict node ports: remove it and use a firewall, or set external.type=LoadBalancer" }}
+{{- end }}
 {{- range until (int .Values.replicas) }}
 {{- $pod := printf "%s-%d" (include "ottla.name" $) . }}
 ---
