@@ -29,6 +29,11 @@ TASKS: Final = {
     "rolling upgrade": "upgrades.html",
     "send_and_wait": "reference/python/producer.html",
     "reset offsets": "reference/commands/groups.html",
+    "delete old messages": "concepts/topics.html",
+    "read from the beginning again": "concepts/consumer-groups.html",
+    "send json": "client.html",
+    "connection refused": "troubleshooting.html",
+    "change port": "operations.html",
 }
 """What a reader types, and the page that must be among the first three results."""
 SAMPLES: Final = (
