@@ -116,6 +116,7 @@ impl<C> Shape<C> {
         let of_field = |field: &Field<C>| match field.is_array {
             true if is_flexible => 1,
             true => 4,
+            false if field.is_nullable && matches!(field.kind, Kind::Struct(_)) => 1,
             false => field.kind.bytes_min(is_flexible),
         };
         let ordinary = fields.iter().filter(|field| field.tag.is_none());

@@ -52,7 +52,7 @@ def is_rejected(response: Any) -> bool:
 
 
 def repeating(count: int) -> Iterator[tuple[ApiKey, int, Any]]:
-    ids, indexes = ("a-group-of-consumers",) * count, (0,) * count
+    ids, indexes = ("g",) * count, (0,) * count  # a short id also checks the minimum size of a null struct
     yield ApiKey.DESCRIBE_GROUPS, 0, DescribeGroupsRequest(groups=ids)
     yield ApiKey.CONSUMER_GROUP_DESCRIBE, 0, ConsumerGroupDescribeRequest(group_ids=ids)
     yield ApiKey.SHARE_GROUP_DESCRIBE, 1, ShareGroupDescribeRequest(group_ids=ids)

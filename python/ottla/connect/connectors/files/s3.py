@@ -13,6 +13,7 @@ from ottla._objects.store import ConditionFailed, ObjectMissing, StoreError, Sto
 from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, Setting
 from ottla.connect.connectors.files.config import EXTRACTOR, NULL_VALUES, FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
+from ottla.connect.connectors.http_sink import check_url
 
 _REMEDIES: Final = {
     "NoSuchBucket": "create the bucket, or check s3.bucket.name",
@@ -31,7 +32,9 @@ class S3Config(FilesConfig):
     refused = ((r"s3\.ssea?\..*", "remove it, and set the default encryption of the bucket"),)
     s3_bucket_name: Annotated[str, Setting("The bucket.")]
     s3_region: Annotated[str | None, Setting("The bucket's region. Default: AWS_REGION, or us-east-1.")] = None
-    store_url: Annotated[str | None, Setting("The URL of an S3-compatible store other than Amazon S3.")] = None
+    store_url: Annotated[
+        str | None, Setting("The URL of an S3-compatible store other than Amazon S3.", check=check_url)
+    ] = None
     aws_access_key_id: Annotated[
         str | None, Setting("The access key. Default: AWS_ACCESS_KEY_ID, or the host's IAM role.")
     ] = None

@@ -11,6 +11,7 @@ from ottla._http.credentials import Credentials
 from ottla._objects.opening import open_store
 from ottla._objects.store import Store
 from ottla.connect.api import ConfigError, Secret, Setting
+from ottla.connect.connectors.http_sink import check_url
 from ottla.connect.paths import local_path
 from ottla.connect.settings import texts_of
 
@@ -45,7 +46,9 @@ class IcebergConfig:
     unavailable_value_placeholder: Annotated[
         str, Setting("What change events hold instead of an unchanged large value.")
     ] = "__debezium_unavailable_value"
-    store_url: Annotated[str | None, Setting("The URL of an S3-compatible store. Default: AWS_ENDPOINT_URL.")] = None
+    store_url: Annotated[
+        str | None, Setting("The URL of an S3-compatible store. Default: AWS_ENDPOINT_URL.", check=check_url)
+    ] = None
     s3_region: Annotated[str | None, Setting("The bucket's region. Default: AWS_REGION, or us-east-1.")] = None
     aws_access_key_id: Annotated[
         str | None, Setting("The access key. Default: AWS_ACCESS_KEY_ID, or the host's IAM role.")
