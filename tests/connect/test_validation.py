@@ -198,3 +198,9 @@ def test_a_dead_letter_topic_of_a_cdc_source_is_not_called_ineffective() -> None
     config = {"errors.deadletterqueue.topic.name": "letters", "errors.deadletterqueue.topic.title": "letters"}
     ignored = _ignored(find("Postgres", "source").load().config_type, config, ())
     assert list(ignored) == ["errors.deadletterqueue.topic.title"]
+
+
+@pytest.mark.parametrize("connector", ["S3Sink", "IcebergSink"])
+def test_the_url_of_a_store_is_http(connector: str) -> None:
+    answer = validate(find(connector), {"connector.class": connector, "store.url": "file:///lake"}, {})
+    assert "http://" in str(dict(errors_of(answer))["store.url"])
