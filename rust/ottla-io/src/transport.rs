@@ -222,9 +222,6 @@ fn send_file(socket: &OwnedFd, slice: FileSlice, is_warm: bool) -> io::Result<Pr
     if !is_warm && !slice.file.is_cached(slice.position, slice.len) {
         return Ok(Progress::Cold(slice));
     }
-    if let Some(bytes) = slice.file.borrow_range(slice.position, slice.len) {
-        return send_slices(socket, &[IoSlice::new(bytes)], false);
-    }
     let sent = slice.file.descriptor().and_then(|file| {
         loop {
             match platform::send_file(socket.as_fd(), file, slice.position, slice.len) {

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 use ottla_log::cache::lock;
 use ottla_log::error::Error;
 use ottla_log::fs::LogFile;
-use ottla_log::platform::zero_fill;
 use ottla_log::producer_state::ProducerState;
 use ottla_log::remote::{Chunk, Compaction, FileRange, Upload};
 use ottla_log::txn_index::AbortedTxnRow;
@@ -109,14 +108,13 @@ impl RemoteUpload {
 
     fn next_object<'py>(&self, py: Python<'py>, max_bytes: usize) -> PyResult<Option<ObjectTuple<'py>>> {
         let left_bytes = lock(&self.upload).left_bytes() as usize;
-        let mut len = max_bytes.max(1);
+        let (mut len, mut read) = (max_bytes.max(1), None);
         let (content, summary) = loop {
-            // `PyByteArray::new_with` would hold the GIL while it touches every page.
-            let content = PyByteArray::new(py, &[]);
-            content.resize(len.min(left_bytes))?;
-            // SAFETY: this is the array's own memory. Nothing else refers to the array, so it cannot change meanwhile.
-            let buffer = unsafe { std::slice::from_raw_parts_mut(content.data().cast(), content.len()) };
-            match py.detach(|| lock(&self.upload).read(zero_fill(buffer)))? {
+            let content = PyByteArray::new_with(py, len.min(left_bytes), |buffer| {
+                read = py.detach(|| lock(&self.upload).read(buffer))?;
+                Ok(())
+            })?;
+            match read.take() {
                 Some(summary) => break (content, summary),
                 None => len *= 2,
             }

@@ -1,6 +1,4 @@
-//! Tuning of how memory is obtained from the system and returned to it.
-
-use std::mem::MaybeUninit;
+//! Tuning of how the C library's allocator returns freed memory.
 
 /// The allocator returns free memory at the top of the heap to the system once there is more than this much. The limit
 /// exceeds the amount that the receive and write paths allocate and free many times per second.
@@ -23,23 +21,4 @@ pub fn keep_freed_memory() -> bool {
     };
     #[cfg(not(target_env = "gnu"))]
     false
-}
-
-/// Initialises a new buffer with zeros. A large one gets huge pages if the system has them, which avoids a page fault
-/// for every 4 KiB.
-pub fn zero_fill(buffer: &mut [MaybeUninit<u8>]) -> &mut [u8] {
-    #[cfg(target_os = "linux")]
-    if !super::is_plain() {
-        const HUGE_PAGE_BYTES: usize = 2 << 20;
-        let skipped = buffer.as_ptr().align_offset(HUGE_PAGE_BYTES);
-        let aligned = buffer.get_mut(skipped..).unwrap_or_default();
-        let len = aligned.len() / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
-        if len > HUGE_PAGE_BYTES {
-            // SAFETY: the range is inside the buffer, and this advice does not change its content. It may be ignored.
-            unsafe { libc::madvise(aligned.as_mut_ptr().cast(), len, libc::MADV_HUGEPAGE) };
-        }
-    }
-    buffer.fill(MaybeUninit::new(0));
-    // SAFETY: every byte has just been initialised.
-    unsafe { std::slice::from_raw_parts_mut(buffer.as_mut_ptr().cast(), buffer.len()) }
 }

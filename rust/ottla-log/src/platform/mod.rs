@@ -13,7 +13,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::OnceLock;
 
-pub use allocator::{keep_freed_memory, zero_fill};
+pub use allocator::keep_freed_memory;
 
 /// The environment variable that selects the portable fallbacks on Linux.
 pub const PLAIN_VARIABLE: &str = "PLAIN_SYSTEM_CALLS";

@@ -96,8 +96,4 @@ impl LogFile for Chunk {
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None
     }
-
-    fn borrow_range(&self, position: u64, len: usize) -> Option<&[u8]> {
-        self.bytes.get(position as usize..)?.get(..len)
-    }
 }
