@@ -424,6 +424,9 @@ impl LogDir {
     /// `Storage`.
     pub fn discard(&self, topic_partition: &TopicPartition) -> Result<()> {
         if let Some(renamed) = self.move_away(topic_partition, DELETED_SUFFIX)? {
+            // The partition may return to another log directory, and a power failure must not duplicate it.
+            let synced = self.files.fs.sync_dir(&self.path);
+            synced.map_err(Error::storage("syncing the log directory"))?;
             self.queue.background_job(BackgroundJob::RemoveDir(renamed));
         }
         self.inventory.record_opened(topic_partition)

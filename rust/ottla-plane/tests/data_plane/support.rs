@@ -349,7 +349,7 @@ pub fn produce_result(body: &[u8]) -> (i16, i64) {
 }
 
 /// Parameters of a fetch from partition 0 of each topic. Defaults: at least one byte, a 500 ms wait, no session.
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 pub struct Fetch<'a> {
     pub topics: &'a [(&'a str, i64)],
     pub max_wait_ms: i32,
