@@ -201,7 +201,7 @@ def test_a_pattern_does_not_match_the_dead_letter_topic(broker: EmbeddedBroker, 
     topic = create(broker, 2)
     dead = create(broker, 1, f"{topic}.dead")
     options: dict[str, Any] = {"group_id": topic, "auto_offset_reset": "earliest"}
-    assigned = []
+    assigned: list[TopicPartition] = []
     with sync.Consumer(
         broker.bootstrap_servers, dead_letter_topic=dead if owner == "consumer" else None, **options
     ) as consumer:
