@@ -70,6 +70,14 @@ def test_unsafe_or_misspelt_values_are_rejected(values: str, message: str) -> No
     assert message in done.stderr
 
 
+@pytest.mark.parametrize("release", ["shop.eu", "1shop"])
+def test_a_release_name_that_cannot_name_a_service_needs_an_override(release: str) -> None:
+    done = helm("template", release, CHART)
+    assert done.returncode != 0
+    assert f"{release}-ottla cannot name a service" in done.stderr
+    assert helm("template", release, CHART, "--set", "fullnameOverride=shop").returncode == 0
+
+
 def test_a_bucket_and_other_settings_reach_the_brokers() -> None:
     config = 'config={"log.retention.ms": 604800000, "super.users": "User:ann"}'
     objects = render("bucket.url=s3://b/p,bucket.existingSecret=aws", "--set-json", config)

@@ -1,7 +1,11 @@
 {{/* The prefix of all names. It leaves room for the suffixes of components, pods and revisions. */}}
 {{- define "ottla.name" -}}
 {{- $default := ternary .Release.Name (printf "%s-ottla" .Release.Name) (contains "ottla" .Release.Name) -}}
-{{- .Values.fullnameOverride | default $default | trunc 42 | trimSuffix "-" -}}
+{{- $name := .Values.fullnameOverride | default $default | trunc 42 | trimSuffix "-" -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" $name) -}}
+{{- fail (printf "%s cannot name a service: use a release name or fullnameOverride that starts with a letter, and has only a-z, 0-9 and hyphens" $name) -}}
+{{- end -}}
+{{- $name -}}
 {{- end -}}
 
 {{/* The DNS name of a service: (list $ "-suffix"). */}}
