@@ -24,6 +24,7 @@ nav:
       - concepts/connect.md
   - Guides:
       - Overview: guides.md
+      - how-to.md
       - Develop:
           - Python client: client.md
           - Testing: testing.md
@@ -87,7 +88,7 @@ nav:
 
 extra:
   # These pages mention everything, and would push the guides out of the first search results.
-  unsearched: [changelog.md, design.md]
+  unsearched: [changelog.md, design.md, decisions/*, performance-appendix.md]
 
 theme:
   font: false # no request to another host
@@ -126,9 +127,7 @@ markdown_extensions:
       toc_depth: 3
       slugify: { object: pymdownx.slugs.slugify, kwds: { case: lower } } # GitHub's anchors
 
-plugins:
-  - search: # the default without `_`, so that `retention.ms` finds the setting and not each `retention_ms`
-      separator: '[\s\-,:!=\[\]()\\"`/?]+|\.(?!\d)'
+plugins: # scripts/docs/search.py adds search
   - mkdocstrings:
       handlers:
         python:

@@ -12,7 +12,7 @@ from typing import Final
 
 import yaml
 
-from scripts.docs import api, commands, metrics, pages, settings
+from scripts.docs import api, commands, metrics, pages, search, settings
 from scripts.docs.check import problems
 
 BUILD: Final = pages.ROOT / "target" / "docs"
@@ -28,6 +28,7 @@ def stage() -> None:
     if unlisted := pages.unlisted(texts, config["nav"]):
         sys.exit(f"These pages are not in the navigation. Add them to `nav` in docs/site.yml: {unlisted}")
     config["nav"] = pages.expand(config["nav"], texts)
+    config["plugins"].append({"search": {"separator": search.SEPARATOR}})
     for pattern in config["extra"].pop("unsearched"):
         texts |= {page: pages.UNSEARCHED + text for page, text in texts.items() if fnmatch(page, pattern)}
     texts |= {page: pages.listing(file) for page, file in shown.items() if file.exists()}
@@ -53,6 +54,7 @@ def main() -> None:
         sys.exit(output)
     if found := sorted(set(problems(BUILD / "site"))):
         sys.exit("\n".join(found))
+    search.fold_members(BUILD / "site/search.json")
     print(f"Built the site. View it with: python -m http.server --bind 127.0.0.1 -d {os.path.relpath(BUILD)}/site")
 
 

@@ -34,6 +34,13 @@ TASKS: Final = {
     "send json": "client.html",
     "connection refused": "troubleshooting.html",
     "change port": "operations.html",
+    "password": "how-to.html",
+    "add a user": "how-to.html",
+    "duplicate messages": "how-to.html",
+    "message too large": "troubleshooting.html",
+    "CommitFailedException": "troubleshooting.html",
+    "ottla why group": "reference/commands/why.html",
+    "retriable": "reference/python/errors.html",
 }
 """What a reader types, and the page that must be among the first three results."""
 SAMPLES: Final = (
@@ -88,6 +95,25 @@ def test_search_finds_the_page_for_each_task(page: Page, url: str) -> None:
     found = {query: search(page, query)[:3] for query in TASKS}
     print(*found.items(), sep="\n")
     assert {query: pages for query, pages in found.items() if TASKS[query] not in pages} == {}
+
+
+@pytest.mark.parametrize(
+    ("query", "plain"),
+    [
+        ("How do I purge a topic in Kafka?", "purge topic"),
+        ("increasing partitions", "increase partition"),
+        ("missing messages", "missing records"),
+    ],
+)
+def test_search_ignores_the_wording(page: Page, url: str, query: str, plain: str) -> None:
+    page.goto(url)
+    page.locator(".md-search__button").click()
+    assert search(page, query) == search(page, plain)
+
+
+def test_a_result_highlights_the_query(page: Page, url: str) -> None:
+    page.goto(url + "how-to.html?h=how+to+purge")
+    assert page.locator("h3 mark").first.inner_text().lower().startswith("purg")
 
 
 @pytest.mark.parametrize("width", [1400, 390])
