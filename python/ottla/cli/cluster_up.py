@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import signal
 import sys
@@ -146,22 +147,46 @@ async def _serve(cluster: LocalCluster, console: Console, security: SecuritySett
     async with trio.open_nursery() as nursery:
         prompt = Prompt(cluster, nursery.cancel_scope.cancel)
 
-        async def watch() -> None:
+        def on_state(new: ClusterState) -> None:
             nonlocal state
-            while True:
-                state = await _poll(cluster, security) or state
-                await trio.sleep(POLL_INTERVAL_S)
+            state = new
 
-        nursery.start_soon(watch)
+        await nursery.start(_quit_on_signal, nursery.cancel_scope.cancel)
         if not sys.stdin.isatty() or not console.is_terminal:
             await _execute_lines(cluster, prompt, console, security)
             return
+        nursery.start_soon(watch, cluster, security, on_state)
         with _keys(), Live(console=console, auto_refresh=False) as live:
             nursery.start_soon(_read_keys, prompt)
             while True:
                 rows = _table(cluster, state)
                 live.update(Group(rows, Text(prompt.message, style="dim"), Text(f"> {prompt.typed}")), refresh=True)
                 await trio.sleep(0.1)
+
+
+async def _quit_on_signal(quit_: Callable[[], None], *, task_status: trio.TaskStatus[None]) -> None:
+    """Handle SIGTERM in a task. A `KeyboardInterrupt` from its handler could be raised inside Trio's scheduler."""
+    with trio.open_signal_receiver(signal.SIGTERM) as signals:
+        task_status.started()
+        await anext(signals)
+        quit_()
+
+
+async def watch(cluster: LocalCluster, security: SecuritySettings, on_state: Callable[[ClusterState], None]) -> None:
+    """Poll the cluster until cancelled, through the same connections for as long as they respond.
+
+    New connections for each poll would cost the brokers a TLS handshake and a login, and each poll that times out
+    would leave a failed handshake in their logs.
+    """
+    for node in itertools.cycle(cluster.nodes.values()):
+        if node.is_running:
+            with contextlib.suppress(KafkaError, OSError, ExceptionGroup), trio.move_on_after(POLL_TIMEOUT_S) as scope:
+                async with Admin(node.bootstrap_servers, **security) as admin:
+                    while True:
+                        on_state(await fetch_state(admin))
+                        scope.relative_deadline = POLL_INTERVAL_S + POLL_TIMEOUT_S
+                        await trio.sleep(POLL_INTERVAL_S)
+        await trio.sleep(POLL_INTERVAL_S)
 
 
 async def _execute_lines(cluster: LocalCluster, prompt: Prompt, console: Console, security: SecuritySettings) -> None:
