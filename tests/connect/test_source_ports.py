@@ -19,7 +19,8 @@ def test_no_security_setting_is_ignored(config_type: type) -> None:
 
 
 def test_required_scopes_reach_the_port() -> None:
-    config = read_config(EndpointConfig, {"topic": "t", "ottla.oauthbearer.required.scopes": "push"})
+    texts = {"oauthbearer.expected.issuer": "http://127.0.0.1:1", "ottla.oauthbearer.required.scopes": "push"}
+    config = read_config(EndpointConfig, {"topic": "t", **texts})
     assert texts_of(config)["ottla.oauthbearer.required.scopes"] == "push"
 
 

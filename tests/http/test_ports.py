@@ -125,6 +125,8 @@ def test_jaas_files_of_connect_and_of_the_registry(tmp_path: Path, monkeypatch: 
     [
         ({"authentication.method": "BASIC"}, "there is no password file"),
         ({"authentication.method": "BEARER"}, "set oauthbearer.jwks.endpoint.url"),
+        ({"oauthbearer.expected.audience": "kafka"}, "set oauthbearer.jwks.endpoint.url"),
+        ({"ottla.oauthbearer.required.scopes": "admin"}, "set oauthbearer.jwks.endpoint.url"),
         ({"authentication.method": "DIGEST"}, "must be one of"),
         ({"rest.extension.classes": "com.example.Login"}, "rest.extension.classes"),
         ({"ottla.password.file": "/dev/null"}, "has no user"),

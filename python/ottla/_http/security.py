@@ -50,6 +50,7 @@ _HTTPS_PREFIX: Final = "listeners.https."
 _JWKS: Final = "oauthbearer.jwks.endpoint.url"
 _ISSUER: Final = "oauthbearer.expected.issuer"
 _AUDIENCE: Final = "oauthbearer.expected.audience"
+_SCOPES: Final = "ottla.oauthbearer.required.scopes"
 
 KEYS: Final = by_name(
     (
@@ -85,7 +86,7 @@ KEYS: Final = by_name(
         ConfigKey(_AUDIENCE, LIST, "", documentation="The audiences of which a bearer token must have one."),
         ConfigKey("oauthbearer.sub.claim.name", STRING, "sub", documentation="The claim with the user's name."),
         ConfigKey("oauthbearer.scope.claim.name", STRING, "scope", documentation="The claim with the scopes."),
-        ConfigKey("ottla.oauthbearer.required.scopes", LIST, "", documentation="The scopes that a token must have."),
+        ConfigKey(_SCOPES, LIST, "", documentation="The scopes that a token must have."),
         ConfigKey("ottla.max.connections", INT, "256", valid=at_least(1), documentation="The connection limit."),
         ConfigKey("ottla.allowed.hosts", LIST, "", documentation="More DNS names for the Host header; * accepts all."),
         ConfigKey(
@@ -143,7 +144,8 @@ class PortSecurity:
         has_basic = "BASIC" in methods or values["rest.extension.classes"] or values[PASSWORD_FILE]
         self._passwords = _passwords(values) if has_basic else None
         self._token: str = values["ottla.bearer.token"]
-        has_provider = values[_JWKS] or values[_ISSUER] or ("BEARER" in methods and not self._token)
+        has_token_rules = any(values[name] for name in (_JWKS, _ISSUER, _AUDIENCE, _SCOPES))
+        has_provider = has_token_rules or ("BEARER" in methods and not self._token)
         self._provider = _provider(values) if has_provider else None
         schemes = {"Basic": self._passwords, "Bearer": self._provider or self._token}
         self.challenges = tuple(f'{scheme} realm="ottla"' for scheme, source in schemes.items() if source)
@@ -256,7 +258,7 @@ def _provider(values: Mapping[str, Any]) -> IdentityProvider:
         issuer=values[_ISSUER] or None,
         subject_claim=values["oauthbearer.sub.claim.name"],
         scope_claim=values["oauthbearer.scope.claim.name"],
-        scopes=values["ottla.oauthbearer.required.scopes"],
+        scopes=values[_SCOPES],
     )
     return IdentityProvider(
         rules,
