@@ -222,6 +222,11 @@ def paths_problem(paths: Callable[..., Iterable[str]], *arguments: Any) -> str |
         return str(error)
 
 
+def other_tls_keys(prefixes: str, advice: str) -> tuple[str, str]:
+    """Return an entry of `refused` for unknown TLS settings. If one were ignored, a password could travel in clear."""
+    return rf"(?i)({prefixes})\.(?!history\.).*?(ssl|tls|encryption|channel.?binding|require.?auth).*", advice
+
+
 def refusals(config_type: type, texts: Mapping[str, str]) -> list[ConfigError]:
     """Return an error for each unknown, non-empty key in `unsupported` or `refused`. It names the matching part."""
     unknown = sorted(texts.keys() - {key.name for key in keys_of(config_type)})
@@ -234,7 +239,7 @@ def refusals(config_type: type, texts: Mapping[str, str]) -> list[ConfigError]:
         ConfigError(found[0], f"{found[0]} is not supported, and ignoring it could expose data: {way_out}")
         for pattern, way_out in getattr(config_type, "refused", ())
         for name in unknown
-        if (found := re.match(pattern, name)) and texts[name].strip()
+        if name not in accepted and (found := re.match(pattern, name)) and texts[name].strip()
     ]
 
 

@@ -13,8 +13,13 @@ from ottla.connect.api import Json, Schema, Setting
 from ottla.connect.connectors.changes.envelope import UNAVAILABLE, C, Table, TableId, topic_name
 from ottla.connect.connectors.changes.types import Modes
 from ottla.connect.connectors.changes.unsupported import UNSUPPORTED
+from ottla.connect.settings import other_tls_keys
 
 _SEPARATOR = r"(?<!\\),(?!\d*\})"  # an unescaped comma, except in a regex quantifier such as `{1,3}`
+_TLS = (
+    "use database.sslmode (PostgreSQL), database.ssl.mode (MySQL), mongodb.ssl.enabled, cassandra.ssl.ca, "
+    "or tcps in database.url (Oracle)"
+)
 _MASK = "use column.exclude.list, or the transforms ExtractNewRecordState and MaskField"
 _DROP = "drop the fields with the transforms ExtractNewRecordState (MongoDB: ExtractNewDocumentState) and ReplaceField"
 _FILTER = "exclude the whole table, or drop the records with ottla.SqlTransform or ottla.PythonTransform"
@@ -86,6 +91,7 @@ class ChangesConfig:
         ),
         (r"snapshot\.(select\.statement|collection\.filter)\.overrides$|snapshot\.include\.collection\.list$", _FILTER),
         (r"gtid\.source\.(in|ex)cludes$|log\.mining\.(username|clientid)\.(in|ex)clude\.list$", _FILTER),
+        other_tls_keys("database|driver|mongodb|cassandra", _TLS),
     )
     unsupported = UNSUPPORTED
     reports_unknown = True

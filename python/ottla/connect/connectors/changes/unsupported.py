@@ -18,7 +18,7 @@ _WITHOUT_DEFAULT: Final = """
 _FALSE: Final = """
     provide.transaction.metadata skip.messages.without.change include.schema.comments include.query slot.drop.on.stop
     gtid.ignore.on.recovery openlineage.integration.enabled lob.enabled
-    mongodb.ssl.invalid.hostname.allowed"""
+    mongodb.ssl.invalid.hostname.allowed database.ssl database.useSSL driver.ssl driver.useSSL cassandra.ssl.enabled"""
 
 UNSUPPORTED: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(_WITHOUT_DEFAULT.split(), ()),

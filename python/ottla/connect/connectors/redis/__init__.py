@@ -29,6 +29,7 @@ from ottla.connect.api import (
 from ottla.connect.connectors.changes.envelope import topic_name
 from ottla.connect.connectors.redis.position import Position, Stream, advance, beginning, checksum_of, loss
 from ottla.connect.paths import url_paths
+from ottla.connect.settings import other_tls_keys
 
 log = logging.getLogger("ottla.connect.redis")
 
@@ -41,6 +42,7 @@ def _check_start(text: str) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class RedisConfig:
+    refused = (other_tls_keys("redis", "use redis.tls, or rediss:// in redis.uri"),)
     unsupported: ClassVar[Mapping[str, tuple[str, ...]]] = {
         "redis.cacert": (),
         "redis.cluster": ("false",),

@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, replace
-from typing import Annotated, ClassVar
-from urllib.parse import SplitResult, urlsplit
+from typing import Annotated, ClassVar, Final
+from urllib.parse import SplitResult, parse_qsl, urlsplit
 
 from ottla.connect.api import ConfigError, Secret, Setting
 from ottla.connect.connectors.changes.envelope import UNAVAILABLE
 from ottla.connect.paths import url_paths
+from ottla.connect.settings import other_tls_keys
 
+LIBPQ_OPTIONS: Final = ("sslmode", "sslrootcert", "sslcert", "sslkey", "channel_binding", "require_auth")
+"""The options of a PostgreSQL URL that are passed to libpq."""
+_MYSQL_OPTIONS: Final = ("sslMode", "sslCa")
+_LIBPQ_FLAGS: Final = ("ssl",)
+_MYSQL_FLAGS: Final = ("useSSL", "requireSSL", "verifyServerCertificate")
+_PROTECTION: Final = re.compile(r"ssl|tls|cert|store|auth|gss|channel|peer|^(host|port)|socket$", re.IGNORECASE)
+"""The options that decide where the password goes, and who can read it on the way."""
+_OTHER_TLS_KEYS = other_tls_keys("connection", "set TLS in the options of connection.url")
 _INSERT_MODE = Setting("How a row is written.", choices=("INSERT", "UPSERT", "UPDATE"), any_case=True)
 _PK_MODE = Setting(
     "Where the primary key comes from. kafka: topic, partition and offset.",
@@ -24,6 +34,7 @@ _EVOLVE = Setting("Add missing columns, and widen those that would truncate a va
 class JdbcConfig:
     refused: ClassVar[tuple[tuple[str, str], ...]] = (
         (r"field\.(in|ex)clude\.list$|fields\.blacklist$", "use fields.whitelist"),
+        _OTHER_TLS_KEYS,
     )
     connection_url: Annotated[
         Secret, Setting("postgresql://HOST:PORT/DATABASE or mysql://...; a jdbc: prefix is allowed.", paths=url_paths)
@@ -52,10 +63,25 @@ class JdbcConfig:
             is_valid = False
         if not is_valid:
             raise ConfigError("connection.url", "connection.url must be postgresql://HOST:PORT/DATABASE or mysql://...")
+        self._check_url_options()
         if self.pk_mode == "none" and self.insert_mode.upper() != "INSERT":
             raise ConfigError("pk.mode", f"insert.mode={self.insert_mode} needs a key: set pk.mode")
         if self.pk_mode == "kafka" and len(self.pk_fields) not in (0, 3):
             raise ConfigError("pk.fields", "pk.mode=kafka needs three pk.fields: for topic, partition and offset")
+
+    def _check_url_options(self) -> None:
+        """Reject a security option that the sink would ignore. The drivers spell them in many ways."""
+        is_libpq = self.url.scheme.startswith("postgres")
+        options, flags = (LIBPQ_OPTIONS, _LIBPQ_FLAGS) if is_libpq else (_MYSQL_OPTIONS, _MYSQL_FLAGS)
+        for name, text in parse_qsl(self.url.query, keep_blank_values=True):
+            if name in flags and text not in ("true", "false"):
+                raise ConfigError("connection.url", f"the option {name} of connection.url must be true or false")
+            if name not in (*options, *flags) and text != "false" and _PROTECTION.search(name):
+                raise ConfigError(
+                    "connection.url",
+                    f"the option {name[:40]} of connection.url is not supported, and ignoring it could expose the "
+                    f"password: remove it, or use {', '.join(options)}",
+                )
 
     def table_of(self, topic: str) -> str:
         name = self.table_name_format.replace("${topic}", topic.replace(".", "_"))
@@ -93,7 +119,7 @@ class UpsertConfig(JdbcConfig):
 class DebeziumJdbcConfig(JdbcConfig):
     """The configuration of Debezium's JDBC sink. Its names fill the fields of `JdbcConfig`."""
 
-    refused = ((r"fields\.blacklist$", "use field.exclude.list"),)
+    refused = ((r"fields\.blacklist$", "use field.exclude.list"), _OTHER_TLS_KEYS)
     reports_unknown: ClassVar = True
     unsupported: ClassVar = {
         **dict.fromkeys(("collection.naming.strategy", "table.naming.strategy", "column.naming.strategy"), ()),

@@ -9,7 +9,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
 from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError
-from ottla.connect.connectors.sql_sink.config import JdbcConfig
+from ottla.connect.connectors.sql_sink.config import LIBPQ_OPTIONS, JdbcConfig
 from ottla.connect.connectors.sql_sink.dialect import Dialect
 from ottla.connect.connectors.sql_sink.widening import ColumnType, column_type
 from ottla.connect.paths import libpq_login
@@ -160,13 +160,13 @@ def _settings(config: JdbcConfig, *, is_mysql: bool) -> dict[str, Any]:
     if is_mysql:
         from ottla.connect.connectors.mysql.database import tls_settings
 
-        mode = "required" if options.get("requireSSL") == "true" else "preferred"
+        mode = "required" if "true" in (options.get("useSSL"), options.get("requireSSL")) else "preferred"
         mode = options.get("sslMode", "verify_ca" if options.get("verifyServerCertificate") == "true" else mode)
         session = "SET time_zone='+00:00', sql_mode='STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO'"
         tls = tls_settings(mode.lower(), options.get("sslCa"))
         return shared | tls | {"database": database, "init_command": session, "read_timeout": 600}
     shared |= libpq_login(str(shared["password"]))
     tls = {"sslmode": "verify-full"} if options.get("ssl") == "true" else {}
-    tls |= {name: options[name] for name in ("sslmode", "sslrootcert", "sslcert", "sslkey") if name in options}
+    tls |= {name: options[name] for name in LIBPQ_OPTIONS if name in options}
     session = "--TimeZone=UTC" + (f" --search_path={options['currentSchema']}" if "currentSchema" in options else "")
     return shared | tls | {"dbname": database, "options": session, "keepalives_idle": 30, "client_encoding": "UTF8"}
