@@ -444,7 +444,7 @@ impl LogFs for SimFs {
             );
             for (place, (dir, change)) in changes.into_iter().enumerate() {
                 if dir == path || (Some(place) <= replaced && Some(&*dir) == path.parent()) {
-                    State::apply(&mut state.synced_names, &change);
+                    state.sync_name(&change);
                 } else {
                     state.unsynced_names.push((dir, change));
                 }

@@ -87,7 +87,7 @@ class Dispatcher:
             self._throttle(context, monotonic_ns() - started_ns)
             return self._encode(context, correlation_id, self._failed(context, error, started_ns))
         self._throttle(context, monotonic_ns() - started_ns)
-        if response is NEEDS_TASK:
+        if isinstance(response, NeedsTask):
             return NEEDS_TASK
         if isinstance(response, PendingReply):
             return response.then(partial(self._finish, context, request, started_ns))

@@ -121,6 +121,33 @@ impl State {
         }
     }
 
+    /// Makes a change durable. `unsynced_names` must hold only earlier changes. Those inside a renamed or removed
+    /// directory follow it, because they must not appear in a later directory with the same path.
+    pub fn sync_name(&mut self, change: &NameChange) {
+        Self::apply(&mut self.synced_names, change);
+        match change {
+            NameChange::Link(..) => {}
+            NameChange::Unlink(gone) => self.unsynced_names.retain(|(dir, _)| !dir.starts_with(gone)),
+            NameChange::Rename(from, to) => {
+                let follow = |path: &mut PathBuf| {
+                    if let Ok(rest) = path.strip_prefix(from) {
+                        *path = to.components().chain(rest.components()).collect();
+                    }
+                };
+                for (dir, earlier) in self.unsynced_names.iter_mut().filter(|(dir, _)| dir.starts_with(from)) {
+                    follow(dir);
+                    match earlier {
+                        NameChange::Link(path, _) | NameChange::Unlink(path) => follow(path),
+                        NameChange::Rename(old, new) => {
+                            follow(old);
+                            follow(new);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
     pub fn change_name(&mut self, change: NameChange) {
         Self::apply(&mut self.names, &change);
         let (NameChange::Link(path, _) | NameChange::Unlink(path) | NameChange::Rename(path, _)) = &change;
