@@ -114,9 +114,10 @@ def test_a_forked_child_keeps_neither_port_nor_directory(tmp_path: Path) -> None
                 time.sleep(0.001)
             child = os.fork()
             if not child:
-                signal.pause()
+                os.kill(os.getpid(), signal.SIGSTOP)
                 os._exit(0)
             try:
+                os.waitpid(child, os.WUNTRACED)  # the child has run its fork handlers
                 broker.stop()
                 client.settimeout(30)
                 assert client.recv(1) == b"", "the broker has closed the connection"
