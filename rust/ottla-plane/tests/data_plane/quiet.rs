@@ -131,7 +131,7 @@ fn partitions_that_a_size_limit_held_back_are_served_in_session_order() {
         max_bytes: 1,
         ..Fetch::default()
     };
-    consumer.send(one_batch.clone());
+    consumer.send(one_batch);
     for index in [9, 3, 5] {
         consumer.append(index);
     }
@@ -141,7 +141,7 @@ fn partitions_that_a_size_limit_held_back_are_served_in_session_order() {
         let fetched = consumer.at_once();
         let with_records = fetched.partitions.into_iter().filter(|each| !each.batches.is_empty());
         served.extend(with_records.map(|each| each.topic));
-        consumer.send(one_batch.clone());
+        consumer.send(one_batch);
     }
     assert_eq!(served, ["t3", "t5", "t9"]);
 }
