@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, TypeVar
 
@@ -18,11 +18,12 @@ from ottla.connect.convert.names import with_allowed_names
 from ottla.connect.paths import local_path
 from ottla.connect.pipeline import ServiceError
 from ottla.connect.schema import PerSchema, Schema
-from ottla.connect.settings import texts_of
+from ottla.connect.settings import other_security_keys, texts_of
 
 Write = tuple[str, Callable[[Any], bytes]]
 Read = Callable[[bytes], tuple[Schema | None, Any]]
 T = TypeVar("T")
+_STORE_TYPES = ("PEM", "PKCS12", "JKS")  # the type is detected from the content
 
 
 def check_urls(urls: tuple[str, ...]) -> str | None:
@@ -34,6 +35,12 @@ def check_urls(urls: tuple[str, ...]) -> str | None:
 class RegistryConfig:
     """The registry settings, named as in Confluent's converters."""
 
+    refused = (other_security_keys("use basic.auth.user.info, bearer.auth.* and the stores in schema.registry.ssl.*"),)
+    unsupported: ClassVar[Mapping[str, tuple[str, ...]]] = {
+        "schema.registry.ssl.truststore.type": _STORE_TYPES,
+        "schema.registry.ssl.keystore.type": _STORE_TYPES,
+        "schema.registry.ssl.endpoint.identification.algorithm": ("https",),
+    }
     schema_registry_url: Annotated[tuple[str, ...], Setting("The URLs of the schema registry.", check=check_urls)]
     auto_register_schemas: Annotated[bool, Setting("Whether new schemas are registered automatically.")] = True
     basic_auth_user_info: Annotated[Secret | None, Setting("`user:password` of the registry.")] = None

@@ -227,19 +227,36 @@ def other_tls_keys(prefixes: str, advice: str) -> tuple[str, str]:
     return rf"(?i)({prefixes})\.(?!history\.).*?(ssl|tls|encryption|channel.?binding|require.?auth).*", advice
 
 
+_OTHER_PARTS: Final = (
+    r"(transforms|predicates|topic\.creation|config\.providers|(key|value|header)\.converter"
+    r"|(producer|consumer|admin)\.override|confluent|reporter)\."
+)
+"""The prefixes of settings that are not about a connector's target. The last two are for Confluent's own topics."""
+
+
+def other_security_keys(advice: str) -> tuple[str, str]:
+    """Return an entry of `refused` for unknown settings of TLS or of a login, in the spellings of other connectors."""
+    words = r"ssl|(start)?tls|(trust|key)store|security\.protocol|o?auth2?|api\.key|password|token|sts|sse"
+    return rf"(?i)(?!{_OTHER_PARTS})([\w-]++\.)*?({words})(?![\w-])[\w.-]*", advice
+
+
 def refusals(config_type: type, texts: Mapping[str, str]) -> list[ConfigError]:
     """Return an error for each unknown, non-empty key in `unsupported` or `refused`. It names the matching part."""
     unknown = sorted(texts.keys() - {key.name for key in keys_of(config_type)})
     accepted: Mapping[str, tuple[str, ...]] = getattr(config_type, "unsupported", {})
-    return [
+    errors = [
         ConfigError(name, f"{name} is not supported: {' or set it to '.join(('remove it', *accepted[name]))}")
         for name in unknown
         if name in accepted and texts[name].strip().lower() not in ("", *map(str.lower, accepted[name]))
-    ] + [
-        ConfigError(found[0], f"{found[0]} is not supported, and ignoring it could expose data: {way_out}")
-        for pattern, way_out in getattr(config_type, "refused", ())
-        for name in unknown
-        if name not in accepted and (found := re.match(pattern, name)) and texts[name].strip()
+    ]
+    ways_out: dict[str, str] = {}
+    for pattern, way_out in getattr(config_type, "refused", ()):
+        for name in unknown:
+            if name not in accepted and (found := re.match(pattern, name)) and texts[name].strip():
+                ways_out.setdefault(found[0], way_out)
+    return errors + [
+        ConfigError(name, f"{name} is not supported, and ignoring it could expose data: {way_out}")
+        for name, way_out in ways_out.items()
     ]
 
 

@@ -33,6 +33,7 @@ from ottla.connect.api import (
 )
 from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.templates import filled, record_id
+from ottla.connect.settings import other_security_keys
 from ottla.connect.transform.headers import not_empty
 
 log = logging.getLogger("ottla.connect.email")
@@ -47,6 +48,7 @@ _CONTENT_ERROR = re.compile(rb"5\.(3\.4|2\.3|6\.\d+)\b")
 
 @dataclass(frozen=True, kw_only=True)
 class EmailConfig:
+    refused = (other_security_keys("use security, ssl.ca, user and password"),)
     host: Annotated[str, Setting("The host name of the SMTP server.")]
     port: Annotated[int, Setting("The port of the SMTP server.", minimum=1, maximum=65_535)] = 25
     security: Annotated[str, Setting("How the connection is encrypted.", choices=("none", "starttls", "tls"))] = "none"
@@ -67,6 +69,8 @@ class EmailConfig:
     def __post_init__(self) -> None:
         if self.password is not None and self.security == "none":
             raise ConfigError("security", "security must be starttls or tls to protect the password")
+        if self.ssl_ca and self.security == "none":
+            raise ConfigError("security", "ssl.ca has no effect without TLS: set security to starttls or tls")
 
 
 def subject_header(text: str) -> str:

@@ -30,6 +30,7 @@ from ottla.connect.api import (
 from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.templates import record_id
 from ottla.connect.convert.json_values import write_json
+from ottla.connect.settings import other_security_keys
 
 RETRY_AFTER_MAX_S: Final = 3600
 
@@ -53,6 +54,7 @@ def _retry_after_s(text: str) -> float:
 
 @dataclass(frozen=True, kw_only=True)
 class HttpConfig:
+    refused = (other_security_keys("use ssl.ca, and token, headers, or user and password"),)
     url: Annotated[str, Setting("The URL to send records to.", check=check_url)]
     batch_size: Annotated[int, Setting("Maximum number of records per request.", minimum=1)] = 500
     headers: Annotated[tuple[str, ...], Setting("Additional headers as `Name: value`, separated by commas.")] = ()
@@ -65,6 +67,8 @@ class HttpConfig:
     def __post_init__(self) -> None:
         if (self.headers and ":" not in self.headers[0]) or not "".join(self.headers).isascii():
             raise ConfigError("headers", "headers must have the form `Name: value`, in ASCII")
+        if self.password is not None and not self.user:
+            raise ConfigError("user", "password has no effect without user")
 
 
 C = TypeVar("C", bound=HttpConfig)

@@ -19,6 +19,7 @@ from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, S
 from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.files.config import EXTRACTOR, FORMAT, FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
+from ottla.connect.settings import other_security_keys
 
 _SCHEMES: Final = {"http": "http", "https": "https", "webhdfs": "http", "swebhdfs": "https"}
 _REMEDIES: Final = {
@@ -40,6 +41,7 @@ def _check_urls(urls: tuple[str, ...]) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class HdfsConfig(FilesConfig):
+    refused = (other_security_keys("use ssl.ca and hdfs.delegation.token"),)
     hdfs_url: Annotated[tuple[str, ...], Setting("The NameNodes: http://namenode:9870.", check=_check_urls)]
     hdfs_user: Annotated[str | None, Setting("The HDFS user. Default: the user that runs the worker.")] = None
     hdfs_delegation_token: Annotated[Secret | None, Setting("The delegation token for a cluster with Kerberos.")] = None

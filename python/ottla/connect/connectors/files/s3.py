@@ -14,6 +14,7 @@ from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, S
 from ottla.connect.connectors.files.config import EXTRACTOR, NULL_VALUES, FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
 from ottla.connect.connectors.http_sink import check_url
+from ottla.connect.settings import other_security_keys
 
 _REMEDIES: Final = {
     "NoSuchBucket": "create the bucket, or check s3.bucket.name",
@@ -29,7 +30,10 @@ _REMEDIES: Final = {
 
 @dataclass(frozen=True, kw_only=True)
 class S3Config(FilesConfig):
-    refused = ((r"s3\.ssea?\..*", "remove it, and set the default encryption of the bucket"),)
+    refused = (
+        (r"s3\.ssea?\..*", "remove it, and set the default encryption of the bucket"),
+        other_security_keys("use aws.access.key.id and aws.secret.access.key, or the worker's AWS_* variables"),
+    )
     s3_bucket_name: Annotated[str, Setting("The bucket.")]
     s3_region: Annotated[str | None, Setting("The bucket's region. Default: AWS_REGION, or us-east-1.")] = None
     store_url: Annotated[

@@ -13,7 +13,7 @@ from ottla._objects.store import Store
 from ottla.connect.api import ConfigError, Secret, Setting
 from ottla.connect.connectors.http_sink import check_url
 from ottla.connect.paths import local_path
-from ottla.connect.settings import texts_of
+from ottla.connect.settings import other_security_keys, texts_of
 
 
 def _directory(location: str) -> Iterator[str]:
@@ -27,6 +27,7 @@ def _check_topics(topics: tuple[str, ...]) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class IcebergConfig:
+    refused = (other_security_keys("use aws.access.key.id, catalog.bearer.auth.* and catalog.ssl.truststore.*"),)
     topics: Annotated[tuple[str, ...], Setting("The topic.", check=_check_topics)]
     location: Annotated[
         str,

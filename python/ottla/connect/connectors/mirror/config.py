@@ -20,7 +20,14 @@ def matches(patterns: Sequence[str], name: str) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class MirrorConfig:
-    refused = ((r"(topics|groups)\.blacklist$", "use topics.exclude or groups.exclude"),)
+    refused = (
+        (r"(topics|groups)\.blacklist$", "use topics.exclude or groups.exclude"),
+        (
+            r"(source\.)?((consumer|admin)\.)?(security\.protocol|(ssl|sasl)\.[\w.]+)$",
+            "use the prefix source.cluster., or producer.override. for the target",
+        ),
+        (r"source\.cluster\.ssl\.(enabled\.protocols|cipher\.suites|crl\.location)$", "remove it"),
+    )
     source_cluster_alias: Annotated[str, Setting("The name of the source cluster.")] = "source"
     source_cluster_bootstrap_servers: Annotated[
         str, Setting("The source brokers. source.cluster.* sets other client settings.")

@@ -9,6 +9,7 @@ from typing import Annotated, ClassVar, Final
 from ottla.connect.api import ConfigError, ConnectError, Secret, Setting
 from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.http_sink import check_url
+from ottla.connect.settings import other_security_keys
 
 
 def _one_of(documentation: str, *choices: str) -> Setting:
@@ -45,6 +46,7 @@ class OpenSearchConfig:
         (r"(elastic\.https|connection\.ssl)\..*", "use ssl.ca, connection.username and connection.password"),
         (r"(aws|kerberos)\..*", "use connection.username and connection.password"),
         (r"proxy\.host", "set https_proxy in the worker's environment"),
+        other_security_keys("use ssl.ca, connection.username and connection.password"),
     )
     unsupported: ClassVar[Mapping[str, tuple[str, ...]]] = {
         "behavior.on.version.conflict": ("ignore", "warn"),
