@@ -116,6 +116,9 @@ on("htmx:beforeSwap", ({ detail }) => { // rejections without an HTML body: a fo
   detail.shouldSwap = false;
   say("bad", detail.xhr.responseText);
 });
+on("htmx:beforeSwap", ({ detail }) => { // a form that an update removes could no longer show its outcome
+  if (detail.requestConfig.elt.id === "poll" && one("[hx-post].htmx-request")) detail.shouldSwap = false;
+});
 on("htmx:afterSwap", (event) => event.target.id === "toast" && showToast());
 
 on("input", ({ target }) => { // filters go into the URL, so that the link can be shared
