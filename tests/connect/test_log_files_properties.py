@@ -162,4 +162,6 @@ def check(style: str, header: str, pattern: str, events: list[int | str]) -> Non
                     poll()
             finally:
                 application.file.close()
-    assert [line.split()[0] for line in found if line != header.strip()] == list(map(str, range(application.count)))
+    # The end of a header can be repeated: see docs/decisions/log-file-identity.md.
+    numbers = [line.split()[0] for line in found if not header.strip().endswith(line)]
+    assert numbers == list(map(str, range(application.count)))
