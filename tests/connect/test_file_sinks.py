@@ -196,3 +196,24 @@ def test_field_names_that_never_repeat_are_bounded(tmp_path: Path) -> None:
     values = [{"a": [[{f"f{number}": 1}] for number in range(20_000)]}, {"a": [[{"x": 1}], None, [{"y": 2}, None]]}]
     files, rejected = written(tmp_path, records_of(values), format="avro")
     assert (rows_of(files), rejected) == ([{"a": [[{"x": 1, "y": None}], None, [{"x": None, "y": 2}, None]]}], [0])
+
+
+def test_digits_in_a_string_are_not_read_as_a_date_of_the_sixteenth_century(tmp_path: Path) -> None:
+    times = "1568120400000", "20190910", "20190910T130000Z", "1568120400", "1568120400.5", "20190910130000", True
+    records = records_of([{"at": at} for at in times])
+    files, rejected = written(tmp_path, records, path="{time:yyyy-MM-dd}", timestamp_field="at")
+    assert ({path.partition("/")[0] for path in files}, rejected) == ({"2019-09-10"}, [3, 4, 5, 6])
+
+
+def test_a_directory_keeps_other_scripts_as_hive_and_spark_expect(tmp_path: Path) -> None:
+    """Spark 4.1.4 reads each %XX of a partition directory as one character, not as a byte of UTF-8."""
+    records = records_of([{"a": "Köln/100%\n"}, {"a": "서" * 80}, {"a": "서" * 90}])
+    files, rejected = written(tmp_path, records, path="a={value.a}")
+    assert ({path.partition("/")[0] for path in files}, rejected) == ({"a=Köln%2F100%25%0A", "a=" + "서" * 80}, [2])
+
+
+@pytest.mark.parametrize("suffix", ["avro", "parquet"])
+def test_a_large_integer_is_not_rounded_or_rejected_for_its_neighbours(tmp_path: Path, suffix: str) -> None:
+    values = [{"n": n} for n in (1, 1.5, 2**53 + 1, 2, 2.5, -(2**63) + 1)]
+    files, rejected = written(tmp_path, records_of(values), format=suffix)
+    assert (rows_of(files), len(files), rejected) == (values, 4, [])

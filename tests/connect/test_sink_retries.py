@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import json
 import smtplib
+from collections.abc import AsyncIterator
 from contextlib import nullcontext
 from unittest.mock import Mock
 
 import httpx
 import pytest
 import trio
+import trio.testing
 
+from ottla._http.client import ResponseTooLarge
 from ottla.connect.api import ConnectError, RetriableError
 from ottla.connect.connectors.email import EmailConfig, EmailTask
 from ottla.connect.connectors.http_sink import HttpSinkConfig, HttpSinkTask
 from ottla.connect.connectors.monitoring.otlp import OpenTelemetryConfig, OpenTelemetryTask
+from ottla.connect.connectors.monitoring.prometheus import PrometheusConfig, PrometheusTask
 from ottla.connect.runtime.sink import Context
 from tests.kit.sinks import PARTITION, records_of
 
@@ -162,3 +166,53 @@ def test_http_defers_the_rest_of_a_slow_put_and_still_finds_a_rejected_record() 
     task = HttpSinkTask(HttpSinkConfig(url="http://hook", batch_size=4), context := Context("c", 0))
     trio.run(main)
     assert (taken, left, [record.value for record, _ in context.reported]) == ([*range(1, 9)], [9, 7, 3], [0])
+
+
+class UnreadableBody(httpx.AsyncByteStream):
+    """A body that fails with `error`, or else never ends."""
+
+    def __init__(self, error: Exception | None) -> None:
+        self._error = error
+
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return self
+
+    async def __anext__(self) -> bytes:
+        if self._error is not None:
+            raise self._error
+        await trio.sleep(1)
+        return b" "
+
+
+@pytest.mark.parametrize("status", [200, 400])
+@pytest.mark.parametrize("error", [None, ResponseTooLarge("large"), httpx.DecodingError("gzip"), httpx.ReadError("")])
+def test_http_does_not_repeat_an_accepted_request_whose_response_is_unreadable(
+    status: int, error: Exception | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        await task.start()
+        transport = httpx.MockTransport(lambda _: httpx.Response(status, stream=UnreadableBody(error)))
+        task._client = httpx.AsyncClient(transport=transport)
+        with trio.fail_after(31), nullcontext() if status == 200 else pytest.raises(RetriableError):
+            await task.put(records_of([1]))
+
+    task = HttpSinkTask(HttpSinkConfig(url="http://hook"), context := Context("c", 0))
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert (context.reported, "cannot be read" in caplog.text) == ([], status == 200)
+
+
+def test_only_a_webhook_may_respond_with_a_web_page_and_a_redirect_is_named() -> None:
+    async def put(task: HttpSinkTask | OpenTelemetryTask | PrometheusTask, response: httpx.Response) -> None:
+        await task.start()
+        task._client = httpx.AsyncClient(transport=httpx.MockTransport(lambda _: response))
+        await task.put(records_of([1]))
+
+    page, context = httpx.Response(200, html="\n<!DOCTYPE html><title>Log in</title>"), Context("c", 0)
+    trio.run(put, hook := HttpSinkTask(HttpSinkConfig(url="http://a"), context), page)
+    with pytest.raises(ConnectError, match="web page"):
+        trio.run(put, OpenTelemetryTask(OpenTelemetryConfig(url="http://a"), context), page)
+    with pytest.raises(ConnectError, match="web page"):
+        trio.run(put, PrometheusTask(PrometheusConfig(url="http://a"), context), page)
+    with pytest.raises(ConnectError, match="redirect 308: set url"):
+        trio.run(put, hook, httpx.Response(308, headers={"Location": "https://a"}))
+    assert context.reported == []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -195,3 +196,88 @@ def test_ddl_with_variables_for_one_statement(server: MariaDb) -> None:
     with away(server, "DO 0") as source:
         run(server, "SET STATEMENT lock_wait_timeout=5 FOR ALTER TABLE t ADD x INT; INSERT t VALUES (1, 2, 3)")
         assert source.values(1)[0]["after"] == {"id": 1, "n": 2, "x": 3}
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_an_xa_transaction_that_was_prepared_before_the_snapshot(server: MariaDb, is_stopped: bool) -> None:
+    """Its rows are in neither the snapshot nor the log after it. A variation of flink-cdc#1239."""
+    run(server, "INSERT t VALUES (1, 1)")
+    source = Source(settings(server), include_schema_changes=False)
+    with server.connect("shop") as connection:
+        for sql in ("XA START 'x'", "INSERT t VALUES (2, 2)", "XA END 'x'", "XA PREPARE 'x'"):
+            connection.cursor().execute(sql)
+        with source:
+            assert told(source, 1) == [("r", 1)]
+            if not is_stopped:
+                connection.cursor().execute("XA COMMIT 'x'")
+                assert told(source, 2) == [("r", 1), ("r", 2)]
+                return
+        connection.cursor().execute("XA COMMIT 'x'")
+    with source:
+        assert told(source, 2) == [("r", 1), ("r", 2)]
+
+
+def test_xa_transactions_that_were_read_start_no_snapshot(server: MariaDb, caplog: pytest.LogCaptureFixture) -> None:
+    script = """
+        XA START 'empty'; XA END 'empty'; XA PREPARE 'empty'; XA COMMIT 'empty';
+        XA START 'read'; SELECT * FROM t; XA END 'read'; XA PREPARE 'read'; XA COMMIT 'read';
+        XA START 'one'; INSERT t VALUES (1, 1); XA END 'one'; XA COMMIT 'one' ONE PHASE"""
+    source = away(server, script)
+    source.settings["snapshot_mode"] = "initial"
+    with server.connect("shop") as connection:
+        for sql in ("XA START 'a b', 'c'", "INSERT t VALUES (2, 2)", "XA END 'a b', 'c'", "XA PREPARE 'a b', 'c'"):
+            connection.cursor().execute(sql)
+        run(server, "INSERT t VALUES (3, 3)")
+        with source:
+            assert told(source, 3) == [("c", 1), ("c", 2), ("c", 3)]
+            assert source.task.offset["prepared"] == "x'612062',x'63',1"
+        connection.cursor().execute("XA COMMIT 'a b', 'c'")
+    run(server, "INSERT t VALUES (4, 4)")
+    with source:
+        assert told(source, 1) == [("c", 4)]
+        assert "prepared" not in source.task.offset
+    assert "XA" not in caplog.text
+
+
+@pytest.mark.parametrize("metadata", ["FULL", "MINIMAL"])
+def test_compressed_columns(server: MariaDb, metadata: str) -> None:
+    """PeerDB#4559"""
+    if isinstance(server, MySql):
+        pytest.skip("only MariaDB has COMPRESSED columns")
+    columns = "a TEXT COMPRESSED CHARSET utf8mb4, b VARCHAR(255) COMPRESSED CHARSET latin1, c VARBINARY(254) COMPRESSED"
+    script = f"SET GLOBAL binlog_row_metadata = {metadata}; DROP TABLE t; CREATE TABLE t (id INT KEY, {columns})"
+    run(server, script)
+    script = """
+        INSERT t VALUES (1, REPEAT('é', 300), REPEAT('ü', 255), REPEAT('x', 3)), (2, '', 'short', NULL);
+        SET column_compression_zlib_wrap = ON; INSERT t VALUES (3, REPEAT('é', 300), '', REPEAT('x', 252))"""
+    with away(server, script) as source:
+        assert [tuple(value["after"].values()) for value in source.values(3)] == [
+            (1, "é" * 300, "ü" * 255, "eHh4"),
+            (2, "", "short", None),
+            (3, "é" * 300, "", "eHh4" * 84),
+        ]
+
+
+def test_changes_that_the_log_lacks_are_reported(server: MariaDb, caplog: pytest.LogCaptureFixture) -> None:
+    """ClickHouse#19707"""
+    script = """
+        CREATE TABLE child (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE);
+        CREATE TABLE p (id INT PRIMARY KEY) PARTITION BY LIST (id)
+            (PARTITION a VALUES IN (1), PARTITION b VALUES IN (2));
+        CREATE TABLE stage (id INT PRIMARY KEY)"""
+    run(server, script)
+    reported = ["DROP PARTITION a", "TRUNCATE PARTITION b", "EXCHANGE PARTITION b WITH TABLE stage"]
+    others = ["ADD PARTITION (PARTITION c VALUES IN (3))", "ADD `partition` INT", "DROP `partition`"]
+    script = "".join(f"ALTER TABLE p {action}; " for action in reported + others) + "INSERT t VALUES (1, 1)"
+    with away(server, script) as source:
+        assert told(source, 1) == [("c", 1)]
+    assert re.findall(r"ALTER TABLE p (.*) adds or removes rows of shop\.p", caplog.text) == reported
+    assert ("foreign keys of shop.child" in caplog.text) != isinstance(server, MySql)
+
+
+def test_tables_whose_topics_collide_are_reported(server: MariaDb, caplog: pytest.LogCaptureFixture) -> None:
+    """[DBZ-5743]"""
+    run(server, "; ".join(f"CREATE TABLE `{name}` LIKE t" for name in ("订单", "用户", "a.b", "a_b")))
+    with Source(settings(server)):
+        assert "shop.用户 and shop.订单 share the topic db.shop.__," in caplog.text
+        assert "shop.a.b and shop.a_b have topics that differ only in" in caplog.text

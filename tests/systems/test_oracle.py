@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from ottla.connect.api import ConfigError, ConnectError
+from ottla.connect.api import ConfigError, ConnectError, RetriableError
 from tests.systems.oracle import oracledb
 from tests.systems.oracle.oracledb import Oracle
 from tests.systems.pipes import Pipe, Source, connector
@@ -23,8 +23,7 @@ light = pytest.mark.light
 
 @pytest.fixture
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Oracle]:
-    for module in ("database", "doctor"):
-        monkeypatch.setattr(f"ottla.connect.connectors.oracle.{module}.oracledb", oracledb)
+    monkeypatch.setattr("ottla.connect.connectors.oracle.database.oracledb", oracledb)
     monkeypatch.setenv("PYTHONPATH", str(Path(oracledb.__file__).parent), prepend=":")
     with closing(Oracle(tmp_path / "oracle.db")) as server:
         yield server
@@ -136,6 +135,8 @@ def test_an_unreadable_change_keeps_the_position(server: Oracle, operation: int,
         ("UPDATE V$DATABASE SET SUPPLEMENTAL_LOG_DATA_MIN = 'NO'", "ALTER DATABASE ADD SUPPLEMENTAL"),
         ("INSERT INTO failures VALUES ('V$', 'ORA-00942')", "GRANT SELECT_CATALOG_ROLE"),
         ("INSERT INTO failures VALUES ('LOGMNR', 'ORA-01031')", "GRANT LOGMINING"),
+        ("INSERT INTO failures VALUES ('LOGMNR', 'ORA-01291')", r"\): A redo log switched"),
+        ("DELETE FROM V$LOG", r"\): A redo log from SCN"),
         ("INSERT INTO failures VALUES ('AS OF', 'ORA-01031')", "FLASHBACK"),
         ("UPDATE ALL_TAB_COLS SET DATA_TYPE = 'CLOB' WHERE COLUMN_ID = 2", "column.exclude.list"),
         ("DELETE FROM ALL_TABLES", "table.include.list"),
@@ -145,6 +146,14 @@ def test_validation(server: Oracle, script: str, remedy: str) -> None:
     server.execute(script)
     with pytest.raises(ConfigError, match=remedy):
         connector(settings(server)).validate()
+
+
+@light
+@pytest.mark.parametrize("statement", ["ALTER SESSION", "LOGMNR"])
+def test_a_shutdown_during_startup_does_not_use_up_the_restarts(server: Oracle, statement: str) -> None:
+    server.execute(f"INSERT INTO failures VALUES ('{statement}', 'ORA-01089: immediate shutdown in progress')")
+    with pytest.raises(RetriableError, match="ORA-01089"), Source(settings(server)):
+        pass
 
 
 def doctor(dsn: str, status: int) -> str:

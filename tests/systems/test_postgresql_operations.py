@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import select
+import socket
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
+import psycopg
 import pytest
 
-from ottla.connect.api import ConnectError
+from ottla.connect.api import ConfigError, ConnectError
+from ottla.connect.connectors.postgresql import connection as watched
+from ottla.connect.connectors.postgresql import replication
 from tests.systems.databases import PostgreSql
 from tests.systems.pipes import Source
 from tests.systems.servers import wait_until
 from tests.systems.test_postgresql import drop_slots, released, settings
+from tests.systems.test_sql_sink import records, sink
 
 pytestmark = pytest.mark.systems
 
@@ -214,3 +220,138 @@ def test_long_transactions(server: PostgreSql) -> None:
         connection.execute("COMMIT")
     with source:
         assert told(source, 1) == [("c", 2)]
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_table_that_its_owner_adds_to_the_publication(server: PostgreSql, is_stopped: bool) -> None:
+    """xtdb#5497. The rows that a filter withholds are not read."""
+    server.execute("CREATE PUBLICATION dbz_publication FOR TABLE t")
+    source = started(server, table_include_list="public.*")
+    script = """
+        CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE b (id int PRIMARY KEY);
+        INSERT INTO a VALUES (1); INSERT INTO b VALUES (2);
+        ALTER PUBLICATION dbz_publication ADD TABLE a WHERE (id > 1), b"""
+    if is_stopped:
+        server.execute(script)
+    with source:
+        if not is_stopped:
+            server.execute(script)
+        assert told(source, 1) == [("r", 2)]
+    released(server)
+    server.execute("ALTER PUBLICATION dbz_publication DROP TABLE t")
+    server.execute("INSERT INTO t VALUES (3)")
+    server.execute("ALTER PUBLICATION dbz_publication ADD TABLE t")
+    with source:
+        assert told(source, 2) == [("r", 0), ("r", 3)]
+
+
+def test_row_level_security_names_its_remedy(server: PostgreSql) -> None:
+    server.execute("DROP ROLE IF EXISTS tenant; CREATE USER tenant REPLICATION PASSWORD 'x'")
+    server.execute(f"{PUBLICATION}; GRANT USAGE ON SCHEMA public TO tenant; GRANT SELECT ON t TO tenant")
+    server.execute("ALTER TABLE t ENABLE ROW LEVEL SECURITY")
+    source = Source(settings(server), database_user="tenant", database_password="x")
+    with pytest.raises(ConfigError, match="BYPASSRLS"), source:
+        source.records(1)
+
+
+@contextmanager
+def proxy(port: int) -> Iterator[tuple[int, list[socket.socket]]]:
+    """Yield a proxy's port and the sockets that it forwards. Those removed from the list stay open, but are ignored."""
+    peers, forwarded, stop = dict[socket.socket, socket.socket](), list[socket.socket](), threading.Event()
+
+    def forward() -> None:
+        while not stop.is_set():
+            for ready in select.select([listener, *forwarded], [], [], 0.05)[0]:
+                if ready is listener:
+                    near, far = listener.accept()[0], socket.create_connection(("127.0.0.1", port))
+                    peers.update({near: far, far: near})
+                    forwarded.extend((near, far))
+                elif ready in forwarded:
+                    with suppress(OSError):
+                        if data := ready.recv(65536):
+                            peers[ready].sendall(data)
+                            continue
+                        peers[ready].shutdown(socket.SHUT_WR)
+                    with suppress(ValueError):
+                        forwarded.remove(ready)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        (thread := threading.Thread(target=forward)).start()
+        try:
+            yield listener.getsockname()[1], forwarded
+        finally:
+            stop.set()
+            thread.join()
+            for each in peers:
+                each.close()
+
+
+@pytest.mark.parametrize("mode", ["all_tables", "filtered"])
+def test_a_proxy_that_stops_forwarding(server: PostgreSql, mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """[DBZ-9755] An idle server is no fault. With `filtered`, a query of the catalog is the first to wait."""
+    monkeypatch.setattr(replication, "SILENCE_MAX_S", 3)
+    monkeypatch.setattr(watched, "SILENCE_MAX_S", 3)
+    monkeypatch.setattr(replication, "_STATUS_INTERVAL_S", 0.5)
+    with proxy(server.port) as (port, forwarded):
+        source = Source(settings(server), database_port=port, publication_autocreate_mode=mode)
+        with source:
+            source.records(1)
+            idle_until_s = time.monotonic() + 4
+            while time.monotonic() < idle_until_s:
+                assert not source.poll()
+            forwarded.clear()
+            server.execute("INSERT INTO t VALUES (1)")
+            with pytest.raises(ConnectError, match="has sent nothing"):
+                source.records(1)
+        if mode == "all_tables":
+            released(server)
+            with source:
+                assert told(source, 1) == [("c", 1)]
+
+
+def test_a_snapshot_through_a_proxy_that_stops_forwarding(server: PostgreSql, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watched, "SILENCE_MAX_S", 0.5)
+    server.execute("INSERT INTO t SELECT generate_series(1, 9)")
+    with proxy(server.port) as (port, forwarded):
+        with Source(settings(server), database_port=port, max_batch_size=2, snapshot_mode="initial_only") as source:
+            assert source.poll()
+            forwarded.clear()
+            with pytest.raises(ConnectError, match="has sent nothing"):
+                source.records(8)
+        server.execute("SET lock_timeout = '20s'; TRUNCATE t")  # the snapshot's session has released its lock
+
+
+def test_a_sink_through_a_proxy_that_stops_forwarding(server: PostgreSql, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watched, "SILENCE_MAX_S", 0.5)
+
+    def lose_response() -> None:
+        forwarded.clear()
+        other.execute("COMMIT")
+
+    with proxy(server.port) as (port, forwarded):
+        own = {"connection_url": f"postgresql://postgres@127.0.0.1:{port}/postgres", "table_name_format": "t"}
+        with sink(server, **own) as task:
+            task.put(records(({"id": 1}, {"id": 1})))
+            with server.connect() as other:  # a statement that waits for a lock is not lost
+                other.execute("BEGIN; LOCK t")
+                (timer := threading.Timer(3, other.execute, ["COMMIT"])).start()
+                task.put(records(({"id": 2}, {"id": 2})))
+                timer.join()
+                other.execute("BEGIN; LOCK t")
+                (timer := threading.Timer(1, lose_response)).start()
+                with pytest.raises(ConnectError, match="has sent nothing"):
+                    task.put(records(({"id": 3}, {"id": 3})))
+                timer.join()
+        with sink(server, **own) as task:  # the lost transaction no longer locks its row
+            task.put(records(({"id": 3}, {"id": 3})))
+    assert server.execute("SELECT id FROM t ORDER BY id") == [(0,), (1,), (2,), (3,)]
+
+
+def test_a_query_fails_in_the_end_if_no_check_is_possible(server: PostgreSql, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watched, "SILENCE_MAX_S", 0.3)
+    server.execute("DROP ROLE IF EXISTS single; CREATE USER single CONNECTION LIMIT 1 PASSWORD 'x'")
+    login = {"host": "127.0.0.1", "port": server.port, "dbname": "postgres", "user": "single", "password": "x"}
+    with closing(watched.connect(**login, autocommit=True)) as connection:
+        connection.execute("SELECT pg_sleep(1)")
+        with pytest.raises(psycopg.OperationalError, match="has sent nothing"):
+            connection.execute("SELECT pg_sleep(30)")

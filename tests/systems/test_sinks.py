@@ -111,7 +111,7 @@ def lake(feed: Feed, server: Hdfs | Minio) -> list[Callable[[], list[int]]]:
 def test_hdfs(feed: Feed, tmp_path: Path) -> None:
     with Hdfs(tmp_path / "hdfs") as server:
         feed.through_kills(server, *(readers := lake(feed, server)))
-        assert {path.split("/")[3] for path in server.files("parquet")} == {"in=K%C3%B6ln%2FS%C3%BCd", "in=a%20b"}
+        assert {path.split("/")[3] for path in server.files("parquet")} == {"in=Köln%2FSüd", "in=a%20b"}
         feed.refuses(server.settings | {"hdfs.user": "guest", "flush.size": 100}, "let hdfs.user write to topics.dir")
         quota = "/webhdfs/v1/json?op=SETQUOTA&user.name=hdfs&storagespacequota="
         server.ask("PUT", quota + "1").raise_for_status()
@@ -124,7 +124,7 @@ def test_hdfs(feed: Feed, tmp_path: Path) -> None:
 def test_s3(feed: Feed, tmp_path: Path) -> None:
     with Minio(tmp_path / "minio") as server:
         feed.through_kills(server, *lake(feed, server))
-        assert {path.split("/")[2] for path in server.files("parquet")} == {"in=K%C3%B6ln%2FS%C3%BCd", "in=a%20b"}
+        assert {path.split("/")[2] for path in server.files("parquet")} == {"in=Köln%2FSüd", "in=a%20b"}
         feed.refuses(server.settings | {"aws.secret.access.key": "wrong"}, "check aws.secret.access.key")
         feed.refuses(server.settings | {"s3.bucket.name": "missing"}, "check s3.bucket.name")
 

@@ -222,3 +222,27 @@ def test_a_record_cannot_choose_the_schema_of_its_table(server: Any) -> None:
         assert [record.offset for record, _ in task.context.reported] == [1]
     assert logged(server) == []
     server.execute(f"DROP TABLE {'public' if isinstance(server, PostgreSql) else 'shop'}.shop_log")
+
+
+@pytest.mark.parametrize("more", [{}, {"n": 2}])
+def test_an_upsert_never_changes_the_row_of_another_key(server: Any, more: dict[str, int]) -> None:
+    """Confluent's kafka-connect-jdbc#575: MySQL's upsert matches any unique index."""
+    server.execute("CREATE TABLE shop.t (a VARCHAR(9), b INT, nick VARCHAR(9) UNIQUE, n INT, PRIMARY KEY (a, b))")
+    server.execute("INSERT INTO shop.t VALUES ('x', 1, 'ann', 1)")
+    batch = [({"a": "x", "b": b}, {"nick": nick, **more}) for b, nick in ((2, "bob"), (3, "ann"), (2, "eve"))]
+    with sink(server) as task:
+        task.put(records(*batch))
+        task.flush()
+        ((record, error),) = task.context.reported
+    assert record.offset == 1
+    assert "unique" in str(error)
+    assert sorted(server.execute("SELECT * FROM shop.t")) == [("x", 1, "ann", 1), ("x", 2, "eve", more.get("n"))]
+
+
+def test_a_table_name_is_never_truncated(server: Any) -> None:
+    """Confluent's kafka-connect-jdbc#675. PostgreSQL would give all names with these 63 bytes the same table."""
+    with (
+        sink(server, table_name_format="shop." + "x" * 64 + "${topic}") as task,
+        pytest.raises((ConfigError, ConnectError), match=r"63 bytes|too long|Incorrect table name"),
+    ):
+        task.put(records(({"id": 1}, {"n": 1})))

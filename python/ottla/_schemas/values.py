@@ -14,6 +14,7 @@ from uuid import UUID
 import msgspec
 from msgspec import UNSET
 
+from ottla._common.iso_times import parse_date, parse_datetime
 from ottla._schemas.types import Field, Type, decimal_of
 
 Convert = Callable[[Any], Any]
@@ -351,7 +352,7 @@ def _decimal(value: Any, type_: Type) -> Decimal:
 def _date(value: Any) -> date:
     if type(value) is int:
         return EPOCH.date() + timedelta(days=value)
-    return value if type(value) is date else date.fromisoformat(value)
+    return value if type(value) is date else parse_date(value)
 
 
 def _time(value: Any, unit_us: int) -> time:
@@ -366,5 +367,5 @@ def _time(value: Any, unit_us: int) -> time:
 def _timestamp(value: Any, unit_us: int) -> datetime:
     if type(value) is int:
         return EPOCH + timedelta(microseconds=value * unit_us)
-    found = value if isinstance(value, datetime) else datetime.fromisoformat(value)
+    found = value if isinstance(value, datetime) else parse_datetime(value)
     return found if found.tzinfo else found.replace(tzinfo=UTC)

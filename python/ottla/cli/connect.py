@@ -179,7 +179,8 @@ def _chosen(
     if get(f"{path}/config") != config:
         raise typer.BadParameter(f"{words[0]} was changed while it was read: try again")
     converters = get("/converters")
-    if hidden := [name for name, text in (converters | config).items() if text == "[hidden]"]:
+    secret = re.compile(r"^\[hidden]$|\$\{(env|file|directory):")  # only the worker may use its config providers
+    if hidden := [name for name, text in (converters | config).items() if secret.search(text or "")]:
         raise typer.BadParameter(f"the worker hides {', '.join(hidden)}: give the connector as a file instead")
     return config, converters
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import logging
 import re
 import time
 from collections.abc import Mapping, Sequence
@@ -12,6 +13,7 @@ from email.utils import parsedate_to_datetime
 from typing import Annotated, Final, TypeVar
 from urllib.parse import urlsplit
 
+import anyio
 import httpx
 
 from ottla._auth.tls import client_context
@@ -32,7 +34,10 @@ from ottla.connect.connectors.templates import record_id
 from ottla.connect.convert.json_values import write_json
 from ottla.connect.settings import other_security_keys
 
+log = logging.getLogger("ottla.connect.http")
+
 RETRY_AFTER_MAX_S: Final = 3600
+_WEB_PAGE: Final = re.compile(rb"\s*<(?:!doctype\s+)?html", re.IGNORECASE)
 
 
 def check_url(text: str) -> str | None:
@@ -89,6 +94,9 @@ class HttpTask(SinkTask[C]):
     """The unsent batches of the current `put`, in reverse order."""
     _has_accepted = False
     """Whether the server has accepted any record."""
+    _unread_bodies = 0
+    accepts_web_pages = False
+    """Whether a web page can be a successful response. A web application or a login proxy sends one for any path."""
 
     async def start(self) -> None:
         config, self._batches = self.config, []
@@ -163,15 +171,19 @@ class HttpTask(SinkTask[C]):
         if (left_s := self._retry_at - time.monotonic()) > 0:
             raise RetriableError(f"{host} (url) requested a pause with Retry-After, which ends in {left_s:.0f} s")
         try:
-            response = await self._client.request(method, url, content=content, headers=headers)
+            response = await self._exchange(method, url, content, headers)
         except httpx.LocalProtocolError:  # its message would quote the header, which may be a secret
             raise ConnectError("a header is invalid: check headers and token") from None
-        except httpx.TransportError as error:
+        except (httpx.RequestError, TimeoutError) as error:
             if "CERTIFICATE_VERIFY_FAILED" in str(error):
                 raise ConnectError(f"the certificate of {host} is not trusted: set ssl.ca") from error
             raise RetriableError(f"{host} (url) does not respond: {error!r}") from error
         if response.is_success:
+            if not self.accepts_web_pages and _WEB_PAGE.match(response.content):
+                raise ConnectError(f"{host} responded with a web page, as a user interface or a login does: check url")
             return response
+        if response.has_redirect_location:
+            raise ConnectError(f"{host} responded with the redirect {response.status_code}: set url to the new address")
         message = f"{host} responded with {response.status_code} {response.text[:500].strip()}"
         if response.status_code in (408, 423, 425, 429) or response.is_server_error:
             pause_s = _retry_after_s(response.headers.get("Retry-After", ""))
@@ -182,6 +194,21 @@ class HttpTask(SinkTask[C]):
         if response.status_code in (400, 409, 413, 422):
             raise Rejected(message)
         raise ConnectError(f"{message}: check url and headers")
+
+    async def _exchange(self, method: str, url: str, content: bytes, headers: Mapping[str, str]) -> httpx.Response:
+        """Send a request. The status of a write counts without its body, or an accepted write would be repeated."""
+        async with self._client.stream(method, url, content=content, headers=headers) as response:
+            try:
+                with anyio.fail_after(self.config.timeout_ms / 1000):  # httpx limits only each read
+                    await response.aread()
+            except (httpx.RequestError, TimeoutError) as error:
+                if method == "GET" or not response.is_success:
+                    raise
+                self._unread_bodies += 1
+                if self._unread_bodies.bit_count() == 1:  # the 1st, 2nd, 4th, 8th and so on
+                    log.warning("the server accepted a request, but its response cannot be read: %r", error)
+                return httpx.Response(response.status_code)
+        return response
 
     async def stop(self) -> None:
         await self._client.aclose()
@@ -197,6 +224,8 @@ class HttpSinkConfig(HttpConfig):
 
 class HttpSinkTask(HttpTask[HttpSinkConfig]):
     """The task of the HTTP sink. `Idempotency-Key` is `TOPIC-PARTITION-OFFSET-TOPIC_ID`, hashed for a list."""
+
+    accepts_web_pages = True
 
     async def probe(self) -> None:
         # Probe with an empty JSON array, which is possible only in batch mode. A healthy server may reject an empty

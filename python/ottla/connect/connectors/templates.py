@@ -7,10 +7,13 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
+from ottla._common.iso_times import parse_datetime
 from ottla.connect.api import DataError, SinkContext, SinkRecord
 from ottla.connect.convert.text import text_of
 
 _PLACEHOLDER: Final = re.compile(r"\{(topic|key|value|partition|offset)(?:\.([^{}]+))?\}")
+_UNIX_MS: Final = re.compile(r"[0-9]{13}")
+"""Protobuf's JSON writes a 64-bit number as a string. Other lengths are more likely seconds, or `yyyyMMddHHmmss`."""
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -50,7 +53,9 @@ def time_of(record: SinkRecord, field: str | None) -> datetime:
     """
     value = record.timestamp_ms if field is None else field_of(record.value, field)
     try:
-        moment: Any = datetime.fromisoformat(value) if isinstance(value, str) else value
+        moment: Any = None if isinstance(value, bool) else value
+        if isinstance(value, str):
+            moment = int(value) if _UNIX_MS.fullmatch(value) else parse_datetime(value)
         if isinstance(moment, datetime):
             return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
         return EPOCH + timedelta(milliseconds=moment)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Annotated, Any, Final
 
+from ottla._common.iso_times import parse_datetime
 from ottla.connect.api import DataError, Header, Setting
 from ottla.connect.convert.logical import ms_of
 from ottla.connect.schema import Schema, struct
@@ -143,5 +144,5 @@ class EventRouter(Transform[EventRouterConfig]):
 
 def _timestamp_ms(schema: Schema | None, value: Any) -> int | None:
     if isinstance(value, str | datetime):
-        return ms_of(datetime.fromisoformat(value) if isinstance(value, str) else value)
+        return ms_of(parse_datetime(value) if isinstance(value, str) else value)
     return None if value is None else int(value) // _PER_MS.get((schema and schema.name) or "", 1)

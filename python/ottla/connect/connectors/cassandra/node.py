@@ -25,6 +25,7 @@ from ottla.connect.connectors.cassandra.config import CassandraConfig
 from ottla.connect.connectors.cassandra.values import PROTOCOL
 from ottla.connect.connectors.changes.config import is_listed
 from ottla.connect.connectors.changes.envelope import TableId
+from ottla.connect.connectors.changes.task import ServerDown
 
 log = logging.getLogger("ottla.connect.cassandra")
 
@@ -51,7 +52,8 @@ def explained() -> Iterator[None]:
             raise ConfigError(
                 "cassandra.password", "The node rejected cassandra.username and cassandra.password"
             ) from error
-        raise ConnectError(f"Cassandra (cassandra.host, cassandra.port): {error}") from error
+        kind = ServerDown if isinstance(error, NoHostAvailable) else ConnectError
+        raise kind(f"Cassandra (cassandra.host, cassandra.port): {error}") from error
 
 
 class Node:

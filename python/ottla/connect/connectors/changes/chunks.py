@@ -90,6 +90,15 @@ class Snapshot:
         if scan not in self.scans[1:]:
             self._continue_with([*self.scans, scan], is_same_scan=bool(self.scans))
 
+    def read_again(self, table: TableId) -> bool:
+        """Have all rows of a table read from now on. Return whether that needs another snapshot of it."""
+        waiting = self.scans if self.after is None else self.scans[1:]
+        if any(scan.table == table and scan.condition is None for scan in waiting):
+            self.on_altered(table)
+            return False
+        self.add(table)
+        return True
+
     def cancel(self, is_meant: Callable[[TableId], bool]) -> None:
         """Remove incremental snapshots."""
         left = [scan for scan in self.scans if scan.is_initial or not is_meant(scan.table)]

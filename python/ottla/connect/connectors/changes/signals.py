@@ -39,6 +39,7 @@ def queue_added(
             for entry in unmatched(listed, databases if kind in ("database", "schema") else tables):
                 text = "%s in %s.include.list matches no captured table: check the name and the grants"
                 log.warning(text, entry, kind)
+    _report_shared_topics(config, tables)
     earlier, queued = json.loads(offset.get("lists", "{}")), {scan.table for scan in chunks.scans}
     for table in tables if offset and config.takes_snapshot else ():
         is_new = table in added or not config.selects(table, earlier)
@@ -46,6 +47,18 @@ def queue_added(
             log.info("%s is captured for the first time: reading its rows", table)
             chunks.add(table)
     chunks.cancel(lambda table: not config.wants(table))
+
+
+def _report_shared_topics(config: SignalsConfig, tables: Sequence[TableId]) -> None:
+    """Warn of tables whose topic names are equal, or differ only in `.` and `_`, which brokers do not allow."""
+    first: dict[str, TableId] = {}
+    for table in sorted(tables):
+        topic = config.topic(*table)
+        if (other := first.setdefault(topic.replace(".", "_"), table)) != table:
+            problem = f"share the topic {topic}, where rows with the same key replace each other"
+            if config.topic(*other) != topic:
+                problem = "have topics that differ only in '.' and '_', so that only one can be created"
+            log.warning("%s and %s %s: capture one of them with another connector", other, table, problem)
 
 
 def on_signal(

@@ -8,7 +8,17 @@ from collections.abc import Generator, Iterable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from typing import Any, Final, TypeVar
 
-from ottla.connect.api import INT64, STRING, Json, SourceContext, SourceRecord, SourceTask, struct
+from ottla.connect.api import (
+    INT64,
+    STRING,
+    ConnectError,
+    Json,
+    RetriableError,
+    SourceContext,
+    SourceRecord,
+    SourceTask,
+    struct,
+)
 from ottla.connect.connectors.changes.config import ChangesConfig, TablesConfig
 from ottla.connect.connectors.changes.envelope import (
     Change,
@@ -35,6 +45,10 @@ INITIAL_SNAPSHOT: Final = ("snapshot", "snapshot_key")
 LOST: Final = "Changes may be lost. Set snapshot.mode=when_needed to read everything again"
 _SERVER_NAME: Final = named(struct({"serverName": STRING}), "connector.common.ServerNameKey")
 _HEARTBEAT: Final = named(struct({"ts_ms": INT64}), "connector.common.Heartbeat")
+
+
+class ServerDown(ConnectError):
+    """The server does not accept connections. It is not retriable, because a poll cannot continue after an error."""
 
 
 def now_ms() -> int:
@@ -90,8 +104,11 @@ class ChangesTask(SourceTask[C]):
         offset = {} if self.config.snapshot_mode == "always" else committed
         if offset.get("snapshot_completed") or offset.get("last_snapshot_record"):  # written by Debezium
             offset = {name: value for name, value in offset.items() if "snapshot" not in name and name != "initsync"}
-        with self.explained():
-            self.offset = self._reported = self.connect(offset)
+        try:
+            with self.explained():
+                self.offset = self._reported = self.connect(offset)
+        except ServerDown as error:  # an outage of any length must not use up the task's restarts
+            raise RetriableError(str(error)) from error
         if self.offset != committed:
             self.context.begin_at(self.config.partition, self.offset)
 

@@ -9,7 +9,6 @@ from datetime import UTC, datetime, timedelta
 from functools import cache, cached_property
 from importlib.util import find_spec
 from typing import Annotated, ClassVar, Final
-from urllib.parse import quote
 from zoneinfo import ZoneInfo
 
 from ottla.connect.api import ConfigError, DataError, Setting, SinkRecord
@@ -20,8 +19,8 @@ FORMATS: Final = ("jsonl", "json", "avro", "parquet", "csv", "txt")
 _FORMAT_CLASSES: Final = {"JsonFormat": "json", "AvroFormat": "avro", "ParquetFormat": "parquet", "StringFormat": "txt"}
 _TIME: Final = re.compile(r"\{time:([^{}]+)\}")
 _DAY: Final = "'year'=yyyy/'month'=MM/'day'=dd"
-_HIDING: Final = re.compile(r"^[._]")
-"""Hadoop, Spark and Arrow skip directories with these prefixes."""
+_UNSAFE: Final = re.compile(r"^[._]|[^A-Za-z0-9._~\x80-\U0010ffff-]")
+"""Hadoop, Spark and Arrow skip directories that begin with `.` or `_`."""
 _NO_VALUE: Final = "__HIVE_DEFAULT_PARTITION__"
 _date_format: Final = cache(JavaDateFormat)
 
@@ -35,8 +34,11 @@ EXTRACTOR: Final = Setting(
 
 
 def _escaped(text: str) -> str:
-    """Escape a value for use in a directory name, so that it cannot traverse or hide directories."""
-    return _HIDING.sub(lambda found: f"%{ord(found[0]):X}", quote(text, safe="", errors="replace")) or _NO_VALUE
+    """Escape a value for use in a directory name, so that it cannot traverse or hide directories.
+
+    Non-ASCII characters stay, because Hive and Spark read each `%XX` as one character, not as a byte of UTF-8.
+    """
+    return _UNSAFE.sub(lambda found: f"%{ord(found[0]):02X}", text) or _NO_VALUE
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -162,6 +164,6 @@ class FilesConfig:
             raise DataError(
                 f"path gives this record the directory {path}, which is outside the sink's root: remove the .."
             )
-        if len(path) > 255:
-            raise DataError(f"path gives this record a directory of {len(path)} characters; the limit is 255")
+        if (size_bytes := len(path.encode())) > 255:
+            raise DataError(f"path gives this record a directory of {size_bytes} bytes; the limit is 255")
         return path.strip("/")

@@ -31,6 +31,8 @@ _INFERRED: Final[dict[type, Schema]] = {
     date: optional(schemas.DATE),
     time: optional(schemas.TIME),
 }
+_LARGE: Final = replace(_INFERRED[int])
+"""The schema of integers that a double would round. It differs from that of other integers by identity."""
 
 
 def widened(schema: Schema, value: Any) -> Schema:
@@ -40,12 +42,16 @@ def widened(schema: Schema, value: Any) -> Schema:
         DataError: The types are incompatible.
     """
     own = _INFERRED.get(type(value))
+    if type(value) is int and 2**53 < abs(value) <= 2**63:
+        own = _LARGE
     if value is None or own is schema:
         return schema
     if own is not None and schema is _UNKNOWN:
         return own
-    if own is not None and {own, schema} == {_INFERRED[int], _INFERRED[float]}:
-        return _INFERRED[float]
+    if schema is _INFERRED[int] and (own is _LARGE or own is _INFERRED[float]):
+        return own
+    if own is _INFERRED[int] and (schema is _LARGE or schema is _INFERRED[float]):
+        return schema
     if isinstance(value, dict) and (schema is _UNKNOWN or schema.type is SchemaType.STRUCT):
         fields = schema.field_schemas
         changed = {k: s for k, v in value.items() if (s := widened(fields.get(k, _UNKNOWN), v)) is not fields.get(k)}

@@ -23,7 +23,15 @@ from ottla.connect.connectors.changes.chunks import Chunk, Scan, Snapshot
 from ottla.connect.connectors.changes.config import list_expression
 from ottla.connect.connectors.changes.envelope import TableId
 from ottla.connect.connectors.changes.signals import lists_offset, on_signal, queue_added
-from ottla.connect.connectors.changes.task import INITIAL_SNAPSHOT, LOST, WAIT_S, Batches, ChangesTask, now_ms
+from ottla.connect.connectors.changes.task import (
+    INITIAL_SNAPSHOT,
+    LOST,
+    WAIT_S,
+    Batches,
+    ChangesTask,
+    ServerDown,
+    now_ms,
+)
 from ottla.connect.connectors.changes.transactions import Transactions
 from ottla.connect.connectors.mongodb.config import MongoDbConfig
 from ottla.connect.connectors.mongodb.events import OPERATIONS, records_of, transaction_of
@@ -54,7 +62,7 @@ def explained() -> Iterator[None]:
             raise ConnectError(f"The oplog no longer holds this connector's position. {LOST}: {message}") from error
         raise ConnectError(f"MongoDB error: {message}") from error
     except errors.ConnectionFailure as error:
-        raise ConnectError(f"No primary responds at {_ADDRESS}: {str(error).partition(', Topology')[0]}") from error
+        raise ServerDown(f"No primary responds at {_ADDRESS}: {str(error).partition(', Topology')[0]}") from error
 
 
 def open_client(config: MongoDbConfig) -> MongoClient[Any]:
@@ -285,7 +293,7 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
             on_signal(self._chunks, [*map(signal.get, ("_id", "type", "data"))], self._collections, _condition_of)
         if kind in OPERATIONS:
             return OPERATIONS[kind] not in config.skipped_operations
-        log.warning("%s of %s: the topics do not show this", kind, places[0])
+        log.warning("%s of %s: the topics do not show this", kind, " to ".join(map(str, places)))
         if kind == "rename":
             new = places[1] if config.wants(places[1]) else None
             self._chunks.on_renamed(places[0], new)

@@ -2,6 +2,7 @@
 
 In a source offset, `file`, `pos` and `gtids` point after the last complete transaction, and `events` counts the row and
 DDL events read of the next one. Debezium counts all `event`s from the BEGIN at `pos`, and the `row`s read of the next.
+`prepared` has the ids of the XA transactions whose changes were read, but not their outcome.
 `resumption` describes `file_id` and `server`.
 """
 
@@ -59,6 +60,15 @@ class Statement(NamedTuple):
     is_ddl: bool
 
 
+class UnreadCommit(NamedTuple):
+    """The commit of an XA transaction that was prepared, and so logged its changes, before the first position read."""
+
+    xid: str
+
+
+Item = Rows | Statement | UnreadCommit | None
+
+
 class Shortcut:
     """Where the reader puts an event of one inserted row, instead of yielding it. That load has most events per row.
 
@@ -104,6 +114,7 @@ class BinaryLog:
         self._imported = {name: int(offset.get(name, 0)) for name in ("event", "row")} if "row" in offset else {}
         self._imported_left: int | None = None
         """In the transaction that Debezium read last, the number of events up to the one that it stopped in."""
+        self._xid, self._prepared = "", set(str(offset.get("prepared", "")).split())
         self._tables: dict[bytes, Layout | None] = {}
 
     @property
@@ -119,9 +130,11 @@ class BinaryLog:
             found["gtids"] = str(self.gtids)
         if events := max(self._events, self._events_to_skip):
             found["events"] = events
+        if self._prepared:
+            found["prepared"] = " ".join(sorted(self._prepared))
         return found
 
-    def read(self, data: bytes) -> Iterator[Rows | Statement | None]:
+    def read(self, data: bytes) -> Iterator[Item]:
         """Yield the changes of captured tables and the statements in the whole events of `Dump.receive`.
 
         With `reports_ends`, also yield None at the end of each transaction. `offset` covers an item once it is yielded,
@@ -173,6 +186,8 @@ class BinaryLog:
                 self.gtid = f"{self._origin}:{self._number}"
             elif kind in _COMMITS:
                 self.end, is_resuming = end or self.end, False
+                if kind == _XA_PREPARE and not data[at + 24]:  # that flag is set for XA COMMIT ... ONE PHASE
+                    self._prepared.add(self._xid)
                 self._commit()
                 if self._reports_ends:
                     yield None
@@ -184,7 +199,7 @@ class BinaryLog:
                 checksum_size, is_resuming = self.checksum_size, bool(self._events_to_skip or self._imported)
         self.consumed = at
 
-    def _on_event(self, event: bytes) -> Iterator[Rows | Statement | None]:
+    def _on_event(self, event: bytes) -> Iterator[Item]:
         time_s, kind, server_id, size, end = _HEADER(event)
         last = size - self.checksum_size
         if end and kind not in _WITHOUT_POSITION:
@@ -242,7 +257,7 @@ class BinaryLog:
         if self._imported:
             self._imported, self._imported_left = {}, None
 
-    def _on_query(self, kind: int, event: bytes) -> Iterator[Statement | None]:
+    def _on_query(self, kind: int, event: bytes) -> Iterator[Item]:
         self.thread, name_size, variables_size = _QUERY_BODY(event, 19)
         at = 32 + variables_size + 13 * (kind == _LOAD)
         database, data = event[at : at + name_size].decode(errors="replace"), event[at + name_size + 1 :]
@@ -253,6 +268,11 @@ class BinaryLog:
             if self._imported and (self.file, self.start) == self.committed:
                 self._imported_left = self._imported["event"]
             return
+        if verb == "XA":
+            self._xid = "".join(text.split()[2:3]).lower()
+            if second == "COMMIT" and self._xid not in self._prepared:
+                yield UnreadCommit(self._xid)
+            self._prepared.discard(self._xid)
         if verb in ("INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "WITH"):
             yield Statement(database, text, is_ddl=False)
         elif "ROLLBACK" in (verb, second):

@@ -20,7 +20,7 @@ from ottla._auth.tls import client_context
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.config import plain_names
 from ottla.connect.connectors.changes.envelope import Row, TableId
-from ottla.connect.connectors.changes.task import LOST
+from ottla.connect.connectors.changes.task import LOST, ServerDown
 from ottla.connect.connectors.mysql.columns import NOW, SOURCE, Column, Table, key_text, quote
 from ottla.connect.connectors.mysql.config import MySqlConfig
 from ottla.connect.connectors.mysql.ddl import default_of
@@ -31,6 +31,10 @@ _NEEDED: Final = {  # variable: (required value, fix)
     "binlog_row_image": ("FULL", "SET GLOBAL binlog_row_image = 'FULL'"),
 }
 _MISSING: Final = (1049, 1146)  # the codes of an unknown database and an unknown table
+_UNAVAILABLE: Final = (1040, 1053, 2006, 2013)
+"""Too many connections, a shutdown, and a closed connection, which is how a proxy reports that its server is down."""
+TIMEOUTS: Final = {"connect_timeout": 10, "read_timeout": 600, "write_timeout": 600}
+"""PyMySQL's limits in seconds. Without the last two, a login or a query can wait for ever."""
 
 
 def position_of(file: str, offset: int) -> int:
@@ -54,7 +58,7 @@ def connection_settings(config: MySqlConfig) -> dict[str, Any]:
         "user": config.database_user,
         "password": config.database_password.reveal(),
         "charset": "utf8mb4",
-        "connect_timeout": 10,
+        **TIMEOUTS,
         "autocommit": True,
         "conv": conversions | {FIELD_TYPE.DATETIME: _datetime, FIELD_TYPE.TIMESTAMP: _datetime},
     }
@@ -93,12 +97,12 @@ def explain(config: MySqlConfig, error: pymysql.MySQLError) -> Exception:
         grants = f"GRANT SELECT, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO '{user}'"
         return ConfigError("database.user", f"{user} lacks a privilege at {where}: {text}. It needs: {grants}")
     if code in (2003, 2005):
-        return ConnectError(f"No MySQL server responds at {where} (database.hostname, database.port): {text}")
+        return ServerDown(f"No MySQL server responds at {where} (database.hostname, database.port): {text}")
     if code in (1236, 4052) and "same server_" in text:
         return ConnectError(f"Another replica of {where} has this connector's database.server.id: {text}")
     if code == 1236:
         return PositionLost(config, text)
-    return ConnectError(f"{where}: {text} ({code})")
+    return (ServerDown if code in _UNAVAILABLE else ConnectError)(f"{where}: {text} ({code})")
 
 
 class Database:
@@ -109,7 +113,6 @@ class Database:
         try:
             self._connection = pymysql.connect(
                 **connection_settings(config),
-                read_timeout=600,
                 init_command="SET SESSION time_zone='+00:00', SESSION sql_mode='', SESSION wait_timeout=2147483",
             )
         except pymysql.MySQLError as error:
@@ -278,6 +281,18 @@ class Database:
             is_auto_increment="auto_increment" in (extra or ""),
             is_row_end=generation == "ROW END",
         )
+
+    def with_unlogged_cascades(self, tables: Sequence[TableId]) -> list[TableId]:
+        """Return the tables with CASCADE or SET NULL in a foreign key, unless the server logs those (MySQL 9.6)."""
+        if any(value == "OFF" for _, value in self.query("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'")):
+            return []
+        sql = (
+            "SELECT constraint_schema, table_name FROM information_schema.referential_constraints "
+            "WHERE constraint_schema=%s "
+            "AND (delete_rule IN ('CASCADE', 'SET NULL') OR update_rule IN ('CASCADE', 'SET NULL'))"
+        )
+        rows = {row for database in {table.database for table in tables} for row in self.query(sql, [database])}
+        return [table for table in tables if table in rows]
 
     def default_charset(self, table: TableId) -> str | None:
         sql = "SELECT table_collation FROM information_schema.tables WHERE table_schema=%s AND table_name=%s"

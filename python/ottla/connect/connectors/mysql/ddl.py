@@ -23,6 +23,7 @@ _ESCAPES: Final = {"0": "\0", "b": "\b", "n": "\n", "r": "\r", "t": "\t", "Z": "
 _NOT_COLUMNS: Final = frozenset(
     "PRIMARY KEY INDEX UNIQUE CONSTRAINT FOREIGN FULLTEXT SPATIAL CHECK PARTITION LIKE SELECT".split()  # noqa: SIM905
 )
+_ROW_ACTIONS: Final = ("DROP", "TRUNCATE", "EXCHANGE", "CONVERT", "DISCARD", "IMPORT")
 Defaults = Mapping[str, str | None]
 """The defaults of a table's columns, by lower-case name."""
 
@@ -37,6 +38,8 @@ class TableChange(msgspec.Struct, frozen=True, kw_only=True):
     defaults: Defaults = {}
     renamed_columns: Mapping[str, str] = {}
     """The old name of each renamed column."""
+    changes_rows: bool = False
+    """Whether it adds or removes rows that the log does not have, as DROP PARTITION does."""
     is_conditional: bool = False
     """Whether this is CREATE TABLE IF NOT EXISTS, which is logged even if the table exists."""
 
@@ -160,8 +163,10 @@ def _columns(tokens: _Tokens) -> dict[str, str | None]:
 
 def _altered(tokens: _Tokens, table: TableId, database: str) -> TableChange:
     new, defaults, renamed = table, dict[str, str | None](), dict[str, str]()
+    changes_rows = False
     for part in tokens.parts():
         action, is_column = part.take().upper(), part.skip("COLUMN")
+        changes_rows |= action in _ROW_ACTIONS and part.peek() in ("PARTITION", "TABLESPACE", "TABLE")
         part.skip("IF", "NOT", "EXISTS")
         if part.peek() in _NOT_COLUMNS:
             continue
@@ -181,4 +186,6 @@ def _altered(tokens: _Tokens, table: TableId, database: str) -> TableChange:
                 part.name()
             part.skip("(")
             defaults |= _columns(part)
-    return TableChange(kind="ALTER", table=new, origin=table, defaults=defaults, renamed_columns=renamed)
+    return TableChange(
+        kind="ALTER", table=new, origin=table, defaults=defaults, renamed_columns=renamed, changes_rows=changes_rows
+    )

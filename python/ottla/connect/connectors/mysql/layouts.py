@@ -241,7 +241,7 @@ class Layouts:
         if charset == "binary" and kind in _BINARY:
             if present is not None and present.data_type in (*PACKED, "vector"):
                 return present
-            kind, arguments = _BINARY[kind], [str(logged.size)]
+            kind, arguments = _BINARY[kind], [str(logged.size - (logged.is_compressed and kind == "varchar"))]
         elif kind == "geometry":
             kind = logged.shape
         elif kind == "float" and present is not None and present.data_type == kind:

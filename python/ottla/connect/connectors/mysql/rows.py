@@ -6,6 +6,7 @@ A function is compiled for each table. It steps over the columns that are not ca
 from __future__ import annotations
 
 import struct
+import zlib
 from collections.abc import Callable, Sequence
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final
@@ -61,14 +62,21 @@ def field_of(logged: Logged, column: Column | None, charset: Callable[[str], Dec
             return name, logged.size, lambda data: labels[int.from_bytes(data, "little")]
         case "set":
             return name, logged.size, lambda data: _chosen(int.from_bytes(data, "little"), members)
-        case "char" | "varchar":
-            return name, -1 - (logged.size > 255), _content(column, charset)
-        case "text" | "json" | "geometry" | "vector" | "array":
-            return name, -logged.size, _content(column, charset)
+        case "char" | "varchar" | "text" | "json" | "geometry" | "vector" | "array":
+            size = -1 - (logged.size > 255) if kind.endswith("char") else -logged.size
+            decode = _content(column, charset)
+            return name, size, (lambda data: decode(_decompressed(data))) if logged.is_compressed else decode
     raise ConnectError(
         f"The column {name or logged.name} has the storage type {kind}, which this connector cannot read. "
         "ALTER TABLE ... FORCE upgrades pre-5.6 time columns; otherwise put the table in table.exclude.list."
     )
+
+
+def _decompressed(data: bytes) -> bytes:
+    """Unpack a COMPRESSED value. Its header is 0, or has the size of a length and a flag for deflate without zlib."""
+    if not data or not data[0]:
+        return data[1:]
+    return zlib.decompress(data[1 + (data[0] & 7) :], -zlib.MAX_WBITS if data[0] & 8 else zlib.MAX_WBITS)
 
 
 def _chosen(mask: int, members: Sequence[str]) -> str:

@@ -11,8 +11,9 @@ from ottla.connect.connectors.changes.reader import Reader
 
 _TYPES: Final = {
     1: "tinyint", 2: "smallint", 3: "int", 4: "float", 5: "double", 8: "bigint", 9: "mediumint", 10: "date",
-    13: "year", 15: "varchar", 16: "bit", 17: "timestamp", 18: "datetime", 19: "time", 20: "array", 242: "vector",
-    245: "json", 246: "decimal", 247: "enum", 248: "set", 252: "text", 254: "char", 255: "geometry",
+    13: "year", 15: "varchar", 16: "bit", 17: "timestamp", 18: "datetime", 19: "time", 20: "array", 140: "text",
+    141: "varchar", 242: "vector", 245: "json", 246: "decimal", 247: "enum", 248: "set", 252: "text", 254: "char",
+    255: "geometry",
 }  # fmt: skip
 _METADATA_SIZES: Final = {4: 1, 5: 1, 15: 2, 16: 2, 17: 1, 18: 1, 19: 1, 140: 1, 141: 2, 242: 1, 245: 1, 246: 2, 252: 1,
                           253: 2, 254: 2, 255: 1}  # fmt: skip
@@ -30,6 +31,8 @@ class Logged:
     size: int
     """The maximum length of a string in bytes, the size of a BLOB's length, or the size of an ENUM or SET."""
     arguments: tuple[int, ...]
+    is_compressed: bool = False
+    """Whether this is a COMPRESSED column of MariaDB. The `size` of such a VARCHAR includes a header byte."""
     nullable: bool = True
     name: str = ""
     unsigned: bool = False
@@ -57,7 +60,7 @@ def columns_of(data: Reader, *, is_mariadb: bool) -> tuple[list[Logged], list[in
     def of_kind(*kinds: str) -> list[Logged]:
         return [column for column in columns if column.kind in kinds]
 
-    texts = of_kind("char", "varchar", "text", "vector", "140", "141", *["geometry"] * is_mariadb)
+    texts = of_kind("char", "varchar", "text", "vector", *["geometry"] * is_mariadb)
     while data.left:
         kind, part = data.big(1), Reader(data.take(data.packed()))
         if kind == 1:
@@ -104,4 +107,4 @@ def _column(number: int, metadata: Reader) -> Logged:
     if kind in ("timestamp", "datetime", "time"):
         return Logged(kind, 0, (first,))
     arguments = {"decimal": (first, second), "bit": (second * 8 + first,)}.get(kind, ())
-    return Logged(kind, first | second << 8, arguments)
+    return Logged(kind, first | second << 8, arguments, number in (140, 141))

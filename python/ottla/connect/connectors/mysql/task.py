@@ -16,7 +16,7 @@ from ottla.connect.connectors.changes.envelope import VERSION, TableId, as_dict
 from ottla.connect.connectors.changes.log_task import LogTask
 from ottla.connect.connectors.changes.task import WAIT_S, Batches
 from ottla.connect.connectors.mysql import ddl
-from ottla.connect.connectors.mysql.binary_log import BinaryLog, Rows, Shortcut, Statement
+from ottla.connect.connectors.mysql.binary_log import BinaryLog, Item, Rows, Shortcut, Statement, UnreadCommit
 from ottla.connect.connectors.mysql.columns import SOURCE, quote
 from ottla.connect.connectors.mysql.config import MySqlConfig
 from ottla.connect.connectors.mysql.database import Database, PositionLost
@@ -61,6 +61,8 @@ class MySqlTask(LogTask[MySqlConfig]):
         tables = [table for table in database.tables() if self.describe(table)]
         if not tables:
             log.warning("there is no table to read: check the include lists and the grants of database.user")
+        for table in database.with_unlogged_cascades(tables):
+            log.warning("the server does not log the changes that the foreign keys of %s make to its rows", table)
         initial = tables if offset.get("snapshot") or (not offset and config.takes_snapshot) else []
         self.rows_expected = database.estimate(initial) if initial else 0
         self._layouts = Layouts(config, database, self.describe)
@@ -69,7 +71,8 @@ class MySqlTask(LogTask[MySqlConfig]):
             start, self._layouts, self._shortcut, is_mariadb=database.is_mariadb, reports_ends=bool(self.transactions)
         )
 
-        self._items: Iterator[Rows | Statement | None] = iter(())
+        self._items: Iterator[Item] = iter(())
+        self._is_takeover = bool(offset) and "server" not in offset
         self._kind, self._prefix = "mariadb" if database.is_mariadb else "mysql", config.topic_prefix
         return {**self._log.offset, **self.plan(offset, initial)}
 
@@ -112,6 +115,10 @@ class MySqlTask(LogTask[MySqlConfig]):
                 records += self._on_ddl(item) if item.is_ddl else self._reject_statement(item)
                 plain.clear()
                 continue  # the source offset moves past this statement with the next item
+            if isinstance(item, UnreadCommit):
+                self._on_unread_commit(item.xid)
+                plain.clear()
+                continue
             if item is None:
                 if self.transactions:
                     records += self.transactions.end(self._log.time_us // 1000)
@@ -146,6 +153,16 @@ class MySqlTask(LogTask[MySqlConfig]):
             self.is_replaying = at < delivered
             self.emit([] if self.is_replaying else records, table, operation, before, after, source, at)
 
+    def _on_unread_commit(self, xid: str) -> None:
+        if self._is_takeover or not self.config.takes_snapshot:  # Debezium has read its changes, or they are not wanted
+            return
+        if again := [table for table in self.database.tables() if self.chunks.read_again(table)]:
+            text = (
+                "the XA transaction %s was prepared before the snapshot and is committed only now: reading %d tables "
+                "again. `ottla connect verify` names the rows that it deleted"
+            )
+            log.warning(text, xid, len(again))
+
     def _on_ddl(self, statement: Statement) -> Entries:
         changes, records = ddl.parse(statement.text, statement.database), Entries()
         self._layouts.on_ddl(changes)
@@ -158,6 +175,9 @@ class MySqlTask(LogTask[MySqlConfig]):
             self.on_altered(table_id)
             self.describe(table_id)  # describe it now, before later DDL statements change the catalog again
         for change in changes:
+            if change.changes_rows and self.config.wants(change.table):
+                text = "%s adds or removes rows of %s without logging them. `ottla connect verify` names them"
+                log.warning(text, statement.text, change.table)
             if change.kind == "ALTER" and change.origin is not None and change.origin != change.table:
                 self.chunks.on_renamed(change.origin, change.table if self.config.wants(change.table) else None)
                 if self.config.wants(change.table) and not self.config.wants(change.origin):

@@ -11,7 +11,7 @@ import oracledb
 
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.envelope import Row, Table, TableId
-from ottla.connect.connectors.changes.task import now_ms
+from ottla.connect.connectors.changes.task import ServerDown, now_ms
 from ottla.connect.connectors.oracle.columns import LOBS, SESSION, SOURCE, Column, column, quote
 from ottla.connect.connectors.oracle.config import OracleConfig
 from ottla.connect.connectors.oracle.redo import Log, logs_to_mine
@@ -22,8 +22,11 @@ _REMEDIES: Final = (
     ("00942|01031|06550|41900", "database.user", "database.user lacks a grant: run `ottla connect doctor oracle`"),
     ("65011|65040", "database.pdb.name", "database.dbname names the root, and database.pdb.name the tables' database"),
     ("01555|01466|08181", "snapshot.mode", "The SCN is too old: raise UNDO_RETENTION, set snapshot.mode=always once"),
-    ("00308|01284|01291", "snapshot.mode", "A redo log is gone: restore it, or set snapshot.mode=always once"),
+    ("00308|01284", "snapshot.mode", "A redo log is gone: restore it, or set snapshot.mode=always once"),
+    ("00310|01291", "snapshot.mode", "A redo log switched, which a restart resolves. If not, restore the missing log"),
 )
+_DOWN: Final = re.compile(r"DPY-(4011|6000|6001|6005)|ORA-(01033|01034|01089|01109)")
+"""No listener, no service, a lost connection, or a database that is starting, stopping or closed."""
 _TABLES: Final = """
     SELECT OWNER, TABLE_NAME, NUM_ROWS FROM ALL_TABLES JOIN ALL_USERS ON USERNAME = OWNER
     WHERE ORACLE_MAINTAINED = 'N' AND TEMPORARY = 'N' AND NESTED = 'NO' AND SECONDARY = 'N' AND IOT_NAME IS NULL"""
@@ -60,7 +63,8 @@ def explained() -> Iterator[None]:
         for codes, name, remedy in _REMEDIES:
             if re.match(f"ORA-({codes})", message):
                 raise ConfigError(name, f"{remedy}. {message}") from error
-        raise ConnectError(f"Oracle (database.hostname, database.port, database.dbname): {message}") from error
+        kind = ServerDown if isinstance(error, OSError) or _DOWN.match(message) else ConnectError
+        raise kind(f"Oracle (database.hostname, database.port, database.dbname): {message}") from error
 
 
 class Database:

@@ -7,13 +7,13 @@ from contextlib import closing
 from functools import partial
 from typing import NamedTuple
 
-import oracledb
-
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.envelope import TableId
+from ottla.connect.connectors.changes.task import ServerDown
 from ottla.connect.connectors.oracle.columns import quote
 from ottla.connect.connectors.oracle.config import OracleConfig
 from ottla.connect.connectors.oracle.database import Database, explained
+from ottla.connect.connectors.oracle.redo import LogMissing
 
 
 class Check(NamedTuple):
@@ -25,19 +25,25 @@ class Check(NamedTuple):
 
 
 def _check(name: str, setting: str, holds: Callable[[], object], remedy: str) -> Check:
+    """Run a check. `remedy` is not suggested for an error that is known to have another cause."""
     try:
-        return Check(name, setting, None if holds() else remedy)
-    except ConfigError as error:
-        return Check(name, error.name, error.message)
-    except (oracledb.Error, ConnectError) as error:
-        return Check(name, setting, f"{remedy} ({str(error).splitlines()[0]})")
+        with explained():
+            return Check(name, setting, None if holds() else remedy)
+    except ServerDown:
+        raise
+    except LogMissing as error:
+        return Check(name, "snapshot.mode", str(error))
+    except (ConfigError, ConnectError) as error:
+        if isinstance(error, ConfigError) and error.name != "database.user":
+            return Check(name, error.name, error.message)
+        return Check(name, setting, f"{remedy} ({str(error.__cause__ or error).splitlines()[0]})")
 
 
 def examine(config: OracleConfig) -> Iterator[Check]:
     """Run all checks without changing anything.
 
     Raises:
-        ConfigError, ConnectError: The login failed.
+        ConfigError, ConnectError: The login failed, or the server is down.
     """
     with explained(), closing(Database(config, is_root=True)) as root, closing(Database(config)) as database:
         yield Check("login", "database.user", None)

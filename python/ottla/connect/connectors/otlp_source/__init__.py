@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 from urllib.parse import quote
@@ -12,7 +13,9 @@ from starlette.types import Receive, Scope, Send
 
 from ottla.connect.api import BYTES, Connector, Setting, SourceRecord
 from ottla.connect.connectors.http_push import RECORD_BYTES, EndpointConfig, EndpointTask, Rejected
-from ottla.connect.connectors.otlp_source.signals import flat_size, flattened, memory_bytes, parse
+from ottla.connect.connectors.otlp_source.signals import flat_size, flattened, memory_bytes, parse, with_valid_text
+
+log = logging.getLogger("ottla.connect.otlp")
 
 _GRPC: Final = "/opentelemetry.proto.collector."
 _SIGNALS: Final = {
@@ -65,6 +68,20 @@ def _is_grpc(request: Request) -> bool:
 
 
 class OpenTelemetryTask(EndpointTask[OpenTelemetryConfig]):
+    _repairs = 0
+
+    def _parse(self, signal: str, body: bytes, *, is_json: bool, bytes_max: int) -> Any:
+        try:
+            return parse(signal, body, is_json=is_json)
+        except ValueError:
+            if (valid := with_valid_text(signal, body, is_json=is_json, bytes_max=bytes_max)) is None:
+                raise
+        found = parse(signal, valid, is_json=is_json)
+        self._repairs += 1
+        if self._repairs.bit_count() == 1:  # the 1st, 2nd, 4th, 8th and so on
+            log.warning("%d requests had strings with invalid Unicode, which was replaced by ?", self._repairs)
+        return found
+
     def records(self, request: Request, body: bytes) -> list[SourceRecord]:
         if (signal := _SIGNALS.get(request.url.path)) is None:
             raise Rejected(404, "OTLP goes to /v1/logs, /v1/metrics or /v1/traces")
@@ -81,7 +98,7 @@ class OpenTelemetryTask(EndpointTask[OpenTelemetryConfig]):
             if (size_bytes := memory_bytes(signal, body, is_json=is_json, bytes_max=bytes_max)) > bytes_max:
                 raise too_large
             self.reserve(request, len(body) + size_bytes)
-            found = parse(signal, body, is_json=is_json)
+            found = self._parse(signal, body, is_json=is_json, bytes_max=bytes_max)
         except ValueError as error:
             raise Rejected(400, f"the body is not an OTLP request: {error}") from None
         topic = self.config.topic.replace("${signal}", signal)

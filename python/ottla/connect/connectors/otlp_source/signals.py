@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64encode
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, Final
 
 from google.protobuf import json_format
@@ -20,7 +22,9 @@ _REQUESTS: Final[dict[str, Any]] = {
     "metrics": ExportMetricsServiceRequest,
     "spans": ExportTraceServiceRequest,
 }
-_IDS: Final = frozenset({"traceId", "spanId", "parentSpanId"})
+_IDS: Final = frozenset({"traceId", "spanId", "parentSpanId", "trace_id", "span_id", "parent_span_id"})
+"""The parser also accepts the names of the `.proto` files, and would read their hex digits as base64."""
+_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 
 
 def _with_base64_ids(found: dict[str, Any]) -> dict[str, Any]:
@@ -63,6 +67,25 @@ def parse(signal: str, body: bytes, *, is_json: bool) -> Any:
         return json_format.ParseDict({**found}, request, ignore_unknown_fields=True)
     except (DecodeError, json_format.ParseError, TypeError, RecursionError) as error:
         raise ValueError(str(error)) from error
+
+
+def with_valid_text(signal: str, body: bytes, *, is_json: bool, bytes_max: int) -> bytes | None:
+    """Return the request with `?` for invalid Unicode in its strings, or None if there is none. May raise `ValueError`.
+
+    The Collector forwards such strings, and discards a whole batch that is rejected.
+    """
+    if is_json:
+        with suppress(RecursionError):
+            text = json.dumps(json.loads(body.decode(errors="surrogateescape")), ensure_ascii=False)
+            return text.encode(errors="replace") if _SURROGATE.search(text) else None
+        return None
+    valid = bytearray(body)
+
+    def on_string(place: slice) -> None:
+        valid[place] = body[place].decode(errors="surrogateescape").encode(errors="replace")  # of the same length
+
+    protobuf_memory_bytes(body, _REQUESTS[signal].DESCRIPTOR, bytes_max, on_string)
+    return None if valid == body else bytes(valid)
 
 
 def _any_value(value: Any) -> Any:

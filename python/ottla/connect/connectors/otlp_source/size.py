@@ -5,6 +5,7 @@ An empty message has two bytes, compresses to almost none, and takes a hundred i
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 MESSAGE_BYTES: Final = 128
@@ -19,8 +20,12 @@ def json_memory_bytes(body: bytes) -> int:
     return MESSAGE_BYTES * (body.count(b"{") + body.count(b"[")) + FIELD_BYTES * body.count(b",")
 
 
-def protobuf_memory_bytes(body: bytes, descriptor: Any, bytes_max: int) -> int:
+def protobuf_memory_bytes(
+    body: bytes, descriptor: Any, bytes_max: int, on_string: Callable[[slice], None] | None = None
+) -> int:
     """Return the estimate without the text of strings. It stops counting above `bytes_max`.
+
+    `on_string` is called with the place of each string in `body`.
 
     Raises:
         ValueError: The body is malformed.
@@ -49,6 +54,8 @@ def protobuf_memory_bytes(body: bytes, descriptor: Any, bytes_max: int) -> int:
             continue
         if field is not None and field.type not in (field.TYPE_STRING, field.TYPE_BYTES):
             total += FIELD_BYTES * length  # packed numbers
+        elif on_string is not None and field is not None and field.type == field.TYPE_STRING:
+            on_string(slice(at, at + length))
         at += length
     return total
 

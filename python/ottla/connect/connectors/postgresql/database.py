@@ -11,8 +11,10 @@ from psycopg.sql import SQL, Composable, Identifier, Literal
 
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.envelope import PlainColumn, Row, Table, TableId
+from ottla.connect.connectors.changes.task import ServerDown
 from ottla.connect.connectors.postgresql.columns import SOURCE, SqlType, column
 from ottla.connect.connectors.postgresql.config import PostgresConfig
+from ottla.connect.connectors.postgresql.connection import connect
 from ottla.connect.connectors.postgresql.pgoutput import Attribute, Relation
 from ottla.connect.connectors.postgresql.publication import Publication
 from ottla.connect.paths import libpq_login
@@ -63,14 +65,17 @@ def explained() -> Iterator[None]:
             raise ConfigError("database.user", f"database.user needs ALTER ROLE ... REPLICATION: {message}") from error
         if error.sqlstate == "42501":
             remedy = "GRANT SELECT on the tables, and have their owner create the publication in publication.name"
+            if "row-level security" in message:
+                remedy = "ALTER ROLE ... BYPASSRLS, or exclude the table: the stream has all rows despite the policies"
             raise ConfigError("database.user", f"database.user lacks a privilege: {message}. {remedy}.") from error
         if error.sqlstate == "55006":
             raise ConnectError(f"{message}: give each connector its own slot.name") from error
-        raise ConnectError(f"PostgreSQL (database.hostname, database.port, database.dbname): {message}") from error
+        kind = ServerDown if isinstance(error, psycopg.OperationalError) and not error.sqlstate else ConnectError
+        raise kind(f"PostgreSQL (database.hostname, database.port, database.dbname): {message}") from error
 
 
 def open_connection(config: PostgresConfig, **more: Any) -> psycopg.Connection[Any]:
-    connection = psycopg.connect(
+    connection = connect(
         host=config.database_hostname,
         port=config.database_port,
         dbname=config.database_dbname,
@@ -79,11 +84,7 @@ def open_connection(config: PostgresConfig, **more: Any) -> psycopg.Connection[A
         sslrootcert=config.database_sslrootcert,
         sslcert=config.database_sslcert,
         sslkey=config.database_sslkey,
-        application_name="ottla",
         client_encoding="UTF8",
-        connect_timeout=10,
-        keepalives_idle=30,
-        tcp_user_timeout=120_000,
         options=_SESSION,
         autocommit=True,
         prepare_threshold=None,

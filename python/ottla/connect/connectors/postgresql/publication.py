@@ -30,6 +30,11 @@ _TABLES: Final = """
     WHERE relkind IN ('r', 'p') AND relpersistence = 'p' AND nspname NOT IN ('pg_catalog', 'information_schema')"""
 _LISTED: Final = """
     SELECT prrelid, r.oid FROM pg_publication_rel r JOIN pg_publication p ON p.oid = prpubid WHERE pubname = ANY(%s)"""
+_ENTRIES: Final = """
+    SELECT prrelid, r.oid, coalesce(to_jsonb(r) ->> 'prqual', to_jsonb(r) ->> 'prattrs') IS NULL
+    FROM pg_publication_rel r JOIN pg_publication p ON p.oid = prpubid WHERE pubname = %s"""
+"""Each listed table, its entry, and whether all rows and columns are published. Filters exist from version 15 on."""
+_PUBLISHED: Final = "SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = ANY(%s)"
 
 
 class _Table(NamedTuple):
@@ -117,7 +122,7 @@ class Publication:
             The tables that were added, and the highest OID of the publications' entries, if they are listed.
         """
         if not self._is_managed:
-            return [], None
+            return ([], None) if self.is_for_all_tables else self._added_by_owner(last_entry)
         everything, statements, names = self._all(), [], self.names()
         added, earlier = list[TableId](), set[int]()
         for name in names:
@@ -140,12 +145,30 @@ class Publication:
         # Omit new partitions of tables that were already published: their changes were captured from the start.
         return [table for table in added if earlier.isdisjoint(everything[table].ancestors)], last_entry
 
+    def _added_by_owner(self, last_entry: int | None) -> tuple[list[TableId], int]:
+        """Like `update`, for a publication that the connector does not alter."""
+        entries = self._query(_ENTRIES, self._name)
+        newest = max((entry for _, entry, _ in entries), default=0)
+        if last_entry is None or newest <= last_entry or not self._config.takes_snapshot:
+            return [], newest
+        # A snapshot would reveal what a row filter or a column list withholds.
+        new = {oid for oid, entry, is_whole in entries if entry > last_entry and is_whole}
+        others, added = {oid for oid, _, _ in entries} - new, []
+        published = {TableId(*row) for row in self._query(_PUBLISHED, [self._name])}
+        for name, table in self._wanted().items():
+            lineage = {table.oid, *table.ancestors}
+            if name in published and lineage & new and not lineage & others:
+                if table.is_readable:
+                    added.append(name)
+                else:
+                    log.warning("%s was published, but its earlier rows are not read: database.user lacks SELECT", name)
+        return added, newest
+
     def tables(self, *, warns: bool = False) -> dict[TableId, int]:
         """Return the OIDs of the tables to snapshot. Each row of a partitioned table is in only one of them."""
         wanted, names, via_root = self._wanted(), self.names(), self._config.publish_via_partition_root
         if names:
-            sql = "SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = ANY(%s)"
-            published = {TableId(*row) for row in self._query(sql, names)} & wanted.keys()
+            published = {TableId(*row) for row in self._query(_PUBLISHED, names)} & wanted.keys()
         else:
             published = {
                 n for n, table in wanted.items() if not (table.ancestors if via_root else table.is_partitioned)

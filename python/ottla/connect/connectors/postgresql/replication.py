@@ -6,7 +6,7 @@ import re
 import select
 import struct
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import psycopg
@@ -15,6 +15,10 @@ from psycopg import errors, pq
 from ottla.connect.api import ConnectError, Json
 
 _STATUS_INTERVAL_S: Final = 5
+SILENCE_MAX_S = 60
+_SENDER: Final = """
+    SELECT wait_event_type IN ('Client', 'Activity') FROM pg_stat_activity
+    JOIN pg_replication_slots ON active_pid = pid WHERE slot_name = %s AND pid = %s"""
 
 
 class PublicationMissing(ConnectError):
@@ -33,6 +37,8 @@ class Replication:
         self._connection, self._libpq, self._slot = connection, connection.pgconn, slot
         self._received, self._status_at_s = 0, 0.0
         self.is_streaming, self._skipped = False, ""
+        self._sender_pid, self.silent_s = 0, 0.0
+        """The time spent waiting since the last message."""
         connection.add_notice_handler(self._on_notice)
 
     def _on_notice(self, notice: errors.Diagnostic) -> None:
@@ -84,6 +90,7 @@ class Replication:
         command = f'START_REPLICATION SLOT "{self._slot}" LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} '
         options = f"proto_version '1', publication_names '{','.join(publications)}'"
         options += ", messages 'true'" * (self._libpq.server_version >= 140_000)
+        self._sender_pid = self._connection.execute("SELECT pg_backend_pid()").fetchall()[0][0]
         result = self._libpq.exec_(f"{command}({options})".encode())
         if result.status != pq.ExecStatus.COPY_BOTH:
             raise errors.error_from_result(result)
@@ -94,7 +101,9 @@ class Replication:
         size, found = self._libpq.get_copy_data(1)
         while size == 0:
             if not select.select([self._libpq.socket], [], [], wait_s)[0]:
+                self.silent_s += wait_s
                 return None
+            self.silent_s = 0
             self._libpq.consume_input()
             size, found = self._libpq.get_copy_data(1)
         if self._skipped:
@@ -114,7 +123,20 @@ class Replication:
     def keep_alive(self, *, wants_position: bool = False) -> None:
         """Send a status if one is due. With `wants_position`, the server responds with a keepalive."""
         if self.is_streaming and (wants_position or time.monotonic() >= self._status_at_s):
-            self.confirm(0, wants_position=wants_position)
+            self.confirm(0, wants_position=wants_position or self.silent_s > 0)
+
+    def check_sender(self, query: Callable[..., list[Any]]) -> None:
+        """After a silence, raise ConnectError unless the server is busy, as with a large transaction of other tables.
+
+        A proxy may keep both its connections open while it forwards nothing, so TCP reports no error. `query` must use
+        a new connection. An idle sender is ended, since it would keep the slot from the restarted task.
+        """
+        if found := query(_SENDER, self._slot, self._sender_pid):
+            if not found[0][0]:
+                self.silent_s = 0
+                return
+            query("SELECT pg_terminate_backend(%s)", self._sender_pid)
+        raise ConnectError(f"PostgreSQL has sent nothing over the replication connection for {SILENCE_MAX_S} s")
 
     def confirm(self, lsn: int, *, wants_position: bool = False) -> None:
         """Let the server remove its WAL up to `lsn`. 0 is a keepalive, which does not delay a server shutdown."""

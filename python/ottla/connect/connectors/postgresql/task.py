@@ -28,7 +28,7 @@ from ottla.connect.connectors.changes.envelope import (
 from ottla.connect.connectors.changes.log_task import LogTask, mark_table
 from ottla.connect.connectors.changes.task import ADVANCE_INTERVAL_S, INITIAL_SNAPSHOT, LOST, WAIT_S, Batches, now_ms
 from ottla.connect.connectors.changes.types import unavailable
-from ottla.connect.connectors.postgresql import pgoutput
+from ottla.connect.connectors.postgresql import pgoutput, replication
 from ottla.connect.connectors.postgresql.columns import SOURCE
 from ottla.connect.connectors.postgresql.config import PostgresConfig
 from ottla.connect.connectors.postgresql.database import Database, explained, open_connection
@@ -212,6 +212,9 @@ class PostgresTask(LogTask[PostgresConfig]):
             for records in self.follow():
                 yield records
                 self._replication.keep_alive(wants_position=self.chunks.pending is not None)
+                if self._replication.silent_s > replication.SILENCE_MAX_S:
+                    with closing(open_connection(self.config)) as connection:
+                        self._replication.check_sender(Database(self.config, connection).query)
                 if (began_s := time.monotonic()) >= update_at_s:  # a new or recreated table is not published yet
                     added, self._published = publication.update(self._published, keeps_others=True)
                     for table in added:
@@ -226,8 +229,8 @@ class PostgresTask(LogTask[PostgresConfig]):
         if self.config.snapshot_mode != "when_needed":
             return ConnectError(f"{problem}. {LOST}.")
         self._replication.close()
-        with closing(self._open_replication()) as replication:
-            replication.drop_slot()
+        with closing(self._open_replication()) as other:
+            other.drop_slot()
         return ConnectError(f"{problem}. With snapshot.mode=when_needed, the task reads all rows when it restarts.")
 
     def log_position(self) -> int:

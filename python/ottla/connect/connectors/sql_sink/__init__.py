@@ -35,6 +35,8 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         self._columns: dict[str, dict[str, ColumnType]] = {}
         self._moves = Moves(self._target, may_create=self.config.auto_create)
         self._keys: set[tuple[str, ...]] = set()
+        self._with_other_keys: set[str] = set()
+        """The tables with several unique indexes."""
         self._guarded: set[TopicPartition] = set()
         """The partitions that have a row in `offsets.table`."""
         self._is_pending = False
@@ -143,12 +145,14 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
             if alike[0].move:
                 alike = self._moves.resolved(alike[0], alike[0].move, list(self._columns.get(alike[0].table, ())))
             if alike:
-                target.execute_many(target.dialect.statement(alike[0]), [write.parameters for write in alike])
+                sql = target.dialect.statement(alike[0], has_other_keys=alike[0].table in self._with_other_keys)
+                target.execute_many(sql, [write.parameters for write in alike])
 
     def _prepare(self, write: Write) -> bool:
         """Create or alter the table for the write. Return False for a deletion from a table that does not exist yet."""
         target, table = self._target, write.table
         if table not in self._columns:
+            self._check_name(table)
             if target.columns(table) is None:
                 if not self.config.auto_create:
                     remedy = "check table.name.format, or set auto.create=true"
@@ -168,9 +172,12 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         if write.move:
             self._moves.prepare(write, write.move)
         if write.action == "UPSERT" and (table, *write.key) not in self._keys:
-            if not target.has_unique_key(table, [*write.key]):
+            indexes = target.unique_keys(table)
+            if frozenset(map(target.folded, write.key)) not in indexes:  # MySQL's upsert would add a second row
                 raise ConfigError("pk.fields", f"{table} needs a primary key on {', '.join(write.key)} (pk.fields)")
             self._keys.add((table, *write.key))
+            if len(indexes) > 1:
+                self._with_other_keys.add(table)
         for name, cell in (write.key | write.values).items():
             if (column := self._columns[table].get(target.folded(name))) is None:
                 self._add_column(write, name, cell)
@@ -180,6 +187,15 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
             if column.kind == "bits" and not target.dialect.is_mysql:
                 (write.key if name in write.key else write.values)[name] = bit_text(cell)
         return True
+
+    def _check_name(self, table: str) -> None:
+        """Reject a name that PostgreSQL would truncate, since two topics could then share a table."""
+        if self._target.dialect.is_mysql or all(len(part.encode()) < 64 for part in table.split(".")):
+            return
+        problem = f"The table name {table} exceeds PostgreSQL's 63 bytes: change table.name.format, or use RegexRouter"
+        if "${source." in self.config.table_name_format:
+            raise DataError(problem)
+        raise ConfigError("table.name.format", problem)
 
     def _fit_column(self, write: Write, name: str, cell: Cell, column: ColumnType) -> None:
         """Widen a column whose field has changed its type, or raise DataError if the database would alter the value."""

@@ -7,6 +7,7 @@ from typing import Final
 
 from ottla.connect.connectors.sql_sink.rows import Cell, Write
 
+UINT64_MAX: Final = 2**64 - 1
 _TYPES: Final = {  # PostgreSQL, MySQL
     "boolean": ("BOOLEAN", "BOOLEAN"),
     "int8": ("SMALLINT", "TINYINT"),
@@ -64,8 +65,12 @@ class Dialect:
             parts.append(f"PRIMARY KEY ({', '.join(map(self.quote, write.key))})")
         return f"CREATE TABLE IF NOT EXISTS {self.table(write.table)} ({', '.join(parts)})"
 
-    def statement(self, write: Write) -> str:
-        """Return the statement whose placeholders match `write.parameters`."""
+    def statement(self, write: Write, *, has_other_keys: bool = False) -> str:
+        """Return the statement whose placeholders match `write.parameters`.
+
+        MySQL's upsert updates a row that matches in any unique index. With `has_other_keys`, it fails instead unless
+        that row has the write's key. An expression can raise no custom error, so it overflows `UINT64_MAX`.
+        """
         table, key, values = self.table(write.table), [*map(self.quote, write.key)], [*map(self.quote, write.values)]
         where = " AND ".join(f"{name} = %s" for name in key) or "TRUE"
         if write.action == "DELETE":
@@ -76,6 +81,10 @@ class Dialect:
         if write.action == "INSERT":
             return insert
         if self.is_mysql:
-            return f"{insert} ON DUPLICATE KEY UPDATE " + ", ".join(f"{n} = VALUES({n})" for n in values or key)
+            assignments = [f"{name} = VALUES({name})" for name in values or key]
+            if has_other_keys:
+                is_same = " AND ".join(f"{name} <=> VALUES({name})" for name in key)
+                assignments.insert(0, f"{key[0]} = IF({UINT64_MAX} + (NOT ({is_same})), {key[0]}, {key[0]})")
+            return f"{insert} ON DUPLICATE KEY UPDATE {', '.join(assignments)}"
         changes = ", ".join(f"{name} = EXCLUDED.{name}" for name in values or key)
         return f"{insert} ON CONFLICT ({', '.join(key)}) DO UPDATE SET {changes}"

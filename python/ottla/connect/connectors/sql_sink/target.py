@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, unquote
 
 from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError
 from ottla.connect.connectors.sql_sink.config import LIBPQ_OPTIONS, JdbcConfig
-from ottla.connect.connectors.sql_sink.dialect import Dialect
+from ottla.connect.connectors.sql_sink.dialect import UINT64_MAX, Dialect
 from ottla.connect.connectors.sql_sink.widening import ColumnType, column_type
 from ottla.connect.paths import libpq_login
 
@@ -48,8 +48,9 @@ class Target:
             extra = "mysql" if is_mysql else "postgresql"
             raise ConfigError("connection.url", f"connection.url needs: pip install 'ottla[{extra}]'") from None
         self.dialect = Dialect(is_mysql)
-        with self._explained():
-            self._connection = self._driver.connect(**_settings(config, is_mysql=is_mysql))
+        opener = self._driver if is_mysql else import_module("ottla.connect.connectors.postgresql.connection")
+        with self._explained(otherwise=RetriableError):  # an outage of any length must not use up the task's restarts
+            self._connection = opener.connect(**_settings(config, is_mysql=is_mysql))
         if is_mysql:
             is_mariadb = "mariadb" in self._connection.get_server_info().lower()
             self.dialect = Dialect(True, "utf8mb4_nopad_bin" if is_mariadb else "utf8mb4_0900_bin")
@@ -59,7 +60,7 @@ class Target:
         self._connection.close()
 
     @contextmanager
-    def _explained(self) -> Iterator[None]:
+    def _explained(self, otherwise: type[ConnectError] = ConnectError) -> Iterator[None]:
         try:
             yield
         except UnicodeError as error:
@@ -67,6 +68,9 @@ class Target:
         except self._driver.Error as error:
             code = error.args[0] if self.dialect.is_mysql else error.sqlstate
             message = " ".join(str(error).split())
+            if code == 1690 and str(UINT64_MAX) in message:  # see `Dialect.statement`
+                problem = "a row with another key has the same value in a unique index"
+                raise DataError(f"the database rejected the row: {problem}") from error
             is_bad_row = isinstance(error, self._driver.DataError | self._driver.IntegrityError) or code in _BAD_ROW
             if is_bad_row or "can not be used with MySQL" in message:
                 raise DataError(f"the database rejected the row: {message}") from error
@@ -85,7 +89,9 @@ class Target:
                 raise ConfigError(
                     "connection.password", f"Check connection.user and connection.password: {message}"
                 ) from error
-            raise ConnectError(f"The database at connection.url reported an error: {message}") from error
+            if "pipeline mode" in message and error.__context__:  # psycopg's cleanup after a lost connection failed
+                message = " ".join(str(error.__context__).split())
+            raise otherwise(f"The database at connection.url reported an error: {message}") from error
 
     def execute(self, sql: str, *parameters: Any) -> Sequence[Any]:
         with self._explained():
@@ -113,8 +119,8 @@ class Target:
         found = self.execute(f"SELECT {selected} FROM {self.dialect.table(table)} WHERE {where}", *key.values())
         return dict(zip(columns, found[0][1:], strict=True)) if found else None
 
-    def has_unique_key(self, table: str, key: Sequence[str]) -> bool:
-        """Return whether these columns have a unique index. Without one, MySQL's upsert silently adds a second row."""
+    def unique_keys(self, table: str) -> set[frozenset[str]]:
+        """Return the `folded` columns of each unique index."""
         if self.dialect.is_mysql:
             found = [
                 (row[2], row[4]) for row in self.execute(f"SHOW INDEX FROM {self.dialect.table(table)}") if not row[1]
@@ -127,8 +133,7 @@ class Target:
                     self.dialect.table(table) % (),
                 )
             )
-        indexes = [{self.folded(name or "") for at, name in found if at == index} for index, _ in found]
-        return set(map(self.folded, key)) in indexes
+        return {frozenset(self.folded(name or "") for at, name in found if at == index) for index, _ in found}
 
     def check_new_columns(self, names: Collection[str], existing: Collection[str]) -> None:
         """Raise `DataError` unless all of a row's columns can exist, so that a row that cannot be written adds none."""
@@ -154,19 +159,18 @@ def _settings(config: JdbcConfig, *, is_mysql: bool) -> dict[str, Any]:
         "port": url.port or (3306 if is_mysql else 5432),
         "user": config.connection_user or options.get("user") or unquote(url.username or ""),
         "password": secret.reveal() if secret else options.get("password") or unquote(url.password or ""),
-        "connect_timeout": 10,
         "autocommit": True,
     }
     if is_mysql:
-        from ottla.connect.connectors.mysql.database import tls_settings
+        from ottla.connect.connectors.mysql.database import TIMEOUTS, tls_settings
 
         mode = "required" if "true" in (options.get("useSSL"), options.get("requireSSL")) else "preferred"
         mode = options.get("sslMode", "verify_ca" if options.get("verifyServerCertificate") == "true" else mode)
         session = "SET time_zone='+00:00', sql_mode='STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO'"
         tls = tls_settings(mode.lower(), options.get("sslCa"))
-        return shared | tls | {"database": database, "init_command": session, "read_timeout": 600}
+        return shared | tls | TIMEOUTS | {"database": database, "init_command": session}
     shared |= libpq_login(str(shared["password"]))
     tls = {"sslmode": "verify-full"} if options.get("ssl") == "true" else {}
     tls |= {name: options[name] for name in LIBPQ_OPTIONS if name in options}
     session = "--TimeZone=UTC" + (f" --search_path={options['currentSchema']}" if "currentSchema" in options else "")
-    return shared | tls | {"dbname": database, "options": session, "keepalives_idle": 30, "client_encoding": "UTF8"}
+    return shared | tls | {"dbname": database, "options": session, "client_encoding": "UTF8"}
