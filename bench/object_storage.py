@@ -19,8 +19,11 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
+from multiprocessing.synchronize import Event
 from pathlib import Path
 from typing import Final
+
+import psutil
 
 from bench.servers import ApacheKafka, Ottla, Server, free_port
 from bench.wire import FETCH, framed, percentile
@@ -87,7 +90,8 @@ def assign(admin: Admin, topic: str, replicas: list[int]) -> None:
 
 
 def wait_uploaded(admin: Admin, topic: str, mib: int, which: int = LATEST_TIERED) -> None:
-    until(lambda: listed(admin, topic, which) >= (mib - 17) * MIB // len(VALUE))
+    """Poll rarely, because the broker's CPU time includes the requests."""
+    until(lambda: listed(admin, topic, which) >= (mib - 17) * MIB // len(VALUE), 0.1)
 
 
 def read(servers: str, topic: str, mib: int) -> tuple[float, float]:
@@ -127,18 +131,39 @@ def fetch_all(port: int, topic: str, mib: int) -> None:
                     offset = base_offset + last_offset_delta + 1
 
 
-def fetch_for_ever(port: int, topic: str, mib: int) -> None:
+def download_all(url: str, mib: int) -> None:
+    store = open_store(url)
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda number: len(store.get(str(number)).content), range(mib // 8)))
+
+
+def run_only_when_idle(process_id: int) -> None:
+    """Make a process yield to all others, as a stand-in for another host. This cannot be undone without privileges."""
+    for thread in psutil.Process(process_id).threads():
+        with suppress(ProcessLookupError):
+            os.sched_setscheduler(thread.id, os.SCHED_IDLE, os.sched_param(0))
+
+
+def repeat(work: Callable[[], None], started: Event, yields: bool) -> None:
+    if yields:
+        run_only_when_idle(os.getpid())
+    started.set()
     while True:
-        fetch_all(port, topic, mib)
+        work()
 
 
 @contextmanager
-def cold_reader(port: int, topic: str, mib: int) -> Iterator[None]:
-    """Read a topic again and again, in a process that does not compete for this one's GIL."""
-    process = multiprocessing.get_context("spawn").Process(target=fetch_for_ever, args=(port, topic, mib))
+def in_background(work: Callable[[], None], *, yields: bool = False) -> Iterator[None]:
+    """Do something again and again, in a process that does not compete for this one's GIL."""
+    context = multiprocessing.get_context("spawn")
+    process = context.Process(target=repeat, args=(work, started := context.Event(), yields))
     process.start()
     try:
+        started.wait(60)
+        time.sleep(0.3)
         yield
+        if not process.is_alive():
+            raise RuntimeError("the background load has failed")
     finally:
         process.kill()
         process.join()
@@ -185,14 +210,16 @@ def slow_puts(port: int, delay_s: float) -> Iterator[None]:
 class Bench:
     def __init__(self, directory: Path, minio: MinioBucket, mib: int) -> None:
         self.directory, self.minio, self.mib = directory, minio, mib
+        self._plain_url = f"s3://lake/{self._fresh().name}"
+        """The objects that obstore alone writes and reads."""
 
     def _fresh(self) -> Path:
         return self.directory / uuid.uuid4().hex
 
     @contextmanager
-    def _broker(self, url: str | None = None) -> Iterator[tuple[Server, Admin]]:
+    def _broker(self, url: str | None = None, settings: str = TIERING) -> Iterator[tuple[Server, Admin]]:
         server, self._http_port = Ottla(self._fresh()), free_port()
-        server.settings = f"{TIERING}ottla.remote.storage.url={url or f's3://lake/{server.directory.name}'}\n"
+        server.settings = f"{settings}ottla.remote.storage.url={url or f's3://lake/{server.directory.name}'}\n"
         server.settings += f"ottla.remote.cache.bytes={CACHE_MIB * MIB}\n"
         server.settings += f"ottla.http.listeners=HTTP://127.0.0.1:{self._http_port}"
         with server, Admin(server.bootstrap) as admin:
@@ -208,15 +235,20 @@ class Bench:
         return sum(float(line.split()[-1]) for line in lines if line.startswith(prefix))
 
     def _obstore(self) -> dict[str, float]:
-        store, content = open_store(f"s3://lake/{self._fresh().name}"), os.urandom(8 * MIB)
+        store, content = open_store(self._plain_url), os.urandom(8 * MIB)
         keys = [str(number) for number in range(self.mib // 8)]
         with ThreadPoolExecutor(4) as pool:
             put_s = timed(lambda: list(pool.map(lambda key: store.put(key, content), keys)))
-            get_s = timed(lambda: list(pool.map(lambda key: len(store.get(key).content), keys)))
+        download_all(self._plain_url, 128)
+        before_s = time.process_time(), self.minio.cpu_seconds()
+        get_s = timed(lambda: download_all(self._plain_url, self.mib))
+        used_s = time.process_time() - before_s[0], self.minio.cpu_seconds() - before_s[1]
         one_s = statistics.median(timed(lambda: store.get("0", (0, 2 * MIB))) for _ in range(9))
         return {
             "obstore PUT MiB/s": self.mib / put_s,
             "obstore GET MiB/s": self.mib / get_s,
+            "obstore GET: CPU s per GiB of obstore": used_s[0] * 1024 / self.mib,
+            "obstore GET: CPU s per GiB of MinIO": used_s[1] * 1024 / self.mib,
             "one GET ms": one_s * 1000,
         }
 
@@ -224,29 +256,46 @@ class Bench:
         found = self._obstore()
         with self._broker() as (server, admin):
             servers = server.bootstrap
-            admin.topics.create([NewTopic(name=name, configs=SEGMENTS) for name in ("cold", "hot")])
+            admin.topics.create([NewTopic(name=name, configs=SEGMENTS) for name in ("cold", "local", "hot")])
+            fill(servers, "local", 128)
             fill(servers, "cold", self.mib)
             found["local read by a Consumer MiB/s"] = self.mib / read(servers, "cold", self.mib)[1]
             admin.configs.alter(ResourceType.TOPIC, "cold", OFFLOADED)
             found["upload MiB/s"] = (self.mib - 16) / timed(lambda: wait_uploaded(admin, "cold", self.mib))
             wait_uploaded(admin, "cold", self.mib, EARLIEST_LOCAL)
-            before_s = server.cpu_seconds()
-            found["cold read MiB/s"] = self.mib / timed(lambda: fetch_all(server.port, "cold", self.mib))
-            found["broker CPU s per cold GiB"] = (server.cpu_seconds() - before_s) * 1024 / self.mib
             first_s, last_s = read(servers, "cold", self.mib)
             found |= {"first cold record ms": first_s * 1000, "cold read by a Consumer MiB/s": self.mib / last_s}
+            clocks = {
+                "the broker": server.cpu_seconds,
+                "MinIO": self.minio.cpu_seconds,
+                "the reader": time.process_time,
+            }
+            before_s = {name: clock() for name, clock in clocks.items()}
+            found["cold read MiB/s"] = self.mib / timed(lambda: fetch_all(server.port, "cold", self.mib))
+            for name, clock in clocks.items():
+                found[f"cold read: CPU s per GiB of {name}"] = (clock() - before_s[name]) * 1024 / self.mib
 
             def produce(when: str) -> None:
                 found[f"p50 {when} ms"], found[f"p99 {when} ms"] = latencies_ms(servers, "hot", 2000)
 
             admin.configs.alter(ResourceType.TOPIC, "hot", OFFLOADED | {"segment.ms": "1000"})
             produce("when quiet")
-            before = self._requests("get")
-            with cold_reader(server.port, "cold", self.mib):
-                until(lambda: self._requests("get") > before + 20)
-                produce("beside a cold reader")
+            # The last two are controls: they take the same cores, without the bucket and without the broker.
+            loads: dict[str, Callable[[], None]] = {
+                "a cold reader": partial(fetch_all, server.port, "cold", self.mib),
+                "a reader of local records": partial(fetch_all, server.port, "local", 128),
+                "obstore alone": partial(download_all, self._plain_url, self.mib),
+            }
+            for name, load in loads.items():
+                with in_background(load):
+                    produce(f"beside {name}")
             with self.minio.frozen():
                 produce("while the store hangs")
+            run_only_when_idle(self.minio.process_id)
+            for name, load in loads.items():
+                with in_background(load, yields=True):
+                    produce(f"beside {name}, with the reader and MinIO at idle priority")
+            produce("when quiet again")
         return found
 
     def cpu(self) -> dict[str, float]:
@@ -267,13 +316,17 @@ class Bench:
         return found
 
     def diskless(self) -> dict[str, float]:
-        """Write one GiB, which is one cycle of the write-ahead log, and wait until its second copy is written."""
+        """Write one GiB, which is one cycle of the write-ahead log, and wait until its second copy is written.
+
+        There are four producers, as obstore has four requests. One alone waits for its five requests in flight.
+        """
         found = self._obstore()
-        with self._broker() as (server, admin):
+        with self._broker(settings="") as (server, admin):
             admin.topics.create([NewTopic(name="t", partitions=100, configs=DISKLESS)])
             write_each(server.bootstrap, "t", 100)
             before, mib = self._requests("put"), TRIM_BYTES // MIB
-            fill_s = timed(lambda: fill(server.bootstrap, "t", mib, 100))
+            with ThreadPoolExecutor(4) as pool:
+                fill_s = timed(lambda: list(pool.map(lambda _: fill(server.bootstrap, "t", mib // 4, 100), range(4))))
             trim_s = timed(lambda: until(lambda: self._metric("ottla_diskless_wal_bytes") < TRIM_BYTES / 8, 0.1))
             found |= {"MiB/s before trimming": mib / fill_s, "MiB/s": mib / (fill_s + trim_s)}
             time.sleep(3)

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from ottla._http.oauth import ClientCredentials
+from ottla._protocol.messages.list_groups import ListGroupsRequest
+from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla._protocol.versions import ApiKey
 from ottla.client import Admin, Producer
 from ottla.client._configuration import PRODUCER, translate
+from ottla.client._network.connection import Connection
+from ottla.client._network.core.wire import Wire
+from ottla.client._network.errors import ConnectionLost
 from ottla.errors import KafkaError
 
 
@@ -100,3 +108,25 @@ def test_tokens_are_fetched_once_for_their_lifetime_or_after_a_rejection(monkeyp
         server.shutdown()
     with pytest.raises(KafkaError, match=r"cannot request a token from .*refused"):
         ClientCredentials(url, "ann", "secret")()
+
+
+@pytest.mark.parametrize("has_login", [False, True])
+def test_a_closed_connection_suggests_sasl_only_to_a_client_without_it(has_login: bool) -> None:
+    async def main() -> None:
+        connection = Connection(Wire(client_id="test"), ("broker", 9092))
+        connection.connection_made(Mock(is_closing=lambda: False))
+        connection.versions = dict.fromkeys((ApiKey.SASL_HANDSHAKE, ApiKey.LIST_GROUPS), (0, 1))
+        asyncio.get_running_loop().call_soon(connection.connection_lost, None)
+        first_request = (
+            connection.authenticate(Mock(authenticate=handshake), 1000)
+            if has_login
+            else connection._request(ApiKey.LIST_GROUPS, ListGroupsRequest(), timeout_ms=1000)
+        )
+        with pytest.raises(ConnectionLost, match="closed the connection") as lost:
+            await first_request
+        assert ("may require SASL" in str(lost.value)) != has_login
+
+    async def handshake(_name: str, request: Any) -> None:
+        await request(ApiKey.SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="PLAIN"))
+
+    asyncio.run(main())

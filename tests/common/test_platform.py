@@ -15,7 +15,7 @@ from ottla._common import platform
 
 LINUX_ONLY = re.compile(
     r"""["'](/proc|/sys|/dev/shm)\b|sys\.platform|\b(prctl|F_OFD_\w+|TCP_KEEP\w+|socket\.TCP_USER_TIMEOUT|SIGRT\w+)\b"""
-    r"|\b(os|select|signal)\.(sched_\w+|waitid|eventfd|pidfd\w+|memfd\w+|epoll|fdatasync|posix_f\w+|sigtimedwait)\b"
+    r"|\b(os|select|signal)\.(sched_\w+|waitid|eventfd|pidfd\w+|memfd\w+|epoll|fdatasync|posix_f\w+|O_DIRECT|sigtimedwait)\b"
 )
 PROGRAM = """
 import os, signal, socket, subprocess, sys
@@ -35,6 +35,12 @@ assert child.returncode == -signal.SIGKILL
 with socket.socket() as sock:
     for option, value in platform.tcp_timeout_options(4000, keepalive=True):
         sock.setsockopt(socket.IPPROTO_TCP, option, value)
+content = memoryview(platform.map_memory((3 << 20) + 5))
+content[:] = os.urandom(len(content))
+for number, part in enumerate((content, content[1:], content[: 2 << 20], content[:7], b"")):
+    with (directory / str(number)).open("xb", buffering=0) as file:
+        platform.write_uncached(file.fileno(), part)
+    assert (directory / str(number)).read_bytes() == part
 assert platform.usable_processors() > 0
 print(platform.IS_PLAIN, platform.boot_id())
 """

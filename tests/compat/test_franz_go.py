@@ -88,14 +88,15 @@ def run_own_suite(bootstrap: str, *, replicas: int) -> None:
         "KGO_TEST_MAX_TOPIC_PARTS": "11",
         "KGO_LOG_LEVEL": "error",
     }
+    limit_s = 720 if os.environ.get("OTTLA_COMPAT_STORAGE") else 240  # acknowledgements wait for the bucket
     result = subprocess.run(
-        [str(GO / "kgo.test"), "-test.v", "-test.timeout=240s", f"-test.skip={skipped}"],
+        [str(GO / "kgo.test"), "-test.v", f"-test.timeout={limit_s}s", f"-test.skip={skipped}"],
         cwd=package,
         env=os.environ | settings,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        timeout=260,
+        timeout=limit_s + 20,
         check=False,
     )
     passed = len(re.findall(r"^\s*--- PASS", result.stdout, re.MULTILINE))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from msgspec.structs import replace
+
 from ottla._protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
 from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from ottla.broker.coordinator.core.shard import CoordinatorRecord, Instant, LoadedRecord, Outcome, Reply, Shard
@@ -186,6 +188,6 @@ class TransactionBench:
 def with_epoch(epoch: int, **fields: object) -> TransactionBench:
     """A coordinator that has loaded a transactional id `tx` with this epoch of producer 7."""
     transaction = Transaction(7, TIMEOUT_MS, producer_epoch=epoch, last_update_timestamp_ms=WALL_MS)
-    record = records.record("tx", transaction._replace(**fields), transaction_version=2)
+    record = records.record("tx", replace(transaction, **fields), transaction_version=2)
     assert isinstance(record.content, RecordContent)
     return TransactionBench([record])

@@ -35,6 +35,16 @@ def test_objects_are_written_listed_and_deleted(store: Store) -> None:
         store.get("a/2")
 
 
+def test_a_long_range_is_read_up_to_the_end_of_its_object(store: Store) -> None:
+    content = os.urandom(9 << 20)
+    store.put("long", content)
+    spans = (1, 5 << 20), (3, 8 << 20), (4 << 20, 10 << 20), (8 << 20, 13 << 20)
+    found = [store.get("long", span).content for span in spans]
+    assert [bytes(each) for each in found] == [content[start:end] for start, end in spans]
+    with pytest.raises(ObjectMissing, match="other"):
+        store.get("other", spans[0])
+
+
 def test_one_of_several_conditional_writes_wins(store: Store) -> None:
     tag = store.replace("m", b"first", None)
 
@@ -97,3 +107,15 @@ def test_keys_and_urls_are_checked(tmp_path: Path) -> None:
 def test_a_range_in_a_directory_costs_no_more_than_its_file(tmp_path: Path) -> None:
     (store := DirectoryStore(tmp_path)).put("a", b"123")
     assert bytes(store.get("a", (1, 2**62)).content) == b"23"
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [("AWS_ENDPOINT_URL", "ftp://secret"), ("AWS_SECRET_ACCESS_KEY", "secret\n")]
+)
+def test_an_invalid_environment_variable_is_named(monkeypatch: pytest.MonkeyPatch, name: str, value: str) -> None:
+    monkeypatch.setenv(name, value)
+    with pytest.raises(ValueError, match=name) as raised:
+        open_store("s3://bucket/prefix")
+    assert "secret" not in str(raised.value)
+    options = {"endpoint": "http://127.0.0.1:1", "access_key_id": "id", "secret_access_key": "other"}
+    open_store("s3://bucket/prefix", options=options)

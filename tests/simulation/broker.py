@@ -165,14 +165,14 @@ class SimBroker:
     def _close(self, plane: DataPlane) -> None:
         for connection in self.connections.values():
             connection.close(plane)
-        plane.close(*self._clock())
+        plane.close(self.now_ms, self._clock().wall_ms)
 
     # Event loop
 
     def _settle(self) -> None:
         """Wait until all appends are committed and their responses are sent."""
         while True:
-            self.plane.step(*self._clock())
+            self.plane.step(self.now_ms, self._clock().wall_ms)
             _, _, _, unverified, _, _ = self.plane.take()
             for request in unverified:
                 self._verify(request)

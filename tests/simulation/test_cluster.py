@@ -57,6 +57,14 @@ def test_a_missed_wake_up_among_quiet_partitions_is_caught() -> None:
     assert simulate(0, *options).returncode == 0
 
 
+@pytest.mark.seeds
+@pytest.mark.parametrize(
+    ("bug", "symptom"), [("unreplayed_commits", "fetched offset"), ("kept_grants", "committed after its removal")]
+)
+def test_a_bug_in_the_offset_commits_of_the_data_plane_is_caught(bug: str, symptom: str) -> None:
+    assert symptom in simulate(0, "--count", "20", "--bug", bug, "--until-failure").stdout
+
+
 @pytest.mark.parametrize(
     ("bug", "condition", "symptom"),
     [

@@ -6,6 +6,7 @@ import base64
 import hmac
 import json
 import signal
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from email.utils import formatdate
@@ -33,6 +34,14 @@ class MinioBucket(Minio):
     @property
     def environment(self) -> dict[str, str]:
         return s3_environment(self.url)
+
+    @property
+    def process_id(self) -> int:
+        assert self._process is not None
+        return self._process.pid
+
+    def cpu_seconds(self) -> float:
+        return time.clock_gettime(~self.process_id << 3 | 2)  # Linux: the id of a process's CPU clock
 
     @contextmanager
     def frozen(self) -> Iterator[None]:

@@ -6,7 +6,9 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
+import mmap
 import os
 import resource
 import socket
@@ -24,6 +26,9 @@ SHARED_MEMORY: Final = None if IS_PLAIN else Path("/dev/shm")
 CAN_BIND_TWICE: Final = not IS_PLAIN
 """Whether SO_REUSEADDR lets a server bind an address to which an idle socket is still bound."""
 
+_LOW_PRIORITY: Final = 10
+"""An increment of the nice value. It leaves a thread a tenth of the share of a normal one that wants the same core."""
+_UNCACHED_BYTES_MIN: Final = 1 << 20
 _DESCRIPTORS: Final = "/dev/fd" if IS_PLAIN else "/proc/self/fd"
 _OPEN_FILE_LIMITS: Final = (1 << 20, 245_760, 122_880, 61_440, 24_576, 10_240)
 """Limits to try if the hard limit is not accepted. macOS reports none, but has one that depends on the host."""
@@ -60,6 +65,35 @@ def memory_bytes() -> tuple[int, int] | None:
     return None
 
 
+def map_memory(size_bytes: int) -> mmap.mmap:
+    """Return page-aligned memory, which takes space only where it is written. It has huge pages if the system does."""
+    memory = mmap.mmap(-1, size_bytes, mmap.MAP_PRIVATE)
+    if sys.platform == "linux" and not IS_PLAIN:
+        with contextlib.suppress(OSError):
+            memory.madvise(mmap.MADV_HUGEPAGE)
+    return memory
+
+
+def write_uncached(descriptor: int, content: bytes | memoryview) -> None:
+    """Write the content of a new file. The caller must still sync it. Blocking.
+
+    Large, page-aligned content bypasses the page cache where the file system allows that. It is then not copied, and
+    evicts nothing.
+    """
+    rest = memoryview(content)
+    if sys.platform == "linux" and not IS_PLAIN and len(rest) >= _UNCACHED_BYTES_MIN:
+        flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_SETFL, flags | os.O_DIRECT)
+            rest = rest[os.write(descriptor, rest[: len(rest) - len(rest) % mmap.PAGESIZE]) :]
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+        fcntl.fcntl(descriptor, fcntl.F_SETFL, flags)
+    while rest:
+        rest = rest[os.write(descriptor, rest) :]
+
+
 def data_bytes() -> int | None:
     """Return the memory that counts against `RLIMIT_DATA`, with the stack, or None if the system does not report it."""
     if not IS_PLAIN:
@@ -73,6 +107,16 @@ def usable_processors() -> int:
     if sys.platform == "linux" and not IS_PLAIN:
         return len(os.sched_getaffinity(0))
     return os.cpu_count() or 1
+
+
+def lower_thread_priority() -> None:
+    """Lower the scheduling priority of this thread, and of those that it starts. Undoing that needs privileges.
+
+    The fallback does nothing, because other systems have one nice value for the whole process.
+    """
+    if not IS_PLAIN:
+        with contextlib.suppress(OSError):  # a sandbox may forbid it
+            os.nice(_LOW_PRIORITY)
 
 
 def is_mount_point(path: Path) -> bool:

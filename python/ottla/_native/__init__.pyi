@@ -4,10 +4,11 @@ A non-blocking call holds the GIL and takes at most about 200 µs. A blocking ca
 and must be called through `trio.to_thread`.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import final
 
+from ottla._native._commits import *
 from ottla._native._maintenance import *
 from ottla._native._messages import *
 from ottla._native._producing import *
@@ -16,11 +17,22 @@ from ottla._native._records import *
 from ottla._native._remote import *
 from ottla._native._replication import *
 from ottla._native._simulation import *
+from ottla._native._streams import *
 from ottla._native._tls import *
 from ottla._native._types import *
 
 def build_info() -> dict[str, str]:
     """Return the version and profile of this build. Non-blocking."""
+
+def batch_wakeups(work: Callable[[], None]) -> None:
+    """Call `work`, and only then wake the threads that serve its appends and responses. It must not wait for them."""
+
+def time_locks() -> tuple[tuple[int, int, int], tuple[int, int, int]]:
+    """For benchmarks: start timing the shared locks that this process's I/O threads hold. Non-blocking.
+
+    Returns the totals since the first call: of the broker-wide locks, and of those and the partitions' locks. Each is
+    the number of holds, their duration in ns, and the part of it in holds of more than 100 µs.
+    """
 
 def keep_freed_memory() -> bool:
     """Make the C library keep up to 16 MiB of freed memory for reuse. Non-blocking.
@@ -29,11 +41,14 @@ def keep_freed_memory() -> bool:
     pages of nearly every receive buffer. Returns False and changes nothing if the C library is not glibc.
     """
 
+def release_freed_memory() -> None:
+    """Make glibc return its free pages to the system. Blocking. Does nothing with other C libraries."""
+
 @final
 class DataPlane(ReplicatedPlane):
     """All connections, partitions and log directories of one broker, and their pending responses.
 
-    `start` launches a network thread that never waits for Python. `take` returns the events that Python must handle.
+    `start` launches the I/O threads, which never wait for Python. `take` returns the events that Python must handle.
     `now_ms` is monotonic time, `wall_ms` Unix time. `KafkaError` is `ottla.errors.KafkaError`.
     """
 
@@ -42,10 +57,10 @@ class DataPlane(ReplicatedPlane):
     ) -> DataPlane:
         """Open and lock formatted log directories and start their writers, skipping failed disks. Blocking.
 
-        `options` are broker settings with Kafka's names: socket.request.max.bytes, fetch.max.bytes,
-        max.incremental.fetch.session.cache.slots, replica.lag.time.max.ms, replica.fetch.wait.max.ms and related
-        settings, replica.socket.timeout.ms, and ottla.log.dir.tail.max.bytes (the accepted but unwritten bytes per log
-        directory at which producers must wait). Other settings are ignored.
+        `options` are broker settings with Kafka's names: num.network.threads, socket.request.max.bytes,
+        fetch.max.bytes, max.incremental.fetch.session.cache.slots, replica.lag.time.max.ms, replica.fetch.wait.max.ms
+        and related settings, replica.socket.timeout.ms, and ottla.log.dir.tail.max.bytes (the accepted but unwritten
+        bytes per log directory at which producers must wait). Other settings are ignored.
 
         With a simulated `disk`, no thread runs: the owner calls `step`, `step_disks` and `step_fetchers`.
 
@@ -55,16 +70,16 @@ class DataPlane(ReplicatedPlane):
         """
 
     def start(self, monotonic_ns: int) -> None:
-        """Start serving connections on a dedicated thread. Non-blocking.
+        """Start serving connections on `num.network.threads` threads. Non-blocking.
 
-        Its deadlines follow `monotonic_ns`, the current `time.monotonic_ns()`. Raises `OSError` if already started.
+        Deadlines follow `monotonic_ns`, the current `time.monotonic_ns()`. Raises `OSError` if already started.
         """
 
     def stop(self) -> None:
-        """Stop the thread and close all connections. Partitions and directories stay open until `close`. Blocking."""
+        """Stop the threads and close all connections. Partitions and directories stay open until `close`. Blocking."""
 
     def pause(self, is_paused: bool) -> None:
-        """For tests: pause or resume the thread, keeping all connections open. Non-blocking."""
+        """For tests: pause or resume the threads, keeping all connections open. Non-blocking."""
 
     def set_ahead(self, advances: list[tuple[int, int]]) -> None:
         """For tests: move the data plane's clocks ahead of the host's by `MovableClock.advances`. Non-blocking.
@@ -86,6 +101,9 @@ class DataPlane(ReplicatedPlane):
 
     def fileno(self) -> int:
         """Return a descriptor that is readable while `take` has events. Non-blocking."""
+
+    def has_events(self) -> bool:
+        """Return whether `take` has events. Non-blocking, and without a system call."""
 
     def take(
         self, requests_max: int = 100

@@ -1,5 +1,6 @@
 """The part of `ottla._native` that encodes and decodes messages and the records of internal topics."""
 
+from collections.abc import Callable
 from typing import Any, final
 
 from ottla._protocol.schema import StructShape
@@ -33,11 +34,14 @@ class MessageCodec:
     def decode_at(self, buffer: bytes, position: int) -> tuple[Any, int]:
         """Decode the message at `position` and return it with its size in bytes, or raise `MalformedMessage`."""
 
-    def encode(self, message: Any, prefix: bytes) -> bytes:
+    def encode(self, message: Any, prefix: bytes, on_error: Callable[[int], object] | None = None) -> bytes:
         """Return `prefix` followed by the encoded message.
 
         None in a field that is not nullable in this version is written as the zero value of its type, as Kafka's
         handlers do for old clients. Tagged fields that have their default value are omitted.
+
+        Args:
+            on_error: Called with the value of each encoded field whose name ends in `error_code`, unless it is 0.
 
         Raises:
             OverflowError: A number or length does not fit its wire type.

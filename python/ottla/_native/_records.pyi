@@ -174,6 +174,9 @@ class RecordSlice:
     def split(self, *, offset: int | None = None, timestamp_ms: int | None = None) -> tuple[RecordSlice, RecordSlice]:
         """Split the slice before the first record that reaches `offset` or `timestamp_ms` (Unix ms)."""
 
+    def by_partition(self) -> list[tuple[int, RecordSlice]]:
+        """Split the slice wherever the partition changes. Returns each part with its partition."""
+
     def json_lines(self) -> bytes:
         """Return the values, one per line, with `{}` for a null value."""
 
@@ -246,28 +249,6 @@ def murmur2(key: bytes) -> int:
 
     The default partitioner uses `(murmur2(key) & 0x7FFFFFFF) % count`.
     """
-
-@final
-class SourceRecord:
-    """A consumed record whose fields are Python objects already, for `ottla.streams`. It does not keep its batch."""
-
-    @property
-    def topic(self) -> str: ...
-    @property
-    def partition(self) -> int: ...
-    @property
-    def offset(self) -> int: ...
-    @property
-    def timestamp(self) -> int: ...
-    @property
-    def key(self) -> bytes | None: ...
-    @property
-    def value(self) -> bytes | None: ...
-    @property
-    def headers(self) -> tuple[tuple[str, bytes | None], ...]: ...
-
-def source_records(records: list[ConsumerRecord]) -> list[list[SourceRecord]]:
-    """Convert records in order, grouped into consecutive runs of one partition each. Non-blocking."""
 
 def murmur3_128(data: bytes) -> bytes:
     """Return the 16-byte hash that identifies a value in Kafka Streams' foreign-key joins. Non-blocking."""

@@ -10,7 +10,10 @@ class RemoteChunk:
     """Whole batches that were downloaded, verified and indexed."""
 
     def __new__(cls, content: bytes | memoryview, crc: int) -> RemoteChunk:
-        """Copy the content. Raise `ValueError` if its CRC-32C is not `crc`. Blocking."""
+        """Raise `ValueError` if the content's CRC-32C is not `crc`. Blocking.
+
+        Read-only content is not copied: it must never change, and the chunk keeps the whole object that it views.
+        """
 
     def find_time(self, timestamp: int, from_offset: int) -> tuple[int, int, int] | None:
         """Return (timestamp, offset, leader epoch) of the first record at or after both arguments. Blocking."""
@@ -26,16 +29,20 @@ class RemoteUpload:
     def of_chunks(chunks: Sequence[RemoteChunk], from_offset: int, producers: bytes) -> RemoteUpload:
         """Prepare the batches from `from_offset` on. `producers` is the state before them. Non-blocking."""
 
-    def next_object(
-        self, max_bytes: int
-    ) -> (
-        tuple[bytearray, list[tuple[int, int, int, int]], list[tuple[int, int, int, int]], list[tuple[int, int]]] | None
-    ):
-        """Read and verify about `max_bytes` of batches. Return None at the end. Blocking.
+    def left_bytes(self) -> int:
+        """Return an upper bound for the size of the batches that are not read yet. Non-blocking."""
+
+    def read_into(
+        self, buffer: memoryview
+    ) -> tuple[list[tuple[int, int, int, int]], list[tuple[int, int, int, int]], list[tuple[int, int]]] | None:
+        """Read and verify the next batches that fit. Return None if the first one does not. Blocking.
+
+        Args:
+            buffer: At most `left_bytes` long. No other thread may use it during the call.
 
         Returns:
-            The batches; (end offset, end position, greatest timestamp, CRC-32C) of each chunk; the transaction index
-            rows of the abort markers; and (leader epoch, first offset) pairs.
+            (end offset, end position, greatest timestamp, CRC-32C) of each chunk, of which there is none at the end;
+            the transaction index rows of the abort markers; and (leader epoch, first offset) pairs.
 
         Raises:
             OSError: The disk failed, or a batch is corrupt.
@@ -85,6 +92,9 @@ class RemoteStatus:
         """Local retention would delete everything below this offset, if the bucket had it."""
     @property
     def high_watermark(self) -> int: ...
+    @property
+    def acknowledged_offset(self) -> int:
+        """In a diskless partition, the highest high watermark that this broker knows of, also from its checkpoint."""
     @property
     def pending_bytes(self) -> int:
         """The local bytes that no manifest covers."""
@@ -145,8 +155,13 @@ class RemoteLog:
     def compaction(self, token: int) -> RemoteCompaction:
         """Prepare a compaction. `token` has 128 random bits."""
 
-    def stage(self, term: int, max_bytes: int) -> tuple[int, int, int, bytes] | None:
-        """Return (base offset, end offset, CRC-32C, batches) for a write-ahead object, if there are any. Blocking."""
+    def stage(self, term: int, buffer: memoryview) -> tuple[int, int, int, int] | int | None:
+        """Read the next batches for a write-ahead object into a buffer that no other thread uses. Blocking.
+
+        Returns:
+            (base offset, end offset, size, CRC-32C); or the size of a buffer that would suffice, if the first batch
+            does not fit; or None if there is no batch.
+        """
 
     def confirm_stored(self, term: int, offset: int) -> None:
         """Let the high watermark advance to `offset`, unless the partition was held since `term`."""
@@ -160,8 +175,12 @@ class RemoteLog:
         chunk: RemoteChunk,
         aborted: Sequence[tuple[int, int, int, int]],
         undecided_at: int | None,
+        reads_ahead: bool,
     ) -> None:
-        """Serve a range of offsets from a chunk. `undecided_at` is the manifest's end if a transaction is open."""
+        """Serve a range of offsets from a chunk. `undecided_at` is the manifest's end if a transaction is open.
+
+        With `reads_ahead`, `take_wants` reports the chunk's end offset after its first read.
+        """
 
     def evict(self, end_offset: int) -> None:
         """Remove the chunk that ends at this offset."""

@@ -17,7 +17,7 @@ class ReplicatedPlane:
     def lead(
         self,
         topic: str,
-        partition: int,
+        partitions: Sequence[int],
         *,
         leader_epoch: int,
         partition_epoch: int,
@@ -26,7 +26,7 @@ class ReplicatedPlane:
         now_ms: int,
         wall_ms: int,
     ) -> None:
-        """Become the leader of a partition, as decided by the controller. Non-blocking.
+        """Become the leader of partitions, as decided by the controller. Non-blocking for up to 100 of them.
 
         With the same leader epoch and a higher partition epoch, this only updates the replicas and the ISR. Epochs that
         are not newer than the partition's change nothing.
@@ -46,7 +46,7 @@ class ReplicatedPlane:
     def follow(
         self,
         topic: str,
-        partition: int,
+        partitions: Sequence[int],
         *,
         leader_id: int,
         leader_epoch: int,
@@ -54,7 +54,7 @@ class ReplicatedPlane:
         now_ms: int,
         wall_ms: int,
     ) -> None:
-        """Become a follower of another broker, as decided by the controller. Non-blocking.
+        """Become a follower of another broker, as decided by the controller. Non-blocking for up to 100 partitions.
 
         On return, no more writes are accepted, and pending ones fail with NOT_LEADER_OR_FOLLOWER. A fetcher thread
         truncates any records that the leader lacks, then replicates. Epochs older than the partition's change nothing.

@@ -50,6 +50,8 @@ class DataPlaneMetrics(TypedDict):
 
     produce: ApiMetrics
     fetch: ApiMetrics
+    offset_commit: ApiMetrics
+    """The offset commits that were served without Python."""
     topics: dict[str, list[int]]
     """By topic with traffic: bytes in, records in, bytes out, records out, and bytes out to followers."""
     answered: dict[int, int]

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from obstore import exceptions
-from obstore.store import from_url
+from obstore.store import MemoryStore, from_url
 
+from ottla._common.platform import lower_thread_priority
+from ottla._objects.buffers import RANGE_BYTES, take_buffer
 from ottla._objects.store import ConditionFailed, Fetched, Listed, ObjectMissing, StoreError, StoreRejected
 
 _REJECTIONS: Final = re.compile(
@@ -18,10 +22,43 @@ _REJECTIONS: Final = re.compile(
 )
 _QUERY: Final = re.compile(r"(https?://[^\s?]+)\?\S+")
 """A URL's query, which may hold a signature."""
+_PIECE_BYTES: Final = 256 << 10
+"""A long range is copied in pieces that stay in the processor's cache."""
+_VARIABLES: Final = {
+    "s3": {
+        "AWS_ENDPOINT_URL": "endpoint",
+        "AWS_ENDPOINT": "endpoint",
+        "AWS_ACCESS_KEY_ID": "access_key_id",
+        "AWS_SECRET_ACCESS_KEY": "secret_access_key",
+        "AWS_SESSION_TOKEN": "session_token",
+        "AWS_REGION": "region",
+        "AWS_DEFAULT_REGION": "region",
+    },
+    "az": {"AZURE_STORAGE_ENDPOINT": "endpoint", "AZURE_STORAGE_ACCOUNT_NAME": "account_name"},
+}
+"""By scheme, the environment variables that requests are built from, each with the option that overrides it."""
+
+
+def _check_settings(url: str, options: Mapping[str, Any]) -> None:
+    """Raise `ValueError` for a value that cannot be a part of a request. The message never shows it."""
+    for variable, option in _VARIABLES.get(url.partition("://")[0], {}).items():
+        name, value = (f"the {option}", options[option]) if option in options else (variable, os.environ.get(variable))
+        if value is None:
+            continue
+        if option == "endpoint" and not re.fullmatch(r"https?://[!-~]+", value, re.IGNORECASE):
+            raise ValueError(f"{name} must be a URL that starts with http:// or https://, without spaces")
+        if not value.isprintable():
+            raise ValueError(f"{name} contains a line break or another control character: remove it")
 
 
 def _reason(error: Exception) -> str:
     return _QUERY.sub(r"\1", " ".join(str(error).partition("Debug source")[0].split()))
+
+
+def start_threads_at_low_priority() -> None:
+    """Start the threads that move the bytes of all stores in this process. It has no effect after any request."""
+    with ThreadPoolExecutor(1, initializer=lower_thread_priority) as parent:
+        parent.submit(lambda: MemoryStore().list_with_delimiter()).result()
 
 
 class CloudStore:
@@ -30,6 +67,7 @@ class CloudStore:
     def __init__(self, url: str, *, timeout_s: int, options: Mapping[str, Any]) -> None:
         """Create the client, without a request. Raises `ValueError` for an invalid URL or option."""
         self.url = url
+        _check_settings(url, options)
         try:
             # Plain HTTP is used only if the endpoint's URL starts with http://.
             self.native: Any = from_url(
@@ -61,11 +99,22 @@ class CloudStore:
 
     def get(self, key: str, span: tuple[int, int] | None = None) -> Fetched:
         with self.explained("read", key):
+            if span is not None and span[1] - span[0] in RANGE_BYTES:
+                return Fetched(self._stream(key, span), "")
             if span is not None:
                 return Fetched(memoryview(self.native.get_range(key, start=span[0], end=span[1])), "")
             result = self.native.get(key)
             tag = _tag_of(result.meta)
             return Fetched(memoryview(result.bytes()), tag)
+
+    def _stream(self, key: str, span: tuple[int, int]) -> memoryview:
+        buffer, position = take_buffer(span[1] - span[0]), 0
+        for piece in self.native.get(key, options={"range": span}).stream(min_chunk_size=_PIECE_BYTES):
+            if position + len(piece) > len(buffer):
+                raise StoreError(f"cannot read {self.url}/{key}: the store sent more than the requested range")
+            buffer[position : position + len(piece)] = piece
+            position += len(piece)
+        return buffer[:position].toreadonly()
 
     def put(self, key: str, content: bytes | memoryview) -> None:
         with self.explained("write", key):

@@ -13,6 +13,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from ottla._common.platform import write_uncached
+from ottla._objects.buffers import RANGE_BYTES, take_buffer
 from ottla._objects.store import ConditionFailed, Fetched, Listed, ObjectMissing, StoreError
 
 _PARTIAL: Final = ".partial"
@@ -71,6 +73,9 @@ class DirectoryStore:
                 size_bytes = os.fstat(file.fileno()).st_size  # a manifest may claim any range
                 start, end = (min(position, size_bytes) for position in span)
                 file.seek(start)
+                if end - start in RANGE_BYTES:
+                    buffer = take_buffer(end - start)
+                    return Fetched(buffer[: file.readinto(buffer)].toreadonly(), "")
                 return Fetched(memoryview(file.read(end - start)), "")
             content = file.read()
             return Fetched(memoryview(content), _tag_of(content))
@@ -82,9 +87,8 @@ class DirectoryStore:
         _create_directory(path.parent)
         partial = path.with_name(f"{uuid.uuid4().hex}{_PARTIAL}")
         try:
-            with partial.open("xb") as file:
-                file.write(content)
-                file.flush()
+            with partial.open("xb", buffering=0) as file:
+                write_uncached(file.fileno(), content)
                 os.fsync(file.fileno())
             with _opened(path.parent) as directory:
                 yield partial, directory

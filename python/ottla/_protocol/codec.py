@@ -49,8 +49,8 @@ def request_decoder(api: ApiKey, version: int, items_max: int = REQUEST_ITEMS_MA
     return _codec(api, version, "request", items_max).decode
 
 
-def response_encoder(api: ApiKey, version: int) -> Callable[[Any, bytes], bytes]:
-    """Return `encode(message, prefix)`, which returns the prefix followed by the response body."""
+def response_encoder(api: ApiKey, version: int) -> Callable[[Any, bytes, Callable[[int], object] | None], bytes]:
+    """Return `MessageCodec.encode` for a response body."""
     return _codec(api, version, "response").encode
 
 

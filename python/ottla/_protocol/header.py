@@ -70,15 +70,22 @@ def encode_request_frame(
 
 def encode_response_frame(api: ApiKey, version: int, message: Any, *, correlation_id: int) -> bytes:
     """Return header and body of a response, without the size prefix."""
-    return response_frame_encoder(api, version)(correlation_id, message)
+    return _frame_encoder(api, version)(correlation_id, message)
 
 
-@functools.cache
-def response_frame_encoder(api: ApiKey, version: int) -> Callable[[int, Any], bytes]:
-    """Return `encode_response_frame` for one API version, as a function of correlation id and message."""
+def response_frame_encoder(
+    api: ApiKey, version: int, on_error: Callable[[int], object] | None = None
+) -> Callable[[int, Any], bytes]:
+    """Return `encode_response_frame` for one API version, as a function of correlation id and message.
+
+    `on_error` is called with each error code of a message, except NONE.
+    """
     tags = b"\0" if api is not ApiKey.API_VERSIONS and is_flexible(api, version) else b""
     encode, pack = response_encoder(api, version), _CORRELATION_ID.pack
-    return lambda correlation_id, message: encode(message, pack(correlation_id) + tags)
+    return lambda correlation_id, message: encode(message, pack(correlation_id) + tags, on_error)
+
+
+_frame_encoder = functools.cache(response_frame_encoder)
 
 
 def decode_response_frame(api: ApiKey, version: int, frame: bytes) -> ResponseFrame:

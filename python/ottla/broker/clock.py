@@ -118,7 +118,7 @@ def wall_ms() -> int:
 
 def instant() -> Instant:
     """Read both clocks."""
-    ahead_ms = _ahead_ms()
+    ahead_ms = 0 if (clock := _movable.get()) is None else clock.ahead_ms
     return Instant(monotonic_ns() // 1_000_000 + ahead_ms, time_ns() // 1_000_000 + ahead_ms)
 
 

@@ -10,6 +10,7 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 from typing import Final, NoReturn
@@ -17,8 +18,9 @@ from typing import Final, NoReturn
 import trio
 
 from ottla._common.platform import raise_open_file_limit
-from ottla._native import QuorumCorruptError, QuorumNotLeaderError, keep_freed_memory
+from ottla._native import QuorumCorruptError, QuorumNotLeaderError, keep_freed_memory, release_freed_memory
 from ottla.broker.config import BrokerConfig, InvalidConfig
+from ottla.broker.config.bucket import URL
 from ottla.broker.config.endpoints import InvalidEndpoint, parse_endpoints
 from ottla.broker.config.protection import AUTHORIZER
 from ottla.broker.config.sources import CLIENT_FILE, UNUSED_VARIABLES
@@ -28,7 +30,7 @@ from ottla.broker.node import SWITCH_INTERVAL_S, Ready, Server
 from ottla.broker.observability.event_log import EventLog, configure_logging
 from ottla.broker.observability.output import finish_output, make_output_nonblocking
 from ottla.broker.storage.data_dirs import SECURITY, InvalidDataDirectory
-from ottla.broker.threads import has_abandoned_threads, not_closed
+from ottla.broker.threads import has_abandoned_threads, in_thread, not_closed
 from ottla.errors import KafkaError
 
 log = EventLog("foreground")
@@ -48,6 +50,7 @@ _EXPLAINED: Final = (
 
 GC_THRESHOLDS: Final = (2_000, 20, 20)
 """Thresholds for `gc.set_threshold`. A young collection takes tenths of a millisecond, and cycles are rare."""
+RELEASE_MEMORY_S: Final = 30.0
 STARTING_S: Final = 1.0
 """How long a shutdown waits for a startup in progress. Most startups finish in time, allowing a clean shutdown."""
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
@@ -100,6 +103,7 @@ async def serve(settings: Mapping[str, str], on_started: Callable[[Ready], None]
             await nursery.start(stop_on_signal, nursery)
             ready: Ready = await nursery.start(server.run)
             is_started = True
+            nursery.start_soon(_release_memory)
             on_started(ready)
             print(f"listening on {', '.join(map(str, ready.listeners.values()))}", flush=True)
             await server.wait_stopped()
@@ -110,6 +114,13 @@ async def serve(settings: Mapping[str, str], on_started: Callable[[Ready], None]
         print(f"{'failed' if is_started else 'cannot start'}: {reason}", file=sys.stderr)
         return 1
     return 0 if is_started and not not_closed() else 1
+
+
+async def _release_memory() -> None:
+    """Periodically return freed memory to the system. Each thread's heap would otherwise stay at its largest size."""
+    while True:
+        await trio.sleep(RELEASE_MEMORY_S)
+        await in_thread(release_freed_memory)
 
 
 def explain(raised: BaseException) -> str | None:
@@ -190,10 +201,20 @@ def _run(settings: Mapping[str, str]) -> int:
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     raise_open_file_limit()
     keep_freed_memory()
+    _lower_store_priority(config.text(URL) or "")
     status = trio.run(serve, settings, on_started)
     if has_abandoned_threads():
         _exit_immediately(status)
     return status
+
+
+def _lower_store_priority(url: str) -> None:
+    """Make transfers yield to the threads that serve clients. An embedded broker leaves obstore to its application."""
+    if url and not url.startswith("file://"):
+        with suppress(ImportError):  # opening the store reports the missing extra
+            from ottla._objects.cloud import start_threads_at_low_priority
+
+            start_threads_at_low_priority()
 
 
 def _show_client_file(path: Path, ready: Ready, advertised: str) -> None:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from msgspec import Struct
 
 
-class Instant(NamedTuple):
+class Instant(Struct, frozen=True, gc=False):
     """A reading of both clocks. Deadlines use `now_ms`, and records use `wall_ms`."""
 
     now_ms: int

@@ -61,6 +61,7 @@ from ottla.broker.share.wiring import Share
 from ottla.broker.storage.data_dirs import (
     DataDirs,
     check_cluster_id,
+    check_restored,
     known_identity,
     lock_directory,
     metadata_directory_id,
@@ -211,6 +212,7 @@ class BrokerServer:
 
             self._remote = wiring.Remote(plane, publisher, cluster_id=dirs.cluster_id, on_log_start=self._on_log_start)
             self._replication.manager.before_deletion = self._remote.runtime.before_deletion
+            self._metadata.wait_taken_over = self._remote.runtime.wait_taken_over
             self._storage.bucket = self._remote
         leaders = self._replication.leaders
         self._share = Share(handlers, plane, publisher, controller, peers, leaders=leaders, disk_threads=disk_threads)
@@ -232,6 +234,7 @@ class BrokerServer:
             peers,
             groups=self._groups.coordinator,
             allocate_producer_ids=lifecycle.allocate_producer_ids,
+            request_batch=request_batch,
             verify_with=verify_with,
         )
         self._lag = GroupLag(plane, publisher, self._groups.coordinator, peers, disk_threads)
@@ -266,7 +269,7 @@ class BrokerServer:
         self._network.configure(published.config)
 
     def _on_acls_changed(self) -> None:
-        # Invalidate the cached heartbeat responses, which were authorized under the old ACLs.
+        # Invalidate the cached heartbeat responses and the commit grants, which were authorized under the old ACLs.
         self._groups.coordinator.heartbeat_cache.withdraw_all()
 
     def _on_log_start(self, topic: str, partition: int) -> None:
@@ -377,16 +380,17 @@ class BrokerServer:
 class Server:
     """One node: a broker, a controller, or both."""
 
-    def __init__(self, settings: Mapping[str, str]) -> None:
+    def __init__(self, settings: Mapping[str, str], *, is_restoring: bool = False) -> None:
         """Validate the configuration.
 
         Args:
             settings: The configuration as strings, by Kafka's keys.
+            is_restoring: Whether this node is the last step of `ottla restore`.
 
         Raises:
             InvalidConfig: A setting is invalid.
         """
-        self._settings = settings
+        self._settings, self._is_restoring = settings, is_restoring
         self.config = _load_config(settings)
         check_broker_config(self.config)
         check_protection(self.config.static)
@@ -437,6 +441,8 @@ class Server:
         log_dirs = list(config.names("log.dirs") or config.names("log.dir"))
         node_id = config.integer("node.id") if "node.id" in config.static else None
         metadata_dir = same_directory(config.text("metadata.log.dir") or log_dirs[0], log_dirs)
+        if not self._is_restoring:
+            await in_thread(partial(check_restored, [metadata_dir]))
         found = await in_thread(partial(inspect_directories, config, log_dirs, metadata_dir, node_id))
         if found.settings:
             self.config = config = _load_config({**self._settings, **found.settings})

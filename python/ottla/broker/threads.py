@@ -5,17 +5,22 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from functools import partial
+from queue import Empty, SimpleQueue
 from typing import Any, Final, Generic, TypeVar, cast
 
 import trio
 
+from ottla._common.platform import lower_thread_priority
 from ottla.broker.observability.event_log import EventLog
 
 log = EventLog("worker")
 
 GRACE_S: Final = 3.0
 """How long a cancelled task waits for its thread."""
+IDLE_S: Final = 10.0
+"""How long a thread of `LowPriorityThreads` waits for work before it ends."""
 
 Result = TypeVar("Result")
 
@@ -68,6 +73,61 @@ async def close_in_thread(what: str, close: Callable[[], None], *, grace_s: floa
         call.result()
     else:
         _abandon(call, f"closing {what}", grace_s)
+
+
+class LowPriorityThreads:
+    """Threads that yield their core to all others. Trio's cannot, because they are shared and keep their priority.
+
+    Unlike those of a `ThreadPoolExecutor`, they do not delay the interpreter's exit.
+    """
+
+    def __init__(self, count_max: int) -> None:
+        self._count_max = count_max
+        self._jobs: SimpleQueue[tuple[Future[Any], Callable[[], Any]]] = SimpleQueue()
+        self._lock = threading.Lock()
+        self._threads = self._unfinished = 0
+
+    async def run(self, work: Callable[[], Result]) -> Result:
+        """Run `work` in one of the threads. If the caller is cancelled, work that has started is abandoned."""
+        future: Future[Result] = Future()
+        token, done = trio.lowlevel.current_trio_token(), trio.Event()
+
+        def notify(_: object) -> None:
+            with contextlib.suppress(trio.RunFinishedError):
+                token.run_sync_soon(done.set)
+
+        future.add_done_callback(notify)
+        with self._lock:
+            if self._threads <= self._unfinished and self._threads < self._count_max:
+                threading.Thread(target=self._serve, name="ottla-low-priority", daemon=True).start()
+                self._threads += 1
+            self._unfinished += 1
+        self._jobs.put((future, work))
+        try:
+            await done.wait()
+        finally:
+            future.cancel()
+        return future.result()
+
+    def _serve(self) -> None:
+        lower_thread_priority()
+        while True:
+            try:
+                self._run_job(*self._jobs.get(timeout=IDLE_S))
+            except Empty:
+                with self._lock:
+                    if self._threads > self._unfinished:
+                        self._threads -= 1
+                        return
+
+    def _run_job(self, future: Future[Result], work: Callable[[], Result]) -> None:
+        if future.set_running_or_notify_cancel():
+            try:
+                future.set_result(work())
+            except BaseException as error:
+                future.set_exception(error)
+        with self._lock:
+            self._unfinished -= 1
 
 
 def _name(work: Callable[..., object]) -> str:

@@ -79,6 +79,12 @@ impl FetchedBatch {
         self.starts.is_empty()
     }
 
+    /// Returns the encoded size of a non-empty range of records.
+    pub fn size_bytes(&self, records: Range<usize>) -> usize {
+        let end = self.starts.get(records.end);
+        end.map_or(self.payload.len(), |&end| end as usize) - self.starts[records.start] as usize
+    }
+
     /// Returns the record at `index`.
     ///
     /// # Panics

@@ -1,9 +1,7 @@
-//! A broker's connections and data plane: the state that the I/O thread's lock protects.
+//! One I/O thread's connections and data plane: the state that its lock protects.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -12,30 +10,22 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Registry, Token};
 use ottla_plane::data_plane::permissions::Action;
 use ottla_plane::data_plane::{DataPlane, Now, SessionId};
-use ottla_plane::session::admission::Admission as LetIn;
 use ottla_plane::session::output::Chunk;
-use rustls::ServerConfig;
 
-use crate::admission::{Admission, Capacity, Limits, Provisional};
+use crate::accepting::{Counted, LISTENERS_MAX, UNTIL_A_CLOSE};
+use crate::admission::{Admission, Provisional};
 use crate::clock::Clock;
-use crate::handshakes::Handshakes;
-use crate::inbox::Command;
-use crate::listener::{Accepted, Listener, is_out_of_descriptors};
+use crate::handshakes::{Handshakes, Jobs};
+use crate::inbox::{Command, Inbox};
+use crate::listener::Listener;
 use crate::prefetch::Prefetcher;
-use crate::queue::{Notifications, Opened, Queue, RejectedConnection};
-use crate::tls::Tls;
+use crate::queue::{Notifications, Queue};
 use crate::transport::Transport;
 
 /// The poll token that wakes the I/O thread. Connection tokens count up from 1, and listener tokens count down from
 /// just below this value.
 pub const WAKEUP: Token = Token(usize::MAX);
-const LISTENERS_MAX: usize = 1000;
 
-/// Maximum number of connections accepted in one time slice.
-const ACCEPTS_PER_SLICE: usize = 64;
-/// How long accepting pauses after an OS error.
-const ACCEPT_BACKOFF_MS: i64 = 100;
-const UNTIL_A_CLOSE: i64 = i64::MAX;
 /// The interval between checks for idle connections.
 const IDLE_CHECK_MS: i64 = 1000;
 /// How long a client may take for its TLS handshake.
@@ -46,10 +36,8 @@ const HANDSHAKE_MS_MAX: i64 = 30_000;
 #[allow(clippy::struct_excessive_bools)] // the flags are independent
 pub struct Connection {
     pub transport: Transport,
-    /// The client's address, if the connection counts toward the limits.
-    pub peer: Option<IpAddr>,
-    /// The name of the listener that accepted it.
-    pub listener: Option<Arc<str>>,
+    /// Set if the connection counts toward the limits.
+    pub counted: Option<Counted>,
     /// The socket may be readable. Remembered because readiness events are edge-triggered.
     pub is_readable: bool,
     /// The socket may be writable. Remembered because readiness events are edge-triggered.
@@ -63,15 +51,19 @@ pub struct Connection {
     pub last_active_ms: i64,
 }
 
-/// Connections, listeners and the data plane.
+/// One I/O thread's connections and data plane. The first thread also has the listeners.
 #[derive(Debug)]
 pub struct Connections {
     /// Sessions and partitions.
     pub core: DataPlane,
     pub(crate) all: HashMap<SessionId, Connection>,
-    listeners: Vec<Listener>,
-    admission: Admission,
-    provisional: Provisional,
+    /// This thread's index in `inboxes`.
+    pub(crate) thread: usize,
+    pub(crate) inboxes: Arc<[Inbox]>,
+    pub(crate) listeners: Vec<Listener>,
+    pub(crate) admission: Admission,
+    pub(crate) provisional: Provisional,
+    pub(crate) last_session_id: SessionId,
     pub(crate) registry: Registry,
     pub(crate) receive_scratch: BytesMut,
     /// The session that most recently received data.
@@ -99,11 +91,17 @@ impl Connections {
     pub(crate) fn new(
         core: DataPlane,
         registry: Registry,
-        waker: Arc<dyn Fn() + Send + Sync>,
+        thread: usize,
+        inboxes: Arc<[Inbox]>,
         queue: Arc<Queue>,
+        handshake_jobs: Jobs,
     ) -> Self {
+        let waker = inboxes[thread].wakeup.waker();
         Self {
             core,
+            thread,
+            inboxes,
+            last_session_id: 0,
             all: HashMap::new(),
             listeners: Vec::new(),
             admission: Admission::default(),
@@ -113,7 +111,7 @@ impl Connections {
             last_received: None,
             send_scratch: Vec::new(),
             prefetcher: Prefetcher::new(Arc::clone(&waker)),
-            handshakes: Handshakes::new(waker),
+            handshakes: Handshakes::new(handshake_jobs, waker),
             clock: Clock::Manual { now_ms: 0, wall_ms: 0 },
             stopwatch: Instant::now(),
             ready: VecDeque::new(),
@@ -136,83 +134,25 @@ impl Connections {
         Clock::Manual { now_ms, wall_ms }.now(self.stopwatch)
     }
 
-    /// Accepts connections on a socket, over TLS if a configuration is given.
-    ///
-    /// # Errors
-    /// An OS error, or there are more than a thousand listeners.
-    pub fn listen(
+    pub(crate) fn has_other_threads(&self) -> bool {
+        self.inboxes.len() > 1
+    }
+
+    pub(crate) fn open_session(
         &mut self,
-        socket: TcpListener,
-        name: Arc<str>,
-        admission: LetIn,
-        tls: Option<Arc<ServerConfig>>,
+        session_id: SessionId,
+        transport: Transport,
+        counted: Option<Counted>,
+        now_ms: i64,
     ) -> io::Result<()> {
-        if self.listeners.len() == LISTENERS_MAX {
-            return Err(io::Error::other("too many listeners"));
-        }
-        if tls.is_some() {
-            self.handshakes.start()?;
-        }
-        socket.set_nonblocking(true)?;
-        let token = Token(WAKEUP.0 - 1 - self.listeners.len());
-        let descriptor = std::os::fd::AsRawFd::as_raw_fd(&socket);
-        self.registry
-            .register(&mut SourceFd(&descriptor), token, Interest::READABLE)?;
-        let mut quota = Admission::default();
-        quota.limits = self.admission.limits.of_listener(&name);
-        self.listeners.push(Listener {
-            quota,
-            accept_from_ms: i64::MIN,
-            socket,
-            name,
-            admission,
-            tls,
-            is_ready: true,
-        });
-        Ok(())
-    }
-
-    /// Updates the connection limits.
-    pub fn set_limits(&mut self, limits: Limits) {
-        for listener in &mut self.listeners {
-            listener.quota.limits = limits.of_listener(&listener.name);
-        }
-        self.admission.limits = limits;
-        self.resume_accepting(|_| true);
-    }
-
-    /// Unpauses each listener for whose `accept_from_ms` the predicate `ends` returns true.
-    fn resume_accepting(&mut self, ends: impl Fn(i64) -> bool) {
-        for listener in self.listeners.iter_mut().filter(|it| ends(it.accept_from_ms)) {
-            listener.accept_from_ms = i64::MIN;
-        }
-    }
-
-    /// Serves a connected stream socket.
-    ///
-    /// # Errors
-    /// An OS error.
-    pub fn open(&mut self, socket: OwnedFd) -> io::Result<SessionId> {
-        rustix::io::ioctl_fionbio(&socket, true)?;
-        let now_ms = self.now().now_ms;
-        self.open_session(Transport::Plain(socket), now_ms)
-    }
-
-    fn open_session(&mut self, transport: Transport, now_ms: i64) -> io::Result<SessionId> {
-        let session_id = self.core.open_session();
         let interest = Interest::READABLE | Interest::WRITABLE;
         let token = Token(session_id as usize);
-        if let Err(error) = self
-            .registry
-            .register(&mut SourceFd(&transport.descriptor()), token, interest)
-        {
-            self.core.close_session(session_id);
-            return Err(error);
-        }
+        self.registry
+            .register(&mut SourceFd(&transport.descriptor()), token, interest)?;
+        self.core.open_session_as(session_id);
         let connection = Connection {
             transport,
-            peer: None,
-            listener: None,
+            counted,
             is_readable: true,
             is_writable: true,
             warming: None,
@@ -222,172 +162,40 @@ impl Connections {
         };
         self.all.insert(session_id, connection);
         self.schedule_slice(session_id);
-        Ok(session_id)
+        Ok(())
     }
 
-    /// Accepts pending connections within the limits.
-    pub(crate) fn accept(&mut self, now: Now) {
-        if self.is_input_stopped || self.queue.is_full() {
-            return;
-        }
-        for index in 0..self.listeners.len() {
-            for _ in 0..ACCEPTS_PER_SLICE {
-                let listener = &mut self.listeners[index];
-                if !listener.is_ready || now.now_ms < listener.accept_from_ms {
-                    break;
-                }
-                let regular = self
-                    .admission
-                    .capacity(now.now_ms)
-                    .max(listener.quota.capacity(now.now_ms));
-                let is_for_nodes = self.admission.limits.node_listener.as_deref() == Some(&*listener.name);
-                let reserved = if is_for_nodes {
-                    self.provisional.capacity(now.now_ms)
-                } else {
-                    Capacity::Full
-                };
-                match regular.min(reserved) {
-                    Capacity::At(from_ms) => listener.accept_from_ms = from_ms,
-                    Capacity::Full => listener.accept_from_ms = UNTIL_A_CLOSE,
-                    Capacity::Now => match listener.accept() {
-                        Accepted::Connection(socket, peer) => {
-                            self.admit(index, socket, peer, (regular, reserved), now);
+    /// Executes the commands in this thread's inbox.
+    pub(crate) fn execute(&mut self, now: Now) {
+        for (session_id, command) in self.inboxes[self.thread].take() {
+            match (command, self.core.session(session_id)) {
+                (Command::Open(incoming), _) => self.serve_accepted(session_id, *incoming, now),
+                (Command::Release(counted), _) => self.release(session_id, counted),
+                (Command::ConfirmNode, _) => self.end_provisional(session_id),
+                (Command::Reply(request_id, frame), Some(session)) => {
+                    if session.is_pending(request_id) {
+                        session.complete(request_id, frame.map(Chunk::Bytes).into_iter().collect());
+                        if let Some(connection) = self.all.get_mut(&session_id) {
+                            connection.last_active_ms = now.now_ms;
                         }
-                        Accepted::WouldBlock => listener.is_ready = false,
-                        Accepted::Failed(error) => {
-                            listener.accept_from_ms = now.now_ms + ACCEPT_BACKOFF_MS;
-                            self.refuse(None, error.to_string());
-                        }
-                    },
-                }
-            }
-        }
-    }
-
-    /// Serves an accepted socket: as a regular connection if the limits allow that, or else as a provisional one.
-    fn admit(
-        &mut self,
-        listener: usize,
-        socket: std::net::TcpStream,
-        peer: SocketAddr,
-        (regular, reserved): (Capacity, Capacity),
-        now: Now,
-    ) {
-        use std::os::fd::AsRawFd;
-
-        // A socket without an address is already closed.
-        let Ok(local) = socket.local_addr() else { return };
-        let exceeded = if is_out_of_descriptors(socket.as_raw_fd(), false) {
-            Some("open files")
-        } else if regular != Capacity::Now {
-            Some("max.connections")
-        } else if !self.admission.take(peer.ip()) {
-            Some("max.connections.per.ip")
-        } else {
-            self.listeners[listener].quota.take(peer.ip());
-            None
-        };
-        if let Some(limit) = exceeded
-            && (reserved != Capacity::Now || is_out_of_descriptors(socket.as_raw_fd(), true))
-        {
-            return self.refuse(Some(peer.ip()), limit.to_owned());
-        }
-        let counted = exceeded.is_none().then_some(peer.ip());
-        let Listener {
-            name, admission, tls, ..
-        } = &self.listeners[listener];
-        let (name, admission) = (Arc::clone(name), *admission);
-        // The control plane must see the first request of a provisional connection, even a Fetch.
-        let is_unchecked = counted.is_none() && admission == LetIn::Everything;
-        let admission = if is_unchecked { LetIn::Unidentified } else { admission };
-        let transport = match tls {
-            None => Ok(Transport::Plain(socket.into())),
-            Some(tls) => Tls::new(Arc::clone(tls)).map(|tls| Transport::Tls(Arc::new(socket.into()), Box::new(tls))),
-        };
-        let opened = transport.and_then(|transport| self.open_session(transport, now.now_ms));
-        let session_id = match opened {
-            Ok(session_id) => session_id,
-            Err(error) => {
-                self.release(counted, &name);
-                return self.refuse(Some(peer.ip()), error.to_string());
-            }
-        };
-        if let Some(connection) = self.all.get_mut(&session_id) {
-            connection.peer = counted;
-            connection.listener = Some(Arc::clone(&name));
-        }
-        self.core.admit(session_id, admission);
-        self.notifications.opened.push(Opened {
-            session_id,
-            listener: name,
-            peer,
-            local: SocketAddr::new(local.ip().to_canonical(), local.port()),
-        });
-        if counted.is_none() {
-            self.queue.add_provisional(session_id);
-            if let Some(oldest) = self.provisional.add(session_id, now.now_ms) {
-                self.abort(oldest, "the broker is at a connection limit".to_owned());
-                self.end(oldest);
-            }
-        }
-    }
-
-    /// Stops counting a connection toward the broker's and the listener's limits, if it was counted.
-    fn release(&mut self, counted: Option<IpAddr>, listener: &str) {
-        let Some(ip) = counted else { return };
-        self.admission.release(ip);
-        if let Some(listener) = self.listeners.iter_mut().find(|it| &*it.name == listener) {
-            listener.quota.release(ip);
-        }
-        self.resume_accepting(|from_ms| from_ms == UNTIL_A_CLOSE);
-    }
-
-    fn end_provisional(&mut self, session_id: SessionId) {
-        if self.provisional.remove(session_id) {
-            self.resume_accepting(|_| true);
-        }
-    }
-
-    fn refuse(&mut self, peer: Option<IpAddr>, reason: String) {
-        self.notifications.refused.push(RejectedConnection { peer, reason });
-    }
-
-    /// Executes commands from the control plane.
-    pub(crate) fn execute(&mut self, commands: Vec<(SessionId, Command)>, now: Now) {
-        for (session_id, command) in commands {
-            let Some(session) = self.core.session(session_id) else {
-                continue; // the client has disconnected
-            };
-            match command {
-                Command::Reply(request_id, frame) if session.is_pending(request_id) => {
-                    session.complete(request_id, frame.map(Chunk::Bytes).into_iter().collect());
-                    if let Some(connection) = self.all.get_mut(&session_id) {
-                        connection.last_active_ms = now.now_ms;
+                        self.schedule_slice(session_id);
                     }
                 }
-                Command::Reply(..) => continue,
-                Command::Reject(reason) => session.refuse(reason),
-                Command::Close => {
-                    self.forget(session_id);
-                    continue;
+                (Command::Reject(reason), Some(session)) => {
+                    session.refuse(reason);
+                    self.schedule_slice(session_id);
                 }
-                Command::ConfirmNode => {
-                    self.end_provisional(session_id);
-                    continue;
-                }
-                Command::Mute(until_ms) => {
-                    self.core.mute(session_id, until_ms);
-                    continue;
-                }
-                Command::CacheResponse(cached_response) => {
-                    session.cache_response(cached_response);
-                    continue;
-                }
-                Command::Verified(request_id, refused) => {
+                (Command::Close, Some(_)) => drop(self.forget(session_id)),
+                (Command::Evict, Some(_)) => self.evict(session_id),
+                (Command::Mute(until_ms), Some(_)) => self.core.mute(session_id, until_ms),
+                (Command::CacheResponse(cached_response), Some(session)) => session.cache_response(cached_response),
+                (Command::GrantCommits(grant), Some(session)) => session.grant_commits(grant),
+                (Command::Verified(request_id, refused), Some(_)) => {
                     self.core.on_verified(session_id, request_id, &refused, now);
+                    self.schedule_slice(session_id);
                 }
+                (_, None) => {} // the client has disconnected
             }
-            self.schedule_slice(session_id);
         }
     }
 
@@ -401,13 +209,6 @@ impl Connections {
     /// Returns the client's certificate in DER.
     pub fn peer_certificate(&self, session_id: SessionId) -> Option<&[u8]> {
         self.all.get(&session_id)?.transport.peer_certificate()
-    }
-
-    /// Replaces a listener's TLS configuration. Existing connections keep the old one.
-    pub fn set_tls(&mut self, name: &str, tls: &Arc<ServerConfig>) {
-        for listener in self.listeners.iter_mut().filter(|listener| &*listener.name == name) {
-            listener.tls = Some(Arc::clone(tls));
-        }
     }
 
     /// Records the sockets' readiness events.
@@ -500,13 +301,13 @@ impl Connections {
     /// Closes a connection. Returns the reason if the broker initiated the close.
     fn forget(&mut self, session_id: SessionId) -> Option<String> {
         if let Some(mut connection) = self.all.remove(&session_id) {
+            // Free the connection's slot before the client can notice the close.
+            self.release(session_id, connection.counted.take());
             connection.transport.close();
             // A forked process may share the descriptor, so closing alone would not remove it from the poll set.
             let _ = self
                 .registry
                 .deregister(&mut SourceFd(&connection.transport.descriptor()));
-            self.release(connection.peer, connection.listener.as_deref().unwrap_or_default());
-            self.end_provisional(session_id);
         }
         self.core.close_session(session_id)
     }
@@ -528,13 +329,14 @@ impl Connections {
         for session_id in self.all.keys().copied().collect::<Vec<_>>() {
             self.forget(session_id);
         }
+        // It may have accepted sockets.
+        drop(self.inboxes[self.thread].take());
     }
 
     /// Publishes the collected notifications to the control plane. Call this before releasing the lock.
     pub(crate) fn publish(&mut self) {
         let mut notifications = std::mem::take(&mut self.notifications);
-        notifications.moved.extend(self.core.take_moved());
         notifications.unverified.extend(self.core.take_unverified());
-        self.queue.add(notifications);
+        self.queue.add(notifications, &mut self.core);
     }
 }

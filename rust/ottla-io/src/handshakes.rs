@@ -8,23 +8,25 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
-use ottla_plane::data_plane::SessionId;
+use ottla_plane::data_plane::{SessionId, Waker};
 use parking_lot::Mutex;
 
 use crate::tls::Tls;
 
 const THREADS: usize = 2;
 
-type Job = (SessionId, Weak<OwnedFd>, Box<Tls>);
+type Job = (SessionId, Weak<OwnedFd>, Box<Tls>, Sender<Done>, Waker);
+/// The queue of the handshake threads, once they are started.
+pub type Jobs = Arc<OnceLock<Sender<Job>>>;
 type Done = (SessionId, io::Result<Box<Tls>>);
 
-/// The handshake threads. They exit when this is dropped.
+/// One I/O thread's handle to the handshake threads. They exit when all handles are dropped.
 pub struct Handshakes {
-    jobs: Option<Sender<Job>>,
+    jobs: Jobs,
     done: (Sender<Done>, Receiver<Done>),
-    waker: Arc<dyn Fn() + Send + Sync>,
+    waker: Waker,
 }
 
 impl std::fmt::Debug for Handshakes {
@@ -34,41 +36,41 @@ impl std::fmt::Debug for Handshakes {
 }
 
 impl Handshakes {
-    /// Creates the pool. `waker` is called when `drain` has results.
-    pub fn new(waker: Arc<dyn Fn() + Send + Sync>) -> Self {
+    /// Creates a handle. `waker` is called when `drain` has results.
+    pub fn new(jobs: Jobs, waker: Waker) -> Self {
         Self {
-            jobs: None,
+            jobs,
             done: channel(),
             waker,
         }
     }
 
     /// Starts the threads if they are not running.
-    pub fn start(&mut self) -> io::Result<()> {
+    pub fn start(&self) -> io::Result<()> {
         if self.is_started() {
             return Ok(());
         }
         let (sender, jobs) = channel();
         let jobs = Arc::new(Mutex::new(jobs));
         for _ in 0..THREADS {
-            let (jobs, done, waker) = (Arc::clone(&jobs), self.done.0.clone(), Arc::clone(&self.waker));
+            let jobs = Arc::clone(&jobs);
             std::thread::Builder::new()
                 .name("ottla-handshake".to_owned())
-                .spawn(move || run(&jobs, &done, &*waker))?;
+                .spawn(move || run(&jobs))?;
         }
-        self.jobs = Some(sender);
+        self.jobs.get_or_init(|| sender);
         Ok(())
     }
 
     pub fn is_started(&self) -> bool {
-        self.jobs.is_some()
+        self.jobs.get().is_some()
     }
 
     /// Queues the next step of a handshake. The job is dropped if the connection closes before the job runs.
     pub fn submit(&self, session_id: SessionId, socket: Weak<OwnedFd>, tls: Box<Tls>) {
-        if let Some(jobs) = &self.jobs {
+        if let Some(jobs) = self.jobs.get() {
             // Sending cannot fail, because the receiving threads outlive the sender.
-            let _ = jobs.send((session_id, socket, tls));
+            let _ = jobs.send((session_id, socket, tls, self.done.0.clone(), Arc::clone(&self.waker)));
         }
     }
 
@@ -78,14 +80,16 @@ impl Handshakes {
     }
 }
 
-fn run(jobs: &Mutex<Receiver<Job>>, done: &Sender<Done>, wake: &dyn Fn()) {
+fn run(jobs: &Mutex<Receiver<Job>>) {
     // Lower this thread's priority, so that handshakes do not take CPU time from connected clients. Only Linux has a
     // per-thread nice value.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::nice(5);
     loop {
         let job = jobs.lock().recv();
-        let Ok((session_id, socket, mut tls)) = job else { return };
+        let Ok((session_id, socket, mut tls, done, wake)) = job else {
+            return;
+        };
         let Some(socket) = socket.upgrade() else { continue };
         let result = catch_unwind(AssertUnwindSafe(|| tls.continue_handshake(&socket)));
         let result = result.unwrap_or_else(|_| Err(io::Error::other("internal error")));

@@ -1,10 +1,16 @@
-//! Commands from the control plane to connections. A command for a connection that has closed is ignored.
+//! Commands for connections, from the control plane or another I/O thread. A command for a connection that has closed is ignored.
 
 use std::mem;
+use std::sync::{Arc, Mutex};
 
+use ottla_log::cache::lock;
+use ottla_log::wakeups;
 use ottla_plane::data_plane::{RejectedPartition, SessionId};
 use ottla_plane::session::cached_response::CachedResponse;
-use parking_lot::Mutex;
+use ottla_plane::session::offset_commit::CommitGrant;
+
+use crate::accepting::{Counted, Incoming};
+use crate::wakeup::Wakeup;
 
 /// A command for a connection.
 #[derive(Debug)]
@@ -21,8 +27,16 @@ pub enum Command {
     Mute(i64),
     /// Reuse a response for all identical requests.
     CacheResponse(CachedResponse),
+    /// Serve these offset commits without the control plane.
+    GrantCommits(Box<CommitGrant>),
     /// The transaction coordinator has verified a Produce request, and rejected these partitions.
     Verified(u64, Vec<RejectedPartition>),
+    /// From the first thread: serve this accepted connection.
+    Open(Box<Incoming>),
+    /// From the first thread: close this provisional connection, because a newer one has taken its place.
+    Evict,
+    /// For the first thread: the connection has closed.
+    Release(Option<Counted>),
 }
 
 impl Command {
@@ -33,18 +47,40 @@ impl Command {
     }
 }
 
-/// A FIFO queue of commands.
-#[derive(Debug, Default)]
-pub struct Inbox(Mutex<Vec<(SessionId, Command)>>);
+/// Returns which of `threads` I/O threads serves a connection. Consecutive connections go to consecutive threads.
+pub fn thread_of(session_id: SessionId, threads: usize) -> usize {
+    (session_id % threads as u64) as usize
+}
+
+/// One I/O thread's FIFO queue of commands.
+#[derive(Debug)]
+pub(crate) struct Inbox {
+    commands: Mutex<Vec<(SessionId, Command)>>,
+    pub wakeup: Arc<Wakeup>,
+}
 
 impl Inbox {
-    /// Adds a command. The caller must then wake the I/O thread.
-    pub fn add(&self, session_id: SessionId, command: Command) {
-        self.0.lock().push((session_id, command));
+    pub fn new(wakeup: Wakeup) -> Self {
+        Self {
+            commands: Mutex::default(),
+            wakeup: Arc::new(wakeup),
+        }
     }
 
     /// Removes and returns all commands.
     pub fn take(&self) -> Vec<(SessionId, Command)> {
-        mem::take(&mut *self.0.lock())
+        mem::take(&mut *lock(&self.commands))
+    }
+}
+
+/// Enqueues a command for the thread that must execute it, and wakes that thread, now or after `wakeups::batched`.
+pub(crate) fn send(inboxes: &[Inbox], session_id: SessionId, command: Command) {
+    let inbox = match command {
+        Command::ConfirmNode | Command::Release(_) => &inboxes[0],
+        _ => &inboxes[thread_of(session_id, inboxes.len())],
+    };
+    lock(&inbox.commands).push((session_id, command));
+    if !wakeups::defer(&inbox.wakeup) {
+        inbox.wakeup.wake();
     }
 }

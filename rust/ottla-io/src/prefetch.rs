@@ -1,8 +1,9 @@
 //! Reads ranges of files into the page cache, so that the event loop can send them without waiting for a disk.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use ottla_log::cache::lock;
 use ottla_plane::data_plane::SessionId;
 use ottla_plane::partition::FileSlice;
 
@@ -21,11 +22,6 @@ impl std::fmt::Debug for Prefetcher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Warmer").finish_non_exhaustive()
     }
-}
-
-fn lock(done: &Mutex<Done>) -> MutexGuard<'_, Done> {
-    // Only a push or a take runs under the lock, so a panic cannot leave the list inconsistent.
-    done.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Prefetcher {

@@ -5,14 +5,14 @@ use std::io;
 use std::mem;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
+use ottla_log::cache::lock;
 use ottla_log::platform::Notifier;
-use ottla_plane::data_plane::{SessionId, Unverified};
+use ottla_plane::data_plane::{DataPlane, SessionId, Unverified};
 use ottla_plane::session::pipeline::ControlRequest;
 use ottla_record::types::TopicPartition;
-use parking_lot::Mutex;
 
 /// Maximum size of the queue. At this size, the broker stops accepting connections, and stops reading from those that
 /// send requests for the control plane.
@@ -90,7 +90,7 @@ impl Notifications {
     }
 }
 
-/// The notification queue. The I/O thread and the log writers add to it, and the control plane drains it.
+/// The notification queue. The I/O threads and the log writers add to it, and the control plane drains it.
 #[derive(Debug)]
 pub struct Queue {
     notifications: Mutex<Notifications>,
@@ -110,13 +110,15 @@ impl Queue {
         })
     }
 
-    /// Enqueues notifications and wakes the control plane.
-    pub fn add(&self, notifications: Notifications) {
-        if notifications.is_empty() {
+    /// Enqueues notifications, adds the high watermarks that have moved in `core`, and wakes the control plane.
+    pub fn add(&self, mut notifications: Notifications, core: &mut DataPlane) {
+        if notifications.is_empty() && !core.has_moved() {
             return;
         }
         self.size_bytes.fetch_add(notifications.size_bytes(), Ordering::Relaxed);
-        let mut queued = self.notifications.lock();
+        let mut queued = lock(&self.notifications);
+        // Read them under the lock, so that one thread cannot replace another's high watermark with an older one.
+        notifications.moved.extend(core.take_moved());
         let was_empty = queued.is_empty();
         queued.add(notifications);
         drop(queued);
@@ -127,12 +129,12 @@ impl Queue {
 
     /// Records that a connection was accepted above a limit.
     pub fn add_provisional(&self, session_id: SessionId) {
-        self.provisional.lock().push(session_id);
+        lock(&self.provisional).push(session_id);
     }
 
     /// Takes the connections that were accepted above a limit.
     pub fn take_provisional(&self) -> Vec<SessionId> {
-        mem::take(&mut *self.provisional.lock())
+        mem::take(&mut *lock(&self.provisional))
     }
 
     /// Wakes the control plane without adding a notification.
@@ -141,9 +143,9 @@ impl Queue {
     }
 
     /// Takes all notifications, but at most `requests_max` requests. The descriptor stays readable if more remain.
-    /// Closed connections are reported only after all requests were taken.
-    pub fn take(&self, requests_max: usize) -> Notifications {
-        let mut queued = self.notifications.lock();
+    /// Closed connections are reported only after all requests were taken. Also returns whether the queue was full.
+    pub fn take(&self, requests_max: usize) -> (Notifications, bool) {
+        let mut queued = lock(&self.notifications);
         let mut taken = mem::take(&mut *queued);
         if taken.requests.len() > requests_max {
             queued.requests = taken.requests.split_off(requests_max);
@@ -152,8 +154,13 @@ impl Queue {
             self.notifier.clear();
         }
         drop(queued);
-        self.size_bytes.fetch_sub(taken.size_bytes(), Ordering::Relaxed);
-        taken
+        let size_bytes = self.size_bytes.fetch_sub(taken.size_bytes(), Ordering::Relaxed);
+        (taken, size_bytes >= BYTES_MAX)
+    }
+
+    /// Returns whether no notification is queued.
+    pub fn is_empty(&self) -> bool {
+        lock(&self.notifications).is_empty()
     }
 
     /// Returns whether the queue is full, so that callers should apply backpressure.

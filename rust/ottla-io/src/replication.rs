@@ -135,8 +135,8 @@ impl ReplicaFetchers {
         state.addresses = addresses;
     }
 
-    /// Replicates a partition from a leader, until the partition's role changes.
-    pub fn follow(&self, partition: Arc<Partition>, leader_id: i32, leader_epoch: i32) -> io::Result<()> {
+    /// Replicates partitions from a leader, each until its role changes.
+    pub fn follow(&self, partitions: Vec<Arc<Partition>>, leader_id: i32, leader_epoch: i32) -> io::Result<()> {
         let mut state = lock(&self.state);
         if state.is_closed {
             return Ok(());
@@ -163,7 +163,8 @@ impl ReplicaFetchers {
             state.leaders.insert(leader_id, shared);
         }
         if let Some(shared) = state.leaders.get(&leader_id) {
-            shared.update(|inbox| inbox.followed.push((partition, leader_epoch)));
+            let followed = partitions.into_iter().map(|partition| (partition, leader_epoch));
+            shared.update(|inbox| inbox.followed.extend(followed));
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 enum SliceEnd {
     /// No work remains until the next event.
     Done,
-    /// The slice's time is used up.
+    /// The slice's time, or its share of bytes, is used up.
     Again,
     /// The socket's send buffer is full. The broker stops reading from a client that does not read its responses.
     WaitsToSend,
@@ -60,7 +60,7 @@ impl Connections {
         let end_of_slice = self.send(session_id, now);
         let session = self.core.session(session_id);
         let has_more = session.is_some_and(|session| session.can_step()) || self.may_receive(session_id);
-        let is_done = end_of_slice != SliceEnd::Over && !(end_of_slice == SliceEnd::Done && has_more);
+        let is_done = end_of_slice == SliceEnd::WaitsToSend || (end_of_slice == SliceEnd::Done && !has_more);
         if !is_done {
             self.schedule_slice(session_id);
         }
@@ -204,6 +204,10 @@ impl Connections {
 
     /// Sends as much as possible without blocking.
     fn send(&mut self, session_id: SessionId, now: Now) -> SliceEnd {
+        if self.has_other_threads() && self.core.has_moved() {
+            // The client's next request may reach the control plane through another thread.
+            self.publish();
+        }
         let (Some(connection), Some(session)) = (self.all.get_mut(&session_id), self.core.session(session_id)) else {
             return SliceEnd::Over;
         };
@@ -222,6 +226,7 @@ impl Connections {
             }
             match sent {
                 Ok(Sent::All) => {}
+                Ok(Sent::Paused) => return SliceEnd::Again,
                 Ok(Sent::WouldBlock) => {
                     connection.is_writable = false;
                     return SliceEnd::WaitsToSend;

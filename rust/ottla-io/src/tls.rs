@@ -13,7 +13,7 @@ use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, sendmsg};
 use rustls::{ServerConfig, ServerConnection};
 
 use crate::link::{failure, move_plain_text};
-use crate::transfer::{Received, Sent};
+use crate::transfer::{Received, SEND_BYTES_MAX, Sent};
 
 /// Maximum bytes that one system call receives or sends.
 const PIECE_BYTES: usize = 128 * 1024;
@@ -204,13 +204,16 @@ impl Tls {
         mut is_warm: bool,
         scratch: &mut Vec<u8>,
     ) -> io::Result<Sent> {
-        let mut stopped = None;
+        let (mut stopped, before_bytes) = (None, output.left_bytes());
         loop {
             if !self.flush(socket)? {
                 return Ok(Sent::WouldBlock);
             }
             if let Some(stopped) = stopped {
                 return Ok(stopped);
+            }
+            if before_bytes - output.left_bytes() >= SEND_BYTES_MAX && !output.is_empty() {
+                return Ok(Sent::Paused);
             }
             stopped = self.encrypt_piece(output, std::mem::take(&mut is_warm), scratch)?;
         }

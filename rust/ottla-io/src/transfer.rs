@@ -2,6 +2,9 @@
 
 use ottla_plane::partition::FileSlice;
 
+/// Sending pauses after about this many bytes, so that a fast reader of large responses does not delay other clients.
+pub const SEND_BYTES_MAX: usize = 256 * 1024;
+
 /// The result of one attempt to receive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Received {
@@ -18,6 +21,8 @@ pub enum Received {
 pub enum Sent {
     /// Everything is sent.
     All,
+    /// `SEND_BYTES_MAX` bytes are sent, and the socket may take more.
+    Paused,
     /// The socket's send buffer is full.
     WouldBlock,
     /// This file range is not in the page cache, and must be read from disk first.

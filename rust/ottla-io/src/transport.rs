@@ -14,7 +14,7 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, sendmsg};
 
 use crate::tls::Tls;
-use crate::transfer::{Received, Sent};
+use crate::transfer::{Received, SEND_BYTES_MAX, Sent};
 
 /// The maximum number of buffers per send call.
 const BUFFERS_MAX: usize = 64;
@@ -111,18 +111,23 @@ impl Transport {
         }
     }
 
-    /// Sends until the output is empty, the socket's buffer is full or a range is not in the page cache. With
-    /// `is_warm`, the first range was just prefetched and is sent without that check. `scratch` is working memory.
+    /// Sends until the output is empty, the socket's buffer is full, a range is not in the page cache, or it is time to
+    /// pause. With `is_warm`, the first range was just prefetched and is sent without that check. `scratch` is working
+    /// memory.
     pub fn send(&mut self, output: &mut Output, mut is_warm: bool, scratch: &mut Vec<u8>) -> io::Result<Sent> {
         let socket = match self {
             Self::Plain(socket) => socket,
             Self::Tls(socket, tls) => return tls.send(socket, output, is_warm, scratch),
             Self::Lent(_) => return Ok(Sent::WouldBlock),
         };
+        let before_bytes = output.left_bytes();
         loop {
             let Some((first, sent)) = output.pending().next() else {
                 return Ok(Sent::All);
             };
+            if before_bytes - output.left_bytes() >= SEND_BYTES_MAX && output.left_bytes() > COPIED_BYTES_MAX {
+                return Ok(Sent::Paused);
+            }
             let progress = match first {
                 Chunk::File(slice) if slice.len - sent > COPIED_BYTES_MAX => {
                     let rest = FileSlice {
@@ -221,6 +226,9 @@ fn send_slices(socket: &OwnedFd, buffers: &[IoSlice<'_>], has_more: bool) -> io:
 fn send_file(socket: &OwnedFd, slice: FileSlice, is_warm: bool) -> io::Result<Progress> {
     if !is_warm && !slice.file.is_cached(slice.position, slice.len) {
         return Ok(Progress::Cold(slice));
+    }
+    if let Some(bytes) = slice.file.borrow_range(slice.position, slice.len.min(SEND_BYTES_MAX)) {
+        return send_slices(socket, &[IoSlice::new(bytes)], false);
     }
     let sent = slice.file.descriptor().and_then(|file| {
         loop {

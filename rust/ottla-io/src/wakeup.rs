@@ -1,5 +1,6 @@
 //! Wakes the I/O thread. This costs a system call only if the thread is sleeping.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use mio::Waker;
@@ -15,6 +16,12 @@ pub struct Wakeup {
     state: AtomicU8,
 }
 
+impl std::task::Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        Self::wake(&self);
+    }
+}
+
 impl Wakeup {
     pub fn new(waker: Waker) -> Self {
         Self {
@@ -28,6 +35,12 @@ impl Wakeup {
         if self.state.swap(CALLED, Ordering::AcqRel) == ASLEEP {
             self.ring();
         }
+    }
+
+    /// Returns a function that calls `wake`.
+    pub fn waker(self: &Arc<Self>) -> Arc<dyn Fn() + Send + Sync> {
+        let wakeup = Arc::clone(self);
+        Arc::new(move || wakeup.wake())
     }
 
     /// Interrupts the thread's current or next wait.

@@ -452,7 +452,7 @@ fn without_the_thread_the_caller_steps_with_a_manual_clock() {
     })
     .expect("descriptors");
     let (ours, theirs) = std::os::unix::net::UnixStream::pair().expect("descriptors");
-    let session_id = plane.lock().open(theirs.into()).expect("a socket");
+    let session_id = plane.open(theirs.into()).expect("a socket");
     (&ours).write_all(&control_request_frame(7)).expect("a connection");
     plane.step(1_000, WALL_MS).expect("no thread");
     let request = plane.take(1).requests.pop().expect("a request");

@@ -4,12 +4,10 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, TryLockError, Weak};
+use std::sync::{Mutex, TryLockError, Weak};
 
-/// Locks a mutex and ignores poisoning. The data must be consistent whenever the lock is released, even by a panic.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
+use crate::locking::Guard;
+pub use crate::locking::lock;
 
 /// The cached part of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,10 +69,10 @@ impl<T: Clone> Slot<T> {
         (*before == self.clears.load(Ordering::Acquire)).then(|| value.clone())
     }
 
-    fn try_lock(&self) -> Option<MutexGuard<'_, Option<(u64, T)>>> {
+    fn try_lock(&self) -> Option<Guard<'_, Option<(u64, T)>>> {
         match self.value.try_lock() {
-            Ok(value) => Some(value),
-            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+            Ok(value) => Some(Guard::new(value, false)),
+            Err(TryLockError::Poisoned(poisoned)) => Some(Guard::new(poisoned.into_inner(), false)),
             Err(TryLockError::WouldBlock) => None,
         }
     }

@@ -8,7 +8,7 @@ use crate::fs::LogFs;
 use crate::log_dir::{LogDir, LogDirOptions};
 
 /// Maximum number of descriptors held open by the closed segments of a log directory.
-const OPEN_FILES_MAX: usize = 256;
+pub const OPEN_FILES_MAX: usize = 256;
 /// Bytes of indexes of closed segments of a log directory kept in memory.
 const INDEX_CACHE_BYTES: usize = 8 * 1024 * 1024;
 /// Free space of a log directory reserved for deletes, commits and checkpoints.

@@ -55,6 +55,10 @@ pub trait LogFile: Send + Sync + Debug {
     fn sync_data(&self) -> io::Result<()>;
     /// Returns the file descriptor for `platform::send_file`, or `None` if the file is simulated.
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;
+    /// Returns a range without copying it, if the file is an immutable buffer.
+    fn borrow_range(&self, _position: u64, _len: usize) -> Option<&[u8]> {
+        None
+    }
 
     /// Reads exactly `buffer.len()` bytes at `position`. Fails with `UnexpectedEof` if the file is too short.
     fn read_exact_at(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {

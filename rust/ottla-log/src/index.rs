@@ -4,6 +4,8 @@
 
 use std::marker::PhantomData;
 
+use crate::lazy_box::Empty;
+
 /// An entry of an index file.
 pub trait IndexEntry: Copy {
     /// Size in the file, in bytes.
@@ -121,16 +123,29 @@ pub struct IndexTail<E> {
     entries: IndexEntries<E>,
 }
 
+impl<E: 'static> Empty for IndexTail<E> {
+    fn empty() -> &'static Self {
+        const { &Self::EMPTY }
+    }
+}
+
 impl<E> Default for IndexTail<E> {
     fn default() -> Self {
-        Self {
-            dropped: 0,
-            flushed: 0,
-            confirmed: 0,
-            last: None,
-            entries: IndexEntries::default(),
-        }
+        Self::EMPTY
     }
+}
+
+impl<E> IndexTail<E> {
+    const EMPTY: Self = Self {
+        dropped: 0,
+        flushed: 0,
+        confirmed: 0,
+        last: None,
+        entries: IndexEntries {
+            bytes: Vec::new(),
+            entry: PhantomData,
+        },
+    };
 }
 
 /// A saved index length and last entry, which `rewind` restores when an append is rolled back.

@@ -3,7 +3,7 @@
 //! A [`log_dir::LogDir`] owns one log directory and the threads that write and read it. A [`log::Log`] is the log of one
 //! partition; `ottla-plane` adds leadership and replication.
 //!
-//! The crate reads no clock (`now_ms` is an argument). All file access goes through [`fs::LogFs`], which has a real
+//! The crate decides by no clock (`now_ms` is an argument). All file access goes through [`fs::LogFs`], which has a real
 //! implementation ([`real_fs`]) and a simulated one that injects faults ([`sim_fs`]). [`platform`] wraps the system calls
 //! that only Linux has.
 
@@ -21,6 +21,8 @@ pub mod error;
 pub mod fs;
 pub mod index;
 mod inventory;
+pub mod lazy_box;
+pub mod locking;
 pub mod log;
 pub mod log_dir;
 pub mod meta;
@@ -40,5 +42,6 @@ mod temp_files;
 pub mod time_index;
 pub mod txn_index;
 pub mod verification;
+pub mod wakeups;
 pub mod walk;
 pub mod writer;

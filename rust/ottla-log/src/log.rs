@@ -27,12 +27,13 @@ use crate::epoch_cache::EpochCache;
 use crate::error::{Error, Result};
 use crate::fs::LogFile;
 use crate::index::{IndexEntry, IndexTail};
+use crate::lazy_box::LazyBox;
 use crate::offset_index::OffsetEntry;
 use crate::producer_state::{BatchInfo, Checks, CompletedTxn, EndTxnMarker, ProducerState, Undo};
 use crate::segment::{MaxTimestamp, Segment, time_entry};
 use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
-use crate::writer::{Job, LogIo, Work, WriteQueue};
+use crate::writer::{Job, LogIo, WakeWriter, Work, WriteQueue};
 
 /// Marker file that is created when a follower replicates a log with offset gaps. It shows that the topic was compacted
 /// at some time, whatever its current `cleanup.policy`.
@@ -60,12 +61,14 @@ struct Pending {
 }
 
 /// The offsets assigned to a batch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub struct Assigned {
     /// Offset of the first record.
     pub base_offset: i64,
     /// Offset of the last record.
     pub last_offset: i64,
+    /// Starts the write when it is dropped, at the latest.
+    pub wake_writer: WakeWriter,
 }
 
 /// A batch to append.
@@ -97,7 +100,7 @@ pub struct LogParts {
     pub next_offset: i64,
     /// The first readable offset.
     pub log_start_offset: i64,
-    pub(crate) producers: ProducerState,
+    pub(crate) producers: LazyBox<ProducerState>,
     pub(crate) epochs: EpochCache,
     pub(crate) last_snapshot: Option<i64>,
 }
@@ -125,7 +128,7 @@ pub struct Log {
     /// The end of the readable records: they are written, and also synced if the topic's flush policy requires it.
     pub visible: LogPosition,
     /// Sequences and open transactions, by producer.
-    pub producers: ProducerState,
+    pub producers: LazyBox<ProducerState>,
     /// The first offset of each leader epoch.
     pub epochs: EpochCache,
     /// A counter that increases whenever queued appends are discarded. Completions that carry an older value are
@@ -134,12 +137,12 @@ pub struct Log {
     /// The state that is shared with the writer.
     pub io: Arc<LogIo>,
     queue: Arc<WriteQueue>,
-    pending: VecDeque<Pending>,
-    recent: VecDeque<(i64, u32)>,
+    pending: LazyBox<VecDeque<Pending>>,
+    recent: LazyBox<VecDeque<(i64, u32)>>,
     /// Recent failed generations, each with the offset to which the log was rolled back.
-    rollbacks: VecDeque<(u32, i64)>,
+    rollbacks: LazyBox<VecDeque<(u32, i64)>>,
     /// Rolled segments that are not durable yet, with their end offsets. Each is synced once it is fully written.
-    to_sync: VecDeque<(Arc<Segment>, i64)>,
+    to_sync: LazyBox<VecDeque<(Arc<Segment>, i64)>>,
     messages_since_sync: i64,
     last_snapshot: Option<i64>,
     /// An epoch has started that is not in the checkpoint file yet. The file is written with the epoch's first append.
@@ -188,10 +191,10 @@ impl Log {
             generation: io.generation.load(Ordering::Relaxed),
             io,
             queue,
-            pending: VecDeque::new(),
-            recent: VecDeque::new(),
-            rollbacks: VecDeque::new(),
-            to_sync: VecDeque::new(),
+            pending: LazyBox::default(),
+            recent: LazyBox::default(),
+            rollbacks: LazyBox::default(),
+            to_sync: LazyBox::default(),
             messages_since_sync: 0,
             last_snapshot: parts.last_snapshot,
             epochs_changed: false,
@@ -205,15 +208,19 @@ impl Log {
     /// Switches to another log directory, which holds a synced copy of the files. The caller must then call `reload`.
     pub fn relocate(&mut self, dir: Arc<Path>, queue: Arc<WriteQueue>, io: Arc<LogIo>) {
         (self.dir, self.queue, self.io) = (dir, queue, io);
-        self.to_sync.clear();
+        self.to_sync = LazyBox::default();
     }
 
     fn submit(&self, work: Work) {
-        self.queue.submit(Job {
+        self.queue.submit(self.job(work));
+    }
+
+    fn job(&self, work: Work) -> Job {
+        Job {
             log: Arc::clone(&self.io),
             generation: self.generation,
             work,
-        });
+        }
     }
 
     /// Reports an event of this log to the owner of the directory's completions.
@@ -279,13 +286,13 @@ impl Log {
         if sync {
             self.messages_since_sync = 0;
         }
-        self.submit(Work::Append {
+        let wake_writer = self.queue.submit_and_wake_later(self.job(Work::Append {
             segment: Arc::clone(&self.active.segment),
             position,
             bytes: batch.bytes,
             next_offset: self.next_offset,
             sync,
-        });
+        }));
         if self.active.size_bytes - self.active.index_flushed_at >= INDEX_FLUSH_INTERVAL_BYTES
             || self.active.aborted.has_unflushed()
         {
@@ -297,6 +304,7 @@ impl Log {
         Ok(Assigned {
             base_offset,
             last_offset: batch.last_offset,
+            wake_writer,
         })
     }
 
@@ -396,7 +404,7 @@ impl Log {
             Some(closed) => closed
                 .unsettled
                 .as_ref()
-                .map(|indexes| (&indexes.offsets, &indexes.times)),
+                .map(|indexes| (&*indexes.offsets, &*indexes.times)),
             None => Some((&self.active.offsets, &self.active.times)),
         }
     }
@@ -474,7 +482,9 @@ impl Log {
         }
         self.log_start_offset = offset;
         self.io.cell.log_start_offset.store(offset, Ordering::Relaxed);
-        self.producers.on_log_start_offset(offset);
+        if let Some(producers) = self.producers.allocated() {
+            producers.on_log_start_offset(offset);
+        }
         // With an object store this is only the local start, and the epochs before it remain valid.
         if !self.config.remote.is_enabled() && self.epochs.truncate_from_start(offset) {
             self.write_epochs();

@@ -327,11 +327,6 @@ impl LogDir {
         self.queue.step_background_job()
     }
 
-    /// Calls the waker, so that completions are processed. Non-blocking.
-    pub fn wake(&self) {
-        self.queue.wake_owner();
-    }
-
     /// Returns the thread pool for blocking reads.
     pub fn readers(&self) -> &Arc<Readers> {
         &self.readers

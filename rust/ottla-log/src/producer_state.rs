@@ -8,10 +8,12 @@ mod portable;
 mod snapshot;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::LazyLock;
 
 use ottla_record::types::TopicPartition;
 
 use crate::error::{Error, Result};
+use crate::lazy_box::Empty;
 use crate::verification::{Guard, Verifications, Verified, shrink_if_sparse};
 
 /// Number of batches retained per producer.
@@ -489,6 +491,13 @@ impl ProducerState {
         self.producers
             .retain(|_, entry| !is_expired(entry, wall_ms, expiration_ms));
         shrink_if_sparse(&mut self.producers);
+    }
+}
+
+impl Empty for ProducerState {
+    fn empty() -> &'static Self {
+        static EMPTY: LazyLock<ProducerState> = LazyLock::new(ProducerState::default);
+        &EMPTY
     }
 }
 

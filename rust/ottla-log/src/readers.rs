@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 
 use crate::cache::lock;
@@ -92,7 +92,7 @@ impl Readers {
         while !queue.stopped {
             let Some(reading) = queue.readings.pop_front() else {
                 queue.idle += 1;
-                queue = self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);
+                queue = queue.wait(&self.work);
                 queue.idle -= 1;
                 continue;
             };

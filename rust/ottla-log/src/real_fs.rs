@@ -7,17 +7,32 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::UNIX_EPOCH;
+
+use rustix::process::{Resource, getrlimit};
 
 use crate::fs::{DirEntry, FileId, LogFile, LogFs, OpenMode};
 use crate::platform::{self, page_cache};
 
 /// `pwritev` takes at most this many buffers (`IOV_MAX` on Linux).
 const IOV_MAX: usize = 1024;
+
+static OPEN_FILES: AtomicUsize = AtomicUsize::new(0);
+
+/// Returns how many files this process has open through `RealFs`.
+pub fn open_file_count() -> usize {
+    OPEN_FILES.load(Ordering::Relaxed)
+}
+
+/// Returns this process's limit of file descriptors.
+pub fn descriptors_max() -> usize {
+    let limit = getrlimit(Resource::Nofile).current;
+    limit.map_or(usize::MAX, |limit| limit as usize)
+}
 
 /// The host's real file system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,6 +44,12 @@ struct RealFile {
     /// Whether the file may have been read from the disk, so that read-ahead may be in progress. False for a file that
     /// was created here and only written since.
     was_read: AtomicBool,
+}
+
+impl Drop for RealFile {
+    fn drop(&mut self) {
+        OPEN_FILES.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl LogFile for RealFile {
@@ -52,16 +73,24 @@ impl LogFile for RealFile {
 
     fn read_cached_at(&self, buffer: &mut [u8], position: u64) -> io::Result<Option<usize>> {
         let file = self.file.as_raw_fd();
-        let left_bytes = self.size_bytes()?.saturating_sub(position);
-        let len = buffer.len().min(usize::try_from(left_bytes).unwrap_or(usize::MAX));
+        // The size is read only if something is missing. Since Linux 6.13, reading it makes the next write update the
+        // inode's timestamps, which a consumer at the end of a log would cause for every append.
+        let left_bytes = || Ok::<_, io::Error>(self.size_bytes()?.saturating_sub(position));
         // If a page is missing, even a non-blocking read submits I/O for it, which can block on the queue of a stalled
         // disk.
-        let has_pages = || page_cache::has_pages(file, position, len);
-        if len > 0 && !has_pages().unwrap_or_else(|| page_cache::has_content(file, position, len)) {
-            return Ok(None);
+        let has_pages = |len| {
+            let has_content = || page_cache::has_content(file, position, len);
+            len == 0 || page_cache::has_pages(file, position, len).unwrap_or_else(has_content)
+        };
+        let mut len = buffer.len();
+        if !has_pages(len) {
+            len = len.min(usize::try_from(left_bytes()?).unwrap_or(usize::MAX));
+            if len == buffer.len() || !has_pages(len) {
+                return Ok(None);
+            }
         }
         match page_cache::read_without_waiting(file, &mut buffer[..len], position) {
-            Ok(read) => Ok((read == len).then_some(read)),
+            Ok(read) => Ok((read == len || read as u64 == left_bytes()?).then_some(read)),
             Err(error)
                 if error.kind() == io::ErrorKind::Unsupported && page_cache::has_content(file, position, len) =>
             {
@@ -144,13 +173,21 @@ impl LogFile for RealFile {
 
 impl LogFs for RealFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn LogFile>> {
-        let file = OpenOptions::new()
-            .read(true)
-            .write(mode != OpenMode::Read)
-            .create(mode == OpenMode::Create)
-            .truncate(false)
-            .open(path)?;
+        let open = |flags| {
+            OpenOptions::new()
+                .read(true)
+                .write(mode != OpenMode::Read)
+                .create(mode == OpenMode::Create)
+                .truncate(false)
+                .custom_flags(flags)
+                .open(path)
+        };
+        let file = match open(platform::NO_ACCESS_TIME) {
+            Err(error) if error.raw_os_error() == Some(libc::EPERM) => open(0)?, // another user owns the file
+            opened => opened?,
+        };
         let is_new = mode == OpenMode::Create && file.metadata()?.len() == 0;
+        OPEN_FILES.fetch_add(1, Ordering::Relaxed);
         Ok(Arc::new(RealFile {
             file,
             was_read: AtomicBool::new(!is_new),
@@ -231,5 +268,35 @@ impl LogFs for RealFs {
 
     fn boot_id(&self) -> io::Result<String> {
         Ok(platform::boot_id().to_owned())
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::fs::FileTimes;
+
+    use super::*;
+
+    #[test]
+    fn a_cached_read_stops_at_the_end_of_the_file_and_leaves_its_access_time() {
+        let path = std::env::temp_dir().join(format!("ottla-cached-read-{}", std::process::id()));
+        let file = RealFs.open(&path, OpenMode::Create).unwrap();
+        let other = File::open(&path).unwrap();
+        fs::remove_file(&path).unwrap();
+        file.write_all_at(&[IoSlice::new(&[7; 5000])], 0).unwrap();
+        other.set_times(FileTimes::new().set_accessed(UNIX_EPOCH)).unwrap();
+        let cases = [
+            (0, 5000, 5000),
+            (4990, 20, 10),
+            (4990, 70_000, 10),
+            (5000, 1, 0),
+            (70_000, 1, 0),
+        ];
+        for (position, len, expected) in cases.into_iter().filter(|_| !platform::is_plain()) {
+            let mut buffer = vec![0; len];
+            assert_eq!(file.read_cached_at(&mut buffer, position).unwrap(), Some(expected));
+            assert_eq!(buffer[..expected], vec![7; expected]);
+        }
+        assert_eq!(other.metadata().unwrap().atime(), 0);
     }
 }

@@ -30,9 +30,9 @@ use crate::epoch_cache::EpochCache;
 use crate::error::{Error, Result};
 use crate::index::IndexEntry;
 use crate::inventory::LastShutdown;
+use crate::lazy_box::LazyBox;
 use crate::log::{ActiveSegment, ClosedSegment, GAPS_FILE, LogParts};
 use crate::offset_index::OffsetEntry;
-use crate::producer_state::ProducerState;
 use crate::segment::{Files, IndexBuilder, Segment, file_name, parse_file_name, remove_if_there};
 use crate::temp_files;
 use crate::time_index::TimeEntry;
@@ -150,7 +150,7 @@ pub fn empty(context: &LoadContext<'_>) -> (LogParts, RecoveryReport) {
         active: ActiveSegment::new(segment, context.wall_ms),
         next_offset: base_offset,
         log_start_offset: base_offset,
-        producers: ProducerState::default(),
+        producers: LazyBox::default(),
         epochs: EpochCache::default(),
         last_snapshot: None,
     };

@@ -12,13 +12,14 @@ mod state;
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex};
 
 pub use fault::{Crash, Effect, Fault, Operation};
 use state::{Inode, NameChange, Node, SECTOR_BYTES, State, find_file};
 
 use crate::cache::lock;
 use crate::fs::{DirEntry, LogFile, LogFs, OpenMode};
+use crate::locking::Guard;
 
 /// The simulated disk. Clones share it.
 #[derive(Clone, Debug)]
@@ -48,7 +49,7 @@ impl SimFs {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> Guard<'_, State> {
         lock(&self.disk.state)
     }
 
@@ -178,10 +179,10 @@ impl SimFs {
     /// effect.
     fn apply_fault<'a>(
         &'a self,
-        mut state: MutexGuard<'a, State>,
+        mut state: Guard<'a, State>,
         path: &Path,
         operation: Operation,
-    ) -> (MutexGuard<'a, State>, io::Result<bool>) {
+    ) -> (Guard<'a, State>, io::Result<bool>) {
         loop {
             match state.fault(path, operation) {
                 None => return (state, Ok(false)),
@@ -196,11 +197,7 @@ impl SimFs {
                 Some(Effect::Stalls) => {
                     state.stalled += 1;
                     while state.faults.iter().any(|fault| fault.effect == Effect::Stalls) {
-                        state = self
-                            .disk
-                            .released
-                            .wait(state)
-                            .unwrap_or_else(std::sync::PoisonError::into_inner);
+                        state = state.wait(&self.disk.released);
                     }
                     state.stalled -= 1;
                 }

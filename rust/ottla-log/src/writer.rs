@@ -18,6 +18,7 @@ pub use job::LogIo;
 pub(crate) use job::{BackgroundJob, Gate, Job, Work};
 use job::{IoState, run_length};
 use queue::Queue;
+pub use queue::WakeWriter;
 
 use crate::cache::lock;
 use crate::completion::{Completion, Outcome};
@@ -32,6 +33,8 @@ use crate::txn_index::AbortedTxnRow;
 
 /// Completions are posted at least once per this many written bytes, however long the queue is.
 const COMPLETION_INTERVAL_BYTES: usize = 1 << 20;
+/// The capacity that an empty list of jobs may keep.
+const JOBS_KEPT_MAX: usize = 1024;
 /// Bytes written to probe whether a full disk has free space again.
 const PROBE_BYTES: usize = 64 << 10;
 /// Maximum bytes written between checks of the free space, which other programs also consume.
@@ -133,14 +136,15 @@ impl WriteQueue {
         if self.is_full() {
             self.probe();
         }
-        let jobs = std::mem::take(&mut lock(&self.queue).jobs);
+        let mut jobs = std::mem::take(&mut lock(&self.queue).jobs);
         let any = !jobs.is_empty();
-        self.run(jobs);
+        self.run(&mut jobs);
         any
     }
 
     /// Runs the writer thread until `stop` is called and the queue is empty.
     pub(crate) fn run_until_stopped(&self) {
+        let mut jobs = Vec::new();
         loop {
             let mut queue = lock(&self.queue);
             while queue.jobs.is_empty() {
@@ -148,34 +152,34 @@ impl WriteQueue {
                     return;
                 }
                 queue.is_writer_asleep = true;
-                queue = self
-                    .queued
-                    .wait(queue)
-                    .unwrap_or_else(std::sync::PoisonError::into_inner);
+                queue = queue.wait(&self.queued);
                 queue.is_writer_asleep = false;
             }
-            let jobs = std::mem::take(&mut queue.jobs);
+            // The queue gets the previous list's memory, so that an append need not allocate under two locks.
+            std::mem::swap(&mut queue.jobs, &mut jobs);
             drop(queue);
-            self.run(jobs);
+            self.run(&mut jobs);
+            jobs.clear();
+            jobs.shrink_to(JOBS_KEPT_MAX);
         }
     }
 
     pub(crate) fn stop(&self) {
         let mut queue = lock(&self.queue);
         queue.stopping = true;
-        self.wake(queue);
+        self.wake_writer(queue);
         self.queued.notify_all();
         lock(&self.background_jobs).stopping = true;
         self.background_jobs_changed.notify_all();
     }
 
-    fn run(&self, mut jobs: Vec<Job>) {
+    fn run(&self, jobs: &mut [Job]) {
         if jobs.len() > 1 {
             // The stable sort groups each log's jobs and preserves their order.
             jobs.sort_by_key(|job| job.log.partition);
         }
         let mut batch = Batch::default();
-        let mut rest = &mut jobs[..];
+        let mut rest = jobs;
         while let Some(first) = rest.first() {
             let log = Arc::clone(&first.log);
             let count = rest.iter().take_while(|job| Arc::ptr_eq(&job.log, &log)).count();

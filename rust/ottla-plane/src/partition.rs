@@ -6,8 +6,10 @@
 
 mod batches;
 mod changes;
+mod commit_gate;
 mod follower;
 mod followers;
+mod interest;
 mod latest;
 mod lifecycle;
 mod lookup;
@@ -26,6 +28,7 @@ use std::sync::{Arc, Mutex};
 
 pub use batches::{BatchExtent, BatchesRead};
 pub use changes::Changes;
+pub use commit_gate::{CommitGate, Declined, KeyValue, UNREPLAYED_BYTES_MAX, Unreplayed};
 pub use follower::{FollowerPosition, LeaderOffsets};
 pub use followers::{BrokerEpochs, Follower, IsrChange, LeaderContext, Silence};
 pub(crate) use maintenance::CleanCandidate;
@@ -39,7 +42,7 @@ use ottla_log::recovery::RecoveryReport;
 use ottla_log::verification::Verified;
 use ottla_record::types::{Isolation, TopicId, TopicPartition};
 use ottla_record::validate::ValidatedBatch;
-pub use remote::{CachedChunk, InBucket, RemoteStatus, Waiter, Want, find_time_in};
+pub use remote::{CachedChunk, InBucket, RemoteStatus, Staged, Waiter, Want, find_time_in};
 pub use role::{FollowerFetch, FollowerRole, LeaderRole};
 pub use transactions::ActiveProducer;
 pub use types::{
@@ -50,6 +53,7 @@ pub use types::{
 
 use self::changes::{StateLock, lock};
 use self::followers::Followers;
+use self::interest::Interest;
 use self::moving::Replaceable;
 use self::role::Leadership;
 
@@ -78,9 +82,10 @@ pub struct Partition {
     /// Whether the topic is internal (offset commits, metadata), and so may use the reserved space on a full disk.
     is_internal: bool,
     state: StateLock,
+    pub(crate) interest: Interest,
     /// Held while the log's files are replaced. Acquired before `state`.
     maintenance: Mutex<()>,
-    unfinished_swap: Mutex<Option<maintenance::UnfinishedSwap>>,
+    unfinished_swap: Mutex<Option<Box<maintenance::UnfinishedSwap>>>,
 }
 
 #[derive(Debug)]
@@ -89,7 +94,7 @@ struct State {
     status: Status,
     leader: Leadership,
     /// Set if this broker is the leader and the partition has other replicas.
-    followers: Option<Followers>,
+    followers: Option<Box<Followers>>,
     /// On a follower, the leader's last known high watermark.
     leader_high_watermark: i64,
     /// On a follower, the last known value of the leader's `compacted_by_all`.
@@ -111,7 +116,8 @@ struct State {
     reported_corruption: Option<(i64, u64)>,
     /// When idle producers were last checked for expiration, in monotonic ms.
     producers_checked_ms: Option<i64>,
-    report: RecoveryReport,
+    /// `None` if the last recovery had nothing to report.
+    report: Option<Box<RecoveryReport>>,
     /// Set if the partition is tiered or diskless.
     remote: Option<Box<remote::Remote>>,
 }
@@ -136,12 +142,13 @@ impl State {
         let replicated = if offset >= visible.offset { Some(visible) } else { end };
         if let Some(replicated) = replicated.filter(|end| end.offset >= self.high_watermark.offset) {
             self.high_watermark = replicated;
-            self.log.producers.on_high_watermark(replicated.offset);
-            self.log
-                .io
-                .cell
-                .high_watermark
-                .store(replicated.offset, Ordering::Relaxed);
+            self.log.on_high_watermark(replicated.offset);
+            let checkpointed = &self.log.io.cell.high_watermark;
+            if self.is_diskless() {
+                checkpointed.fetch_max(replicated.offset, Ordering::Relaxed); // only a takeover may lower it
+            } else {
+                checkpointed.store(replicated.offset, Ordering::Relaxed);
+            }
         }
         self.announce();
     }
@@ -393,7 +400,7 @@ impl Partition {
             checks,
         };
         let assigned = state.log.append(incoming, wall_ms)?;
-        Ok(Appended {
+        let appended = Appended {
             base_offset: assigned.base_offset,
             last_offset: assigned.last_offset,
             log_append_time_ms,
@@ -401,7 +408,10 @@ impl Partition {
             duplicate: false,
             generation: state.log.generation,
             leader_epoch,
-        })
+        };
+        drop(state);
+        drop(assigned.wake_writer);
+        Ok(appended)
     }
 
     /// Returns the current state of an append. Non-blocking.
@@ -544,14 +554,16 @@ impl Partition {
         if now_ms - checked_ms >= state.log.config.producer_id_expiration_check_interval_ms {
             state.producers_checked_ms = Some(now_ms);
             let expiration_ms = state.log.config.producer_id_expiration_ms;
-            state.log.producers.expire(now_ms, wall_ms, expiration_ms);
+            if let Some(producers) = state.log.producers.allocated() {
+                producers.expire(now_ms, wall_ms, expiration_ms);
+            }
         }
         state.producers_checked_ms = state.producers_checked_ms.filter(|_| state.log.producers.may_expire());
     }
 
     /// Returns what recovery found and repaired, for the broker to log. Non-blocking.
     pub fn recovery_report(&self) -> RecoveryReport {
-        lock(&self.state).report.clone()
+        lock(&self.state).report.as_deref().cloned().unwrap_or_default()
     }
 
     /// Returns whether the log is online. Non-blocking.

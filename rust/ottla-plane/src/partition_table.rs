@@ -76,10 +76,11 @@ impl<T> PartitionTable<T> {
         PartitionId(self.entries.len() as u64 - 1)
     }
 
-    /// Adds a partition under an id from `next_id`. A partition with the same name must be removed first.
+    /// Adds a partition under an id from `next_id`, of this table or of the one that it copies. A partition with the
+    /// same name must be removed first.
     ///
     /// # Panics
-    /// If the id is in use or was not allocated, the partition already exists, or its topic exists with a different id.
+    /// If the id is in use, the partition already exists, or its topic exists with a different id.
     pub fn insert(&mut self, id: PartitionId, entry: Entry<T>) {
         let TopicPartition { topic, partition } = entry.topic_partition.clone();
         let index = usize::try_from(partition).expect("partition indexes start at 0");
@@ -96,6 +97,9 @@ impl<T> PartitionTable<T> {
             known.partitions[index].replace(id).is_none(),
             "two partitions of one name"
         );
+        if self.entries.len() <= id.0 as usize {
+            self.entries.resize_with(id.0 as usize + 1, || None);
+        }
         let slot = &mut self.entries[id.0 as usize];
         assert!(slot.replace(Box::new(entry)).is_none(), "a partition id is used once");
     }
@@ -171,10 +175,15 @@ impl<T> PartitionTable<T> {
         }
     }
 
-    /// Returns the key for a topic name. For a known topic, the key shares the stored string to avoid an allocation.
+    /// Returns the key for a topic name.
     pub fn key_by_name(&self, name: &str) -> TopicKey {
+        TopicKey::Name(self.shared_name(name))
+    }
+
+    /// Returns the stored name of a known topic, which avoids an allocation, and a copy of any other name.
+    pub fn shared_name(&self, name: &str) -> Arc<str> {
         let known = self.topics.get_key_value(name).map(|(known, _)| Arc::clone(known));
-        TopicKey::Name(known.unwrap_or_else(|| Arc::from(name)))
+        known.unwrap_or_else(|| Arc::from(name))
     }
 
     /// Returns the topic name for a key, if it is known.

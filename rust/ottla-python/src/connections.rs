@@ -32,7 +32,7 @@ pub type NotificationsTuple = (
 /// A response that the data plane reuses without calling the control plane.
 #[pyclass(frozen, module = "ottla._native")]
 #[derive(Debug)]
-pub struct CachedResponseHandle(Arc<CacheUse>);
+pub struct CachedResponseHandle(pub Arc<CacheUse>);
 
 #[pymethods]
 impl CachedResponseHandle {

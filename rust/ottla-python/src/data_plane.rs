@@ -1,4 +1,4 @@
-//! `DataPlane`: the Python binding of `ottla_plane::data_plane`. Calls into it hold the I/O thread's lock.
+//! `DataPlane`: the Python binding of `ottla_plane::data_plane`. Calls into it hold an I/O thread's lock.
 
 #![allow(clippy::needless_pass_by_value)] // arguments come from Python as owned values
 
@@ -9,17 +9,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::available_parallelism;
 
-use ottla_io::Plane;
 use ottla_io::admission::Limits;
 use ottla_io::inbox::Command;
 use ottla_io::replication::ReplicaFetchers;
+use ottla_io::{Connections, Plane};
 use ottla_log::directories::open_log_dirs;
 use ottla_log::error::Error;
-use ottla_log::log_dir::LogDir;
+use ottla_log::log_dir::{LogDir, PartitionId};
 use ottla_log::platform::Notifier;
 use ottla_plane::data_plane::validation::Validator;
 use ottla_plane::data_plane::{DataPlane as Core, Options, SessionId};
-use ottla_plane::partition::PartitionOptions;
+use ottla_plane::partition::{Partition as Served, PartitionOptions};
 use ottla_plane::placement::Placement;
 use ottla_record::clock_shift::ClockShift;
 use ottla_record::types::{TopicId, TopicPartition};
@@ -32,7 +32,7 @@ use crate::connections::{
     rejected_partition, take_socket,
 };
 use crate::errors::into_py;
-use crate::locked::locked;
+use crate::locked::{everywhere, locked, on_thread, on_threads};
 use crate::metrics;
 use crate::options::{parse_config, parse_fetcher_options, parse_options};
 use crate::partition::Partition;
@@ -88,11 +88,12 @@ impl DataPlane {
             Ok::<_, PyErr>(Core::new(core_options, log_dirs, validator))
         })?;
         let isr_signal = Arc::new(Notifier::new()?);
-        let (log_dirs, broker_epochs) = {
-            let (mut all, signal) = (plane.lock(), Arc::clone(&isr_signal));
+        everywhere(py, &plane, |all| {
+            let signal = Arc::clone(&isr_signal);
             all.core.wake_for_isr_changes(Arc::new(move || signal.notify()));
-            (all.core.log_dirs().to_vec(), Arc::clone(all.core.broker_epochs()))
-        };
+        });
+        let log_dirs = plane.lock().core.log_dirs().to_vec();
+        let broker_epochs = Arc::clone(plane.lock().core.broker_epochs());
         let fetcher_options = parse_fetcher_options(py, broker_id, &options)?;
         let fetchers = Arc::new(ReplicaFetchers::new(fetcher_options, broker_epochs, has_threads));
         let replicated = ReplicatedPlane::new(Arc::clone(&plane), Arc::clone(&fetchers), isr_signal);
@@ -124,7 +125,7 @@ impl DataPlane {
     }
 
     fn set_ahead(&self, py: Python<'_>, advances: Vec<(i64, i64)>) {
-        py.detach(|| self.plane.set_ahead(ClockShift(advances.into())));
+        py.detach(|| self.plane.set_ahead(&ClockShift(advances.into())));
     }
 
     fn step(&self, py: Python<'_>, now_ms: i64, wall_ms: i64) -> PyResult<()> {
@@ -148,6 +149,10 @@ impl DataPlane {
 
     fn fileno(&self) -> RawFd {
         self.plane.descriptor().as_raw_fd()
+    }
+
+    fn has_events(&self) -> bool {
+        self.plane.has_notifications()
     }
 
     #[pyo3(signature = (requests_max=100))]
@@ -194,8 +199,8 @@ impl DataPlane {
             per_listener,
             node_listener,
         };
-        locked(py, &self.plane, |all| all.set_limits(limits));
-        self.plane.wake();
+        everywhere(py, &self.plane, |all| all.set_limits(limits.clone()));
+        self.plane.wake_all();
     }
 
     fn take_provisional(&self) -> Vec<SessionId> {
@@ -208,9 +213,7 @@ impl DataPlane {
 
     fn open_session(&self, py: Python<'_>, fd: RawFd) -> PyResult<SessionId> {
         let socket = take_socket(fd)?;
-        let opened = locked(py, &self.plane, |all| all.open(socket));
-        self.plane.wake();
-        opened.map_err(PyOSError::new_err)
+        py.detach(|| self.plane.open(socket)).map_err(PyOSError::new_err)
     }
 
     fn close_session(&self, session_id: SessionId) {
@@ -218,7 +221,9 @@ impl DataPlane {
     }
 
     fn stop_receiving(&self, py: Python<'_>) -> bool {
-        locked(py, &self.plane, ottla_io::Connections::stop_receiving)
+        let mut is_pending = false;
+        everywhere(py, &self.plane, |all| is_pending |= all.stop_receiving());
+        is_pending
     }
 
     fn reply(&self, session_id: SessionId, request_id: u64, response: Option<&[u8]>) {
@@ -235,7 +240,7 @@ impl DataPlane {
     }
 
     fn peer_certificate(&self, py: Python<'_>, session_id: SessionId) -> Option<Py<PyBytes>> {
-        let certificate = locked(py, &self.plane, |all| {
+        let certificate = self.on_session(py, session_id, |all| {
             all.peer_certificate(session_id).map(<[u8]>::to_vec)
         })?;
         Some(PyBytes::new(py, &certificate).unbind())
@@ -243,28 +248,28 @@ impl DataPlane {
 
     fn admit(&self, py: Python<'_>, session_id: SessionId, admission: i64) -> PyResult<()> {
         let admission = permissions::admission(admission)?;
-        locked(py, &self.plane, |all| all.core.admit(session_id, admission));
+        self.on_session(py, session_id, |all| all.core.admit(session_id, admission));
         Ok(())
     }
 
     fn permit(&self, py: Python<'_>, session_id: SessionId, decided: Vec<(u8, String, bool)>) -> PyResult<()> {
         let decided = permissions::decisions(decided)?;
-        locked(py, &self.plane, |all| all.permit(session_id, decided));
-        self.plane.wake();
+        self.on_session(py, session_id, |all| all.permit(session_id, decided));
+        self.plane.wake_thread(self.plane.thread_of(session_id));
         Ok(())
     }
 
     fn clear_permissions(&self, py: Python<'_>) {
-        locked(py, &self.plane, |all| all.core.clear_permissions());
+        everywhere(py, &self.plane, |all| all.core.clear_permissions());
     }
 
     fn remove_principal(&self, py: Python<'_>, principal: u32) {
-        locked(py, &self.plane, |all| all.core.remove_principal(principal));
+        everywhere(py, &self.plane, |all| all.core.remove_principal(principal, all.now()));
     }
 
     #[pyo3(signature = (quotas, *, is_on, windows, window_ms))]
     fn set_quotas(&self, py: Python<'_>, quotas: Vec<(u32, f64)>, is_on: bool, windows: usize, window_ms: i64) {
-        locked(py, &self.plane, |all| {
+        everywhere(py, &self.plane, |all| {
             all.core.set_quotas(&quotas, is_on, windows, window_ms);
         });
     }
@@ -274,7 +279,7 @@ impl DataPlane {
     }
 
     fn charge_to(&self, py: Python<'_>, session_id: SessionId, produced: u32, fetched: u32, time: u32) {
-        locked(py, &self.plane, |all| {
+        self.on_session(py, session_id, |all| {
             all.core.charge_to(session_id, produced, fetched);
             all.core.charge_time_to(session_id, time);
         });
@@ -302,7 +307,7 @@ impl DataPlane {
 
     #[pyo3(signature = (*, verifies))]
     fn verify_transactions(&self, py: Python<'_>, verifies: bool) {
-        locked(py, &self.plane, |all| all.core.verify_transactions(verifies));
+        everywhere(py, &self.plane, |all| all.core.verify_transactions(verifies));
     }
 
     fn verified(&self, session_id: SessionId, request_id: u64, refused: Vec<RejectedTuple>) {
@@ -315,7 +320,8 @@ impl DataPlane {
     }
 
     fn next_deadline_ms(&self, py: Python<'_>) -> Option<i64> {
-        locked(py, &self.plane, |all| all.core.next_deadline_ms())
+        let next = |thread| on_thread(py, &self.plane, thread, |all| all.core.next_deadline_ms());
+        (0..self.plane.thread_count()).filter_map(next).min()
     }
 
     #[pyo3(signature = (topic, partition, *, topic_id, config, leader_epoch=None, wall_ms))]
@@ -334,14 +340,12 @@ impl DataPlane {
             return Err(PyValueError::new_err("partition indexes start at 0"));
         }
         let (log_config, rules) = parse_config(py, &config)?;
-        let topic_partition = TopicPartition {
-            topic: Arc::from(topic),
-            partition,
-        };
-        let id = locked(py, &self.plane, |all| {
+        let (id, name) = locked(py, &self.plane, |all| {
             let is_new = all.core.find(topic, partition).is_none();
-            is_new.then(|| all.core.next_partition_id())
+            let id = is_new.then(|| all.core.next_partition_id());
+            (id, all.core.shared_name(topic))
         });
+        let topic_partition = TopicPartition { topic: name, partition };
         let id = id.ok_or_else(|| PyValueError::new_err(format!("{topic_partition} exists")))?;
         let options = PartitionOptions {
             id,
@@ -360,8 +364,9 @@ impl DataPlane {
             Ok((opened, log_dir))
         });
         let (opened, log_dir) = opened.map_err(|error: Error| into_py(py, &error))?;
-        let served = Arc::clone(&opened);
-        locked(py, &self.plane, |all| all.core.serve(served, log_dir, rules));
+        everywhere(py, &self.plane, |all| {
+            all.core.serve(Arc::clone(&opened), log_dir, rules.clone());
+        });
         Ok(Partition::new(Arc::clone(&self.plane), opened, log_dir))
     }
 
@@ -378,11 +383,11 @@ impl DataPlane {
             let topic = Arc::from(topic);
             (TopicPartition { topic, partition }, TopicId(topic_id))
         });
-        locked(py, &self.plane, |all| all.core.set_unavailable(partitions));
+        everywhere(py, &self.plane, |all| all.core.set_unavailable(partitions.clone()));
     }
 
     fn set_partition_count(&self, py: Python<'_>, topic: &str, topic_id: [u8; 16], count: i32) {
-        locked(py, &self.plane, |all| {
+        everywhere(py, &self.plane, |all| {
             all.core.set_partition_count(topic, TopicId(topic_id), count);
         });
     }
@@ -395,13 +400,9 @@ impl DataPlane {
     }
 
     fn delete_partition(&self, py: Python<'_>, topic: &str, partition: i32, now_ms: i64, wall_ms: i64) -> PyResult<()> {
-        let stopped = locked(py, &self.plane, |all| {
-            let now = all.at(now_ms, wall_ms);
-            let id = all.core.find(topic, partition).map(|(id, _)| id)?;
-            all.core.stop_serving(id, now)
-        });
+        let id = locked(py, &self.plane, |all| all.core.find(topic, partition).map(|(id, _)| id));
+        let stopped = self.stop_serving(py, id.as_slice(), now_ms, wall_ms).pop();
         let stopped = stopped.ok_or_else(|| PyKeyError::new_err(format!("no partition {topic}-{partition}")))?;
-        self.plane.wake();
         py.detach(|| stopped.delete()).map_err(|error| into_py(py, &error))
     }
 
@@ -413,22 +414,16 @@ impl DataPlane {
         config: HashMap<String, String>,
     ) -> PyResult<()> {
         let (log_config, rules) = parse_config(py, &config)?;
-        let configured = locked(py, &self.plane, |all| {
-            let id = all.core.find(topic, partition).map(|(id, _)| id)?;
-            all.core.configure(id, log_config, rules);
-            Some(())
+        let mut configured = None;
+        everywhere(py, &self.plane, |all| {
+            let id = all.core.find(topic, partition).map(|(id, _)| id);
+            configured = id.map(|id| all.core.configure(id, log_config.clone(), rules.clone()));
         });
         configured.ok_or_else(|| PyKeyError::new_err(format!("no partition {topic}-{partition}")))
     }
 
     fn tick(&self, py: Python<'_>, now_ms: i64, wall_ms: i64) {
-        let has_progress = locked(py, &self.plane, |all| {
-            let now = all.at(now_ms, wall_ms);
-            all.core.tick(now)
-        });
-        if has_progress {
-            self.plane.wake();
-        }
+        py.detach(|| self.plane.tick(now_ms, wall_ms));
     }
 
     fn write_checkpoints(&self, py: Python<'_>, log_dir: usize) -> PyResult<()> {
@@ -540,15 +535,12 @@ impl DataPlane {
         if log_dir.is_none() {
             py.detach(|| self.fetchers.close());
         }
-        let partitions: Vec<_> = locked(py, &self.plane, |all| {
-            let now = all.at(now_ms, wall_ms);
+        let ids: Vec<_> = locked(py, &self.plane, |all| {
             let served = all.core.partitions();
             let wanted = served.filter(|(_, entry)| is_wanted(entry.attached.log_dir()));
-            let ids: Vec<_> = wanted.map(|(id, _)| id).collect();
-            ids.into_iter()
-                .filter_map(|id| all.core.stop_serving(id, now))
-                .collect()
+            wanted.map(|(id, _)| id).collect()
         });
+        let partitions = self.stop_serving(py, &ids, now_ms, wall_ms);
         let log_dirs = self.log_dirs.iter().enumerate().filter(|(index, _)| is_wanted(*index));
         let log_dirs: Vec<_> = log_dirs.map(|(_, dir)| dir).collect();
         let closed = py.detach(|| {
@@ -566,6 +558,20 @@ impl DataPlane {
 }
 
 impl DataPlane {
+    fn on_session<T: Send>(&self, py: Python<'_>, id: SessionId, act: impl FnOnce(&mut Connections) -> T + Send) -> T {
+        on_thread(py, &self.plane, self.plane.thread_of(id), act)
+    }
+
+    /// The first thread is last, because a partition of the same name can be created as soon as it has none.
+    fn stop_serving(&self, py: Python<'_>, ids: &[PartitionId], now_ms: i64, wall_ms: i64) -> Vec<Arc<Served>> {
+        let mut stopped = Vec::new();
+        on_threads(py, &self.plane, (0..self.plane.thread_count()).rev(), |all| {
+            let now = all.at(now_ms, wall_ms);
+            stopped = ids.iter().filter_map(|id| all.core.stop_serving(*id, now)).collect();
+        });
+        stopped
+    }
+
     fn log_dir(&self, index: usize) -> PyResult<&Arc<LogDir>> {
         let dir = self.log_dirs.get(index);
         dir.ok_or_else(|| PyIndexError::new_err("no such log directory"))

@@ -1,6 +1,8 @@
 //! `ottla._native`: converts arguments, calls the other crates, and converts results.
 #![allow(missing_docs)] // the documentation of every item is in the stubs in python/ottla/_native/
 
+mod buffers;
+mod commits;
 mod connections;
 mod data_plane;
 mod delivery;
@@ -9,6 +11,7 @@ mod expressions;
 mod fetched;
 mod fetched_records;
 mod hashes;
+mod json;
 mod locked;
 mod maintenance;
 mod messages;
@@ -25,16 +28,19 @@ mod records;
 mod remote;
 mod replicated;
 mod simulation;
-mod source_record;
+mod streams;
 mod tls;
 
 use pyo3::prelude::*;
 
 #[pymodule(gil_used = true)]
 mod _native {
+    use ottla_log::locking::{LockTime, start_timing};
     use pyo3::prelude::*;
     use pyo3::types::PyDict;
 
+    #[pymodule_export]
+    use crate::commits::CommitGate;
     #[pymodule_export]
     use crate::connections::CachedResponseHandle;
     #[pymodule_export]
@@ -49,6 +55,8 @@ mod _native {
     use crate::fetched_records::FetchedRecords;
     #[pymodule_export]
     use crate::hashes::{checksum, murmur2, murmur3_128, xxhash};
+    #[pymodule_export]
+    use crate::json::JsonEncoder;
     #[pymodule_export]
     use crate::maintenance::LogMaintenance;
     #[pymodule_export]
@@ -75,13 +83,34 @@ mod _native {
     #[pymodule_export]
     use crate::simulation::SimulatedDisk;
     #[pymodule_export]
-    use crate::source_record::{SourceRecord, source_records};
+    use crate::streams::cache::{CacheEntries, aggregate};
+    #[pymodule_export]
+    use crate::streams::input::{SourceRecord, SourceRecords, SourceRun, source_records};
+    #[pymodule_export]
+    use crate::streams::output::append_rows;
+    #[pymodule_export]
+    use crate::streams::row_buffer::RowBuffer;
     #[pymodule_export]
     use crate::tls::{TlsClientSettings, TlsSession, TlsSettings};
 
     #[pyfunction]
     fn keep_freed_memory() -> bool {
         ottla_log::platform::keep_freed_memory()
+    }
+
+    #[pyfunction]
+    fn release_freed_memory(py: Python<'_>) {
+        py.detach(ottla_log::platform::release_freed_memory);
+    }
+
+    #[pyfunction]
+    fn batch_wakeups<'py>(work: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        ottla_log::wakeups::batched(|| work.call0())
+    }
+
+    #[pyfunction]
+    fn time_locks() -> (LockTime, LockTime) {
+        start_timing()
     }
 
     #[pyfunction]

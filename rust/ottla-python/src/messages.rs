@@ -3,7 +3,9 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::HashMap;
+use std::sync::Mutex;
 
+use ottla_log::cache::lock;
 use ottla_record::message::{Atom, Build, Field, Inspect, Kind, MessageError, Shape, read, write};
 use ottla_record::wire::{Reader, Writer};
 use pyo3::buffer::PyBuffer;
@@ -16,6 +18,7 @@ use pyo3::types::{PyByteArray, PyBytes, PyDict, PyString, PyTuple, PyType};
 /// The number of structs decoded or encoded before the GIL is released: well under a millisecond of work.
 const STRUCTS_PER_SLICE: u32 = 1 << 10;
 const MESSAGE_BYTES: usize = 256;
+const RECENT_UUIDS: usize = 64;
 
 /// `ottla._protocol.schema.FieldShape`.
 #[derive(FromPyObject)]
@@ -44,6 +47,8 @@ struct Class {
     fields: Vec<(Py<PyString>, Py<PyAny>)>,
     /// The names and default values of the fields that a message may omit, and of those that this version lacks.
     optional: Vec<(Py<PyString>, Py<PyAny>)>,
+    /// The indexes of the fields that are error codes.
+    error_codes: Vec<usize>,
 }
 
 fn shape(given: &StructShape<'_>) -> PyResult<Shape<Class>> {
@@ -71,6 +76,9 @@ fn shape(given: &StructShape<'_>) -> PyResult<Shape<Class>> {
     let class = Class {
         target: given.target.clone().unbind(),
         fields: names,
+        error_codes: (0..fields.len())
+            .filter(|&place| fields[place].name.ends_with("error_code"))
+            .collect(),
         optional: optional
             .iter()
             .map(|(name, default)| Ok((name.cast_into::<PyString>()?.unbind(), default.unbind())))
@@ -125,6 +133,8 @@ struct Objects<'py> {
     py: Python<'py>,
     errors: &'static Errors,
     structs: Cell<u32>,
+    /// Called with each error code other than 0 that is encoded.
+    on_error: Option<Bound<'py, PyAny>>,
 }
 
 impl<'py> Objects<'py> {
@@ -133,6 +143,7 @@ impl<'py> Objects<'py> {
             py,
             errors: Errors::get(py)?,
             structs: Cell::new(0),
+            on_error: None,
         })
     }
 
@@ -173,9 +184,21 @@ impl Errors {
     }
 }
 
-fn uuid_class(py: Python<'_>) -> PyResult<&Bound<'_, PyType>> {
+/// Returns a `uuid.UUID`. Recent ones are reused: messages repeat a few ids, and the constructor is slow.
+fn uuid(py: Python<'_>, id: [u8; 16]) -> PyResult<Bound<'_, PyAny>> {
+    type Recent = Option<([u8; 16], Py<PyAny>)>;
     static UUID: PyOnceLock<Py<PyType>> = PyOnceLock::new();
-    UUID.import(py, "uuid", "UUID")
+    // No Python code may run under this lock, because it could release the GIL.
+    static RECENT: Mutex<[Recent; RECENT_UUIDS]> = Mutex::new([const { None }; RECENT_UUIDS]);
+    let place = usize::from(id[15]) % RECENT_UUIDS;
+    if let Some((_, known)) = lock(&RECENT)[place].as_ref().filter(|(known, _)| *known == id) {
+        return Ok(known.bind(py).clone());
+    }
+    let class = UUID.import(py, "uuid", "UUID")?;
+    let created = class.call1((py.None(), PyBytes::new(py, &id)))?;
+    let evicted = lock(&RECENT)[place].replace((id, created.clone().unbind()));
+    drop(evicted);
+    Ok(created)
 }
 
 /// Sets a slot of a new instance, as `object.__setattr__` does. Message classes are frozen, so `setattr` would raise.
@@ -220,7 +243,7 @@ impl<'py> Build for Objects<'py> {
             Atom::Float(number) => number.into_pyobject(py).map_err(PyErr::from)?.into_any(),
             Atom::ErrorCode(code) => self.errors.member(code).bind(py).clone(),
             Atom::Uuid(id) if id == [0; 16] => py.None().into_bound(py),
-            Atom::Uuid(id) => uuid_class(py)?.call1((py.None(), PyBytes::new(py, &id)))?,
+            Atom::Uuid(id) => uuid(py, id)?,
             Atom::String(text) => {
                 // Safety: the pointer and the length are those of a slice. Invalid UTF-8 is replaced, as in Java.
                 unsafe {
@@ -244,7 +267,14 @@ impl<'py> Inspect for Objects<'py> {
     type Error = Failure;
 
     fn field(&self, of: &Self::Value, class: &Class, place: usize) -> Result<Self::Value, Failure> {
-        Ok(of.getattr(class.fields[place].0.bind(self.py))?)
+        let value = of.getattr(class.fields[place].0.bind(self.py))?;
+        if let Some(on_error) = &self.on_error
+            && class.error_codes.contains(&place)
+            && value.is_truthy()?
+        {
+            on_error.call1((&value,))?;
+        }
+        Ok(value)
     }
 
     fn is_default(&self, value: &Self::Value, class: &Class, place: usize) -> Result<bool, Failure> {
@@ -357,15 +387,21 @@ impl MessageCodec {
         Ok((found, reader.position() - start))
     }
 
+    #[pyo3(signature = (message, prefix, on_error=None))]
     fn encode<'py>(
         &self,
         py: Python<'py>,
         message: &Bound<'py, PyAny>,
         prefix: &[u8],
+        on_error: Option<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyBytes>> {
         let mut writer = Writer::with_capacity(MESSAGE_BYTES);
         writer.raw(prefix);
-        match write(&self.shape, message, &mut writer, &Objects::new(py)?) {
+        let objects = Objects {
+            on_error,
+            ..Objects::new(py)?
+        };
+        match write(&self.shape, message, &mut writer, &objects) {
             Ok(()) => Ok(PyBytes::new(py, &writer.into_bytes())),
             Err(Failure::Python(error)) => Err(error),
             Err(Failure::Message(error)) => Err(PyOverflowError::new_err(format!("{}: {error}", self.what))),

@@ -1,24 +1,27 @@
 //! Converts the data plane's counters for Python (`DataPlaneMetrics`).
 
 use ottla_io::Plane;
-use ottla_plane::data_plane::metrics::{ApiMetrics, LATENCY_BUCKETS_US};
+use ottla_plane::data_plane::metrics::{ApiMetrics, LATENCY_BUCKETS_US, Metrics};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
-use crate::locked::locked;
+use crate::locked::{everywhere, locked};
 
 /// Returns all counters since startup.
 pub fn as_dict<'py>(py: Python<'py>, plane: &Plane) -> PyResult<Bound<'py, PyDict>> {
-    let (metrics, counts) = locked(py, plane, |all| {
-        let core = &all.core;
-        let fetch_sessions = core.fetch_sessions();
-        let counts = [
+    let (mut metrics, mut sessions) = (Metrics::default(), 0);
+    everywhere(py, plane, |all| {
+        metrics.add(all.core.metrics());
+        sessions += all.core.session_count() as u64;
+    });
+    let counts = locked(py, plane, |all| {
+        let fetch_sessions = all.core.fetch_sessions();
+        [
             ("fetch_sessions", fetch_sessions.len() as u64),
             ("fetch_session_partitions", fetch_sessions.partition_count() as u64),
             ("fetch_session_evictions", fetch_sessions.evictions()),
-            ("sessions", core.session_count() as u64),
-        ];
-        (core.metrics().clone(), counts)
+            ("sessions", sessions),
+        ]
     });
     let all = PyDict::new(py);
     for (name, count) in counts {
@@ -26,6 +29,7 @@ pub fn as_dict<'py>(py: Python<'py>, plane: &Plane) -> PyResult<Bound<'py, PyDic
     }
     all.set_item("produce", api_metrics(py, &metrics.produce)?)?;
     all.set_item("fetch", api_metrics(py, &metrics.fetch)?)?;
+    all.set_item("offset_commit", api_metrics(py, &metrics.offset_commit)?)?;
     let topics = PyDict::new(py);
     for (name, topic) in &metrics.topics {
         let counters = [

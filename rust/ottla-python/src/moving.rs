@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 
 use crate::data_plane::DataPlane;
 use crate::errors::into_py;
-use crate::locked::locked;
+use crate::locked::{everywhere, locked};
 
 #[pyclass(frozen, module = "ottla._native")]
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl LogMove {
 
     fn finish(&self, py: Python<'_>, now_ms: i64, wall_ms: i64) -> PyResult<()> {
         let finished = py.detach(|| self.core.lock().unwrap_or_else(PoisonError::into_inner).finish(wall_ms));
-        locked(py, &self.plane, |all| {
+        everywhere(py, &self.plane, |all| {
             let now = all.at(now_ms, wall_ms);
             all.core.on_moved(self.id, now);
         });

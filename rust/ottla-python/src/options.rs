@@ -11,12 +11,19 @@ use pyo3::prelude::*;
 
 use crate::errors::into_py;
 
+/// Replaces the default of `num.network.threads`, so that a test suite can run all its brokers with several threads.
+const TEST_THREADS: &str = "TEST_OTTLA_NETWORK_THREADS";
+
 /// Parses the data plane's options from a broker's configuration. Other keys are ignored.
 pub fn parse_options(py: Python<'_>, given: &HashMap<String, String>) -> PyResult<Options> {
     let mut options = Options {
         seed: RandomState::new().hash_one(()),
         ..Options::default()
     };
+    if let Ok(threads) = std::env::var(TEST_THREADS) {
+        let set = options.set("num.network.threads", &threads);
+        set.map_err(|error| into_py(py, &error))?;
+    }
     for (key, value) in given {
         options.set(key, value).map_err(|error| into_py(py, &error))?;
     }

@@ -1,11 +1,14 @@
 //! `Partition`: gives coordinators and admin request handlers access to one partition's log.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::BytesMut;
 use ottla_io::Plane;
+use ottla_log::cache::lock;
+use ottla_log::config::LogConfig;
 use ottla_log::producer_state::Checks;
 use ottla_log::verification::{Guard, Verified};
+use ottla_plane::data_plane::rules::ProduceRules;
 use ottla_plane::partition::{
     AppendState, Appended, EpochEndOffset, LogEnd, Partition as CorePartition, PartitionOffsets as CoreOffsets,
 };
@@ -17,7 +20,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
 use crate::errors::{into_py, kafka_error};
-use crate::locked::locked;
+use crate::locked::{everywhere, locked};
 
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const KAFKA_STORAGE_ERROR: i16 = 56;
@@ -28,9 +31,11 @@ type ProducerTuple = (i64, i16, i32, i64, i32, i64);
 #[pyclass(frozen, module = "ottla._native")]
 #[derive(Debug)]
 pub struct Partition {
-    plane: Arc<Plane>,
+    pub(crate) plane: Arc<Plane>,
     pub(crate) core: Arc<CorePartition>,
     log_dir: usize,
+    /// The topic's rules, and the log's settings when they were read. The two change together.
+    rules: Mutex<Option<(Arc<LogConfig>, ProduceRules)>>,
 }
 
 #[pyclass(frozen, get_all, eq, module = "ottla._native")]
@@ -94,15 +99,35 @@ impl PendingAppend {
 
 impl Partition {
     pub fn new(plane: Arc<Plane>, core: Arc<CorePartition>, log_dir: usize) -> Self {
-        Self { plane, core, log_dir }
+        Self {
+            plane,
+            core,
+            log_dir,
+            rules: Mutex::default(),
+        }
     }
 
-    /// Validates a batch that this broker created against the topic's rules.
-    fn validated(&self, py: Python<'_>, batch: &[u8], wall_ms: i64) -> PyResult<ValidatedBatch> {
+    /// Returns the topic's rules. They are cached, because the thread that has just woken the caller usually still holds
+    /// the I/O thread's lock.
+    fn rules(&self, py: Python<'_>) -> ProduceRules {
+        let config = self.core.config();
+        if let Some((_, rules)) = lock(&self.rules)
+            .as_ref()
+            .filter(|(known, _)| Arc::ptr_eq(known, &config))
+        {
+            return rules.clone();
+        }
         let rules = locked(py, &self.plane, |all| {
             let entry = all.core.entry(self.core.id());
             entry.map(|entry| entry.attached.rules().clone()).unwrap_or_default()
         });
+        *lock(&self.rules) = Some((config, rules.clone()));
+        rules
+    }
+
+    /// Validates a batch that this broker created against the topic's rules.
+    fn validated(&self, py: Python<'_>, batch: &[u8], wall_ms: i64) -> PyResult<ValidatedBatch> {
+        let rules = self.rules(py);
         let context = rules.context(Origin::Coordinator, i16::MAX, wall_ms);
         validate_produce(BytesMut::from(batch), &context)
             .map_err(|rejection| kafka_error(py, rejection.code, &rejection.message))
@@ -321,7 +346,7 @@ impl Partition {
 
     #[pyo3(signature = (is_watched=true))]
     fn watch(&self, py: Python<'_>, is_watched: bool) {
-        locked(py, &self.plane, |all| all.core.watch(self.core.id(), is_watched));
+        everywhere(py, &self.plane, |all| all.core.watch(self.core.id(), is_watched));
     }
 
     #[pyo3(

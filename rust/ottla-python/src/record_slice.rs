@@ -127,6 +127,13 @@ impl RecordSlice {
         (Self { runs: before }, Self { runs: behind })
     }
 
+    fn by_partition(&self) -> Vec<(i32, Self)> {
+        let groups = self.runs.chunk_by(|one, two| one.0.partition == two.0.partition);
+        groups
+            .map(|runs| (runs[0].0.partition, Self { runs: runs.to_vec() }))
+            .collect()
+    }
+
     fn json_lines<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
         let mut lines = Vec::new();
         for (_, record) in self.rows() {

@@ -8,25 +8,22 @@ use ottla_log::fs::LogFile;
 use ottla_log::producer_state::ProducerState;
 use ottla_log::remote::{Chunk, Compaction, FileRange, Upload};
 use ottla_log::txn_index::AbortedTxnRow;
-use ottla_plane::partition::{CachedChunk, InBucket, ListedOffset, Partition as CorePartition, Want, find_time_in};
-use pyo3::buffer::PyBuffer;
+use ottla_plane::partition::{
+    CachedChunk, InBucket, ListedOffset, Partition as CorePartition, Staged, Want, find_time_in,
+};
+use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyByteArray, PyBytes};
+use pyo3::types::PyBytes;
 
+use crate::buffers::{fill, share};
 use crate::errors::into_py;
 use crate::partition::Partition;
 
 type AbortedTuple = (i64, i64, i64, i64);
 type ListedTuple = (i64, i64, i32);
 type BucketTuple = (i64, i64, i64);
-type ObjectTuple<'py> = (
-    Bound<'py, PyByteArray>,
-    Vec<(i64, usize, i64, u32)>,
-    Vec<AbortedTuple>,
-    Vec<(i32, i64)>,
-);
-type StagedTuple<'py> = (i64, i64, u32, Bound<'py, PyBytes>);
+type ObjectTuple = (Vec<(i64, usize, i64, u32)>, Vec<AbortedTuple>, Vec<(i32, i64)>);
 type WantsTuple = (Vec<(i64, String)>, Vec<i64>, Vec<i64>);
 
 fn aborted_rows(rows: Vec<AbortedTuple>) -> Vec<AbortedTxnRow> {
@@ -58,9 +55,8 @@ pub struct RemoteChunk(Arc<Chunk>);
 #[pymethods]
 impl RemoteChunk {
     #[new]
-    #[allow(clippy::needless_pass_by_value)] // PyO3 extracts owned arguments
-    fn new(py: Python<'_>, content: PyBuffer<u8>, crc: u32) -> PyResult<Self> {
-        let bytes = content.to_vec(py)?;
+    fn new(py: Python<'_>, content: &Bound<'_, PyAny>, crc: u32) -> PyResult<Self> {
+        let bytes = share(content)?;
         let chunk = py.detach(|| Chunk::parse(bytes, crc)).map_err(PyValueError::new_err)?;
         Ok(Self(Arc::new(chunk)))
     }
@@ -106,23 +102,14 @@ impl RemoteUpload {
         Ok(Self::new(upload, None))
     }
 
-    fn next_object<'py>(&self, py: Python<'py>, max_bytes: usize) -> PyResult<Option<ObjectTuple<'py>>> {
-        let left_bytes = lock(&self.upload).left_bytes() as usize;
-        let (mut len, mut read) = (max_bytes.max(1), None);
-        let (content, summary) = loop {
-            let content = PyByteArray::new_with(py, len.min(left_bytes), |buffer| {
-                read = py.detach(|| lock(&self.upload).read(buffer))?;
-                Ok(())
-            })?;
-            match read.take() {
-                Some(summary) => break (content, summary),
-                None => len *= 2,
-            }
-        };
-        let Some(last) = summary.chunks.last() else {
+    fn left_bytes(&self) -> u64 {
+        lock(&self.upload).left_bytes()
+    }
+
+    fn read_into(&self, buffer: &Bound<'_, PyAny>) -> PyResult<Option<ObjectTuple>> {
+        let Some(summary) = fill(buffer, |buffer| lock(&self.upload).read(buffer))?? else {
             return Ok(None);
         };
-        content.resize(last.end_position)?;
         let chunks = summary.chunks.iter();
         let chunks = chunks.map(|chunk| (chunk.end_offset, chunk.end_position, chunk.max_timestamp, chunk.crc));
         let aborted = summary.aborted.iter();
@@ -134,7 +121,7 @@ impl RemoteUpload {
                 row.last_stable_offset,
             )
         });
-        Ok(Some((content, chunks.collect(), aborted.collect(), summary.epochs)))
+        Ok(Some((chunks.collect(), aborted.collect(), summary.epochs)))
     }
 
     fn producers<'py>(&self, py: Python<'py>) -> (Bound<'py, PyBytes>, Option<i64>) {
@@ -195,6 +182,7 @@ pub struct RemoteStatus {
     closed_offset: i64,
     expired_offset: i64,
     high_watermark: i64,
+    acknowledged_offset: i64,
     pending_bytes: u64,
     unstaged_bytes: u64,
     is_urgent: bool,
@@ -229,6 +217,7 @@ impl RemoteLog {
             closed_offset: status.closed_offset,
             expired_offset: status.expired_offset,
             high_watermark: status.high_watermark,
+            acknowledged_offset: status.acknowledged_offset,
             pending_bytes: status.pending_bytes,
             unstaged_bytes: status.unstaged_bytes,
             is_urgent: status.is_urgent,
@@ -286,13 +275,23 @@ impl RemoteLog {
         RemoteCompaction(Mutex::new(self.0.compaction(token)))
     }
 
-    fn stage<'py>(&self, py: Python<'py>, term: u64, max_bytes: usize) -> PyResult<Option<StagedTuple<'py>>> {
-        let staged = py.detach(|| {
-            let staged = self.0.stage(term, max_bytes)?;
-            Ok(staged.map(|(offsets, bytes)| (offsets, crc32c::crc32c(&bytes), bytes)))
-        });
-        let staged = staged.map_err(|error: Error| into_py(py, &error))?;
-        Ok(staged.map(|(offsets, crc, bytes)| (offsets.start, offsets.end, crc, PyBytes::new(py, &bytes))))
+    fn stage(&self, py: Python<'_>, term: u64, buffer: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
+        let staged = fill(buffer, |buffer| {
+            let staged = self.0.stage(term, buffer)?;
+            let size_bytes = if let Staged::Batches(_, size_bytes) = staged {
+                size_bytes
+            } else {
+                0
+            };
+            Ok((staged, crc32c::crc32c(&buffer[..size_bytes])))
+        })?;
+        match staged.map_err(|error: Error| into_py(py, &error))? {
+            (Staged::Nothing, _) => Ok(py.None()),
+            (Staged::TooLarge(size_bytes), _) => size_bytes.into_py_any(py),
+            (Staged::Batches(offsets, size_bytes), crc) => {
+                (offsets.start, offsets.end, size_bytes, crc).into_py_any(py)
+            }
+        }
     }
 
     fn confirm_stored(&self, term: u64, offset: i64) {
@@ -311,13 +310,21 @@ impl RemoteLog {
         (offsets, ahead, times)
     }
 
-    fn cache(&self, offsets: (i64, i64), chunk: &RemoteChunk, aborted: Vec<AbortedTuple>, undecided_at: Option<i64>) {
-        self.0.cache_chunk(CachedChunk {
+    fn cache(
+        &self,
+        offsets: (i64, i64),
+        chunk: &RemoteChunk,
+        aborted: Vec<AbortedTuple>,
+        undecided_at: Option<i64>,
+        reads_ahead: bool,
+    ) {
+        let cached = CachedChunk {
             offsets: offsets.0..offsets.1,
             chunk: Arc::clone(&chunk.0),
             aborted: aborted_rows(aborted),
             undecided_at,
-        });
+        };
+        self.0.cache_chunk(cached, reads_ahead);
     }
 
     fn evict(&self, end_offset: i64) {

@@ -12,14 +12,16 @@ use ottla_io::Plane;
 use ottla_io::link::Link;
 use ottla_io::replication::ReplicaFetchers;
 use ottla_log::error::Error;
+use ottla_log::log_dir::PartitionId;
 use ottla_log::platform::Notifier;
+use ottla_plane::data_plane::{DataPlane, Now};
 use ottla_plane::partition::{FollowerRole, LeaderRole};
 use ottla_record::types::TopicId;
 use pyo3::exceptions::{PyKeyError, PyOSError};
 use pyo3::prelude::*;
 
 use crate::errors::into_py;
-use crate::locked::locked;
+use crate::locked::{everywhere, locked};
 use crate::tls::TlsSession;
 
 type IsrChangeTuple = (String, i32, i32, i32, Vec<(i32, i64)>);
@@ -41,6 +43,30 @@ impl ReplicatedPlane {
             fetchers,
             isr_signal,
         }
+    }
+
+    /// Calls `change` for each partition up to the first error, with one lock acquisition and one wake-up.
+    fn change_roles(
+        &self,
+        py: Python<'_>,
+        topic: &str,
+        partitions: &[i32],
+        (now_ms, wall_ms): (i64, i64),
+        mut change: impl FnMut(&mut DataPlane, PartitionId, Now) -> Result<(), Error> + Send,
+    ) -> PyResult<()> {
+        let result = locked(py, &self.plane, |all| {
+            let now = all.at(now_ms, wall_ms);
+            for &partition in partitions {
+                let Some((id, _)) = all.core.find(topic, partition) else {
+                    return Ok(Some(partition));
+                };
+                ignore_stale_epoch(change(&mut all.core, id, now))?;
+            }
+            Ok(None)
+        });
+        self.plane.wake();
+        let unknown = result.map_err(|error: Error| into_py(py, &error))?;
+        unknown.map_or(Ok(()), |partition| Err(missing(topic, partition)))
     }
 }
 
@@ -77,13 +103,13 @@ impl ReplicatedPlane {
         result.map_err(|error| into_py(py, &error))
     }
 
-    #[pyo3(signature = (topic, partition, *, leader_epoch, partition_epoch, replicas, isr, now_ms, wall_ms))]
+    #[pyo3(signature = (topic, partitions, *, leader_epoch, partition_epoch, replicas, isr, now_ms, wall_ms))]
     #[allow(clippy::too_many_arguments)] // keyword arguments in Python
     fn lead(
         &self,
         py: Python<'_>,
         topic: &str,
-        partition: i32,
+        partitions: Vec<i32>,
         leader_epoch: i32,
         partition_epoch: i32,
         replicas: Vec<i32>,
@@ -97,22 +123,18 @@ impl ReplicatedPlane {
             replicas: &replicas,
             isr: &isr,
         };
-        let result = locked(py, &self.plane, |all| {
-            let now = all.at(now_ms, wall_ms);
-            let id = all.core.find(topic, partition).map(|(id, _)| id)?;
-            Some(all.core.lead(id, role, now))
-        });
-        self.plane.wake();
-        ignore_stale_epoch(result.ok_or_else(|| missing(topic, partition))?).map_err(|error| into_py(py, &error))
+        self.change_roles(py, topic, &partitions, (now_ms, wall_ms), |core, id, now| {
+            core.lead(id, role, now)
+        })
     }
 
-    #[pyo3(signature = (topic, partition, *, leader_id, leader_epoch, partition_epoch, now_ms, wall_ms))]
+    #[pyo3(signature = (topic, partitions, *, leader_id, leader_epoch, partition_epoch, now_ms, wall_ms))]
     #[allow(clippy::too_many_arguments)] // keyword arguments in Python
     fn follow(
         &self,
         py: Python<'_>,
         topic: &str,
-        partition: i32,
+        partitions: Vec<i32>,
         leader_id: i32,
         leader_epoch: i32,
         partition_epoch: i32,
@@ -124,22 +146,20 @@ impl ReplicatedPlane {
             leader_epoch,
             partition_epoch,
         };
-        let followed = locked(py, &self.plane, |all| {
-            let now = all.at(now_ms, wall_ms);
-            let found = all.core.find(topic, partition);
-            let (id, followed) = found.map(|(id, entry)| (id, Arc::clone(&entry.partition)))?;
-            let result = all.core.follow(id, role, now);
-            Some((followed, all.core.broker_id(), result))
+        let (mut followed, mut broker_id) = (Vec::new(), -1);
+        let result = self.change_roles(py, topic, &partitions, (now_ms, wall_ms), |core, id, now| {
+            core.follow(id, role, now)?;
+            broker_id = core.broker_id();
+            followed.extend(core.entry(id).map(|entry| Arc::clone(&entry.partition)));
+            Ok(())
         });
-        self.plane.wake();
-        let (followed, broker_id, result) = followed.ok_or_else(|| missing(topic, partition))?;
-        ignore_stale_epoch(result).map_err(|error| into_py(py, &error))?;
-        let (leader_id, leader_epoch) = followed.leader();
-        if leader_id < 0 || leader_id == broker_id {
-            return Ok(());
+        // A partition that has ignored the change as a repeated one may have another leader.
+        followed.retain(|partition| partition.leader() == (leader_id, leader_epoch));
+        if leader_id >= 0 && leader_id != broker_id && !followed.is_empty() {
+            let started = self.fetchers.follow(followed, leader_id, leader_epoch);
+            started.map_err(PyOSError::new_err)?;
         }
-        let started = self.fetchers.follow(followed, leader_id, leader_epoch);
-        started.map_err(PyOSError::new_err)
+        result
     }
 
     fn set_peers(&self, py: Python<'_>, peers: HashMap<i32, (String, u16, i64)>) {
@@ -187,7 +207,7 @@ impl ReplicatedPlane {
     }
 
     fn set_racks(&self, py: Python<'_>, racks: HashMap<i32, String>) {
-        locked(py, &self.plane, |all| all.core.set_racks(racks));
+        everywhere(py, &self.plane, |all| all.core.set_racks(racks.clone()));
     }
 
     #[pyo3(signature = (bytes_per_second, replicas, *, is_leader))]
@@ -203,12 +223,17 @@ impl ReplicatedPlane {
     }
 
     fn audit(&self, py: Python<'_>) -> Option<String> {
-        let audited = locked(py, &self.plane, |all| all.core.audit(all.now()));
+        let mut audited = Ok(());
+        everywhere(py, &self.plane, |all| {
+            if audited.is_ok() {
+                audited = all.core.audit(all.now());
+            }
+        });
         audited.and_then(|()| self.fetchers.audit()).err()
     }
 
     fn lose_changes(&self, py: Python<'_>) {
-        locked(py, &self.plane, |all| all.core.changes().take());
+        everywhere(py, &self.plane, |all| drop(all.core.changes().take()));
     }
 
     fn replication_fileno(&self) -> RawFd {
@@ -217,7 +242,8 @@ impl ReplicatedPlane {
 
     fn take_isr_changes(&self, py: Python<'_>) -> Vec<IsrChangeTuple> {
         self.isr_signal.clear();
-        let changes = locked(py, &self.plane, |all| all.core.take_isr_changes());
+        let mut changes = Vec::new();
+        everywhere(py, &self.plane, |all| changes.extend(all.core.take_isr_changes()));
         let tuples = changes.into_iter().map(|(at, change)| {
             (
                 at.topic.to_string(),
@@ -239,9 +265,11 @@ impl ReplicatedPlane {
     }
 
     fn replicas(&self, py: Python<'_>, topic: &str, partition: i32) -> PyResult<Vec<(i32, i64, i64, bool)>> {
-        let found = locked(py, &self.plane, |all| {
-            let (now, (id, _)) = (all.now(), all.core.find(topic, partition)?);
-            Some(all.core.followers(id, now))
+        // Each thread adds the fetches that it has served, so the last result is complete.
+        let mut found = None;
+        everywhere(py, &self.plane, |all| {
+            let (now, id) = (all.now(), all.core.find(topic, partition).map(|(id, _)| id));
+            found = id.map(|id| all.core.followers(id, now));
         });
         let followers = found.ok_or_else(|| missing(topic, partition))?.into_iter();
         let tuples = followers.map(|follower| {

@@ -4,7 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ottla_record::batch::BatchHeader;
-use raft::eraftpb::{Entry, EntryType, Message};
+use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ProgressState, RawNode, Ready, SnapshotStatus, StateRole};
 
 use crate::entry;
@@ -117,11 +117,11 @@ impl Quorum {
         let epoch = raft.term as i32;
         let now_leads = (raft.state == StateRole::Leader).then_some(epoch);
         if now_leads != self.leads {
-            if let Some(old) = self.leads.take() {
-                self.noop = None;
-                if std::mem::take(&mut self.claimed) {
-                    self.out.events.push(Event::Resigned { epoch: old });
-                }
+            // `noop` is kept: a leader can be deposed before its empty entry has been taken from raft.
+            if let Some(old) = self.leads.take()
+                && std::mem::take(&mut self.claimed)
+            {
+                self.out.events.push(Event::Resigned { epoch: old });
             }
             if now_leads.is_some() {
                 let store = self.raft.store();
@@ -176,7 +176,11 @@ impl Quorum {
         // because after a crash it would reuse the epoch for different batches.
         self.next.term = self.raft.raft.term;
         self.encode_into(messages, self.next.term > self.durable_term);
-        let persisted = ready.take_persisted_messages();
+        // A heartbeat response promises nothing about the log, so it does not wait for the disk. Otherwise, the leader
+        // would resign whenever its followers write a snapshot or a batch for longer than an election timeout.
+        let (heartbeats, persisted) = (ready.take_persisted_messages().into_iter())
+            .partition(|message| message.get_msg_type() == MessageType::MsgHeartbeatResponse);
+        self.encode_into(heartbeats, self.next.term > self.durable_term);
         if !ready.snapshot().is_empty() {
             self.install(&ready)?;
         }

@@ -1,4 +1,4 @@
-//! Tests of a sole voter on a real directory.
+//! Tests of one or two voters on real directories.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ottla_log::fs::{LogFs, OpenMode};
 use ottla_log::real_fs::RealFs;
+use raft::eraftpb::{Message, MessageType};
 
 use crate::*;
 
@@ -110,6 +111,50 @@ fn a_sole_voter_leads_immediately_and_commits_its_writes() {
         (status.leader_id, status.epoch, status.is_active, status.high_watermark),
         (1, 1, true, 3)
     );
+}
+
+#[test]
+fn a_follower_that_waits_for_its_disk_keeps_its_leader_in_office() {
+    let dirs = [Dir::new("slow-1"), Dir::new("slow-2")];
+    let mut configs = [1, 2].map(|node_id| QuorumConfig::new(node_id, vec![1, 2]));
+    configs[1].election_ticks *= 3; // the first voter wins
+    let mut voters = [0, 1].map(|at| Lone::try_open(&dirs[at].0, &configs[at]).unwrap());
+    let mut run = |ticks: usize, is_slow: bool| {
+        if is_slow {
+            voters[0].quorum.propose(&[Bytes::from_static(b"a")], 0).unwrap();
+        }
+        for at in [0, 1].repeat(ticks) {
+            voters[at].quorum.tick(0).unwrap();
+            let work = voters[at].quorum.take_work().unwrap();
+            for message in work.messages {
+                voters[1 - at].quorum.step(&message.bytes, 0).unwrap();
+            }
+            if let Some(job) = work.job.filter(|_| !is_slow || at == 0) {
+                let done = voters[at].writer.run(&job).unwrap();
+                voters[at].quorum.on_persisted(done).unwrap();
+            }
+        }
+        let status = voters[0].quorum.status();
+        (status.is_active, status.epoch, status.high_watermark)
+    };
+    let before = run(50, false);
+    assert!(before.0);
+    assert_eq!(run(50, true), before, "still the leader, and nothing more is committed");
+}
+
+#[test]
+fn a_leader_that_is_deposed_before_its_first_write_still_writes_a_whole_batch() {
+    let dir = Dir::new("deposed");
+    let (mut quorum, mut writer, _) =
+        Quorum::open(Arc::new(RealFs), &dir.0, &QuorumConfig::new(1, vec![1]), 0).unwrap();
+    let mut heartbeat = Message::default();
+    heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+    (heartbeat.from, heartbeat.to, heartbeat.term) = (message::raft_id(2), message::raft_id(1), 5);
+    quorum.step(&message::encode(&heartbeat).unwrap(), 0).unwrap();
+    let job = quorum.take_work().unwrap().job.unwrap();
+    quorum.on_persisted(writer.run(&job).unwrap()).unwrap();
+    let status = quorum.status();
+    assert_eq!((status.leader_id, status.epoch, status.log_end_offset), (2, 5, 1));
 }
 
 #[test]

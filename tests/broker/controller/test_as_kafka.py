@@ -35,7 +35,8 @@ def comparable(answer: Any) -> Any:
         return answer
     if answer.get("name") in {deviation.name for deviation in DEVIATIONS} and "synonyms" in answer:
         set_somewhere = [synonym for synonym in answer["synonyms"] if synonym["source"] != ConfigSource.DEFAULT]
-        return {**answer, "synonyms": set_somewhere}
+        is_default = answer["config_source"] == ConfigSource.DEFAULT
+        return {**answer, "synonyms": set_somewhere, "value": None if is_default else answer["value"]}
     return {name: comparable(value) for name, value in answer.items()}
 
 

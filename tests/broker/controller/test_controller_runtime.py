@@ -239,6 +239,29 @@ def test_a_broker_without_heartbeats_is_fenced(tmp_path: Path) -> None:
     with_runtime(make_runtime(tmp_path, follower), work)
 
 
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_broker_with_more_partitions_than_fit_a_batch_is_fenced_and_unfenced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, returns: bool
+) -> None:
+    follower = Follower()
+
+    async def work(runtime: ControllerRuntime) -> None:
+        await start_broker(runtime)
+        await create(runtime, "a", partitions=50)
+        monkeypatch.setattr("ottla.broker.controller.quorum.BATCH_BYTES_MAX", 1000)
+        monkeypatch.setattr("ottla.broker.controller.runtime.CHANGES_PER_BATCH", 7)
+        runtime.on_broker_lost(1)
+        await runtime.committed_offset()
+        if returns:
+            await start_broker(runtime)
+
+    with_runtime(make_runtime(tmp_path, follower), work)
+    (topic,) = follower.delta.topics.values()
+    assert follower.delta.brokers[1].fenced != returns
+    states = {(partition.leader, partition.partition_epoch) for partition in topic.partitions.values()}
+    assert states == {(1, 2) if returns else (-1, 1)}
+
+
 def test_a_stall_that_ends_at_a_deadline_does_not_fence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     follower = Follower()
     monkeypatch.setattr("ottla.broker.controller.runtime.monotonic", trio.current_time)

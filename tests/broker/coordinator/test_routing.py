@@ -6,10 +6,10 @@ import uuid
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 import trio
+import trio.testing
 
 from ottla._protocol.messages import read_share_group_state as reading
 from ottla._protocol.messages.add_partitions_to_txn import (
@@ -25,6 +25,7 @@ from ottla._protocol.messages.write_txn_markers import (
     WriteTxnMarkersResponse,
 )
 from ottla._protocol.versions import ApiKey
+from ottla.broker.coordinator.core.shard import TransactionEnd
 from ottla.broker.metadata import last_registration
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.records import PartitionRecord, TopicRecord
@@ -72,7 +73,7 @@ class Peers:
 
 
 class Markers:
-    async def write(self, *, partitions: list[tuple[str, int]], **_: Any) -> dict[tuple[str, int], ErrorCode]:
+    def write(self, _: TransactionEnd, partitions: list[tuple[str, int]]) -> dict[tuple[str, int], ErrorCode]:
         return dict.fromkeys(partitions, ErrorCode.NONE)
 
 
@@ -93,17 +94,13 @@ def test_markers_go_to_the_leaders_of_partitions(said: ErrorCode | None, means: 
     peers: Any = Peers(response)
     here: Any = Markers()
     markers = MarkerRouter(here, peers, node_id=1, image=lambda: IMAGE)
+    end = TransactionEnd(7, 1, commit=True, coordinator_epoch=3, transaction_version=2)
 
     async def write() -> Any:
-        return await markers.write(
-            partitions=[("t", 0), ("t", 1), ("t", 2)],
-            producer_id=7,
-            producer_epoch=1,
-            commit=True,
-            coordinator_epoch=3,
-            transaction_version=2,
-        )
+        return await markers.write(end, [("t", 0), ("t", 1), ("t", 2)])
 
+    assert markers.write_here(end, [("t", 0)]) == {("t", 0): ErrorCode.NONE}
+    assert markers.write_here(end, [("t", 0), ("t", 1)]) is None
     assert trio.run(write) == {("t", 0): ErrorCode.NONE, ("t", 1): means, ("t", 2): ErrorCode.LEADER_NOT_AVAILABLE}
     ((broker_id, api, request),) = peers.asked
     assert (broker_id, api) == (2, ApiKey.WRITE_TXN_MARKERS)
@@ -126,7 +123,7 @@ def test_a_remote_coordinator_is_queried_about_partitions() -> None:
         )
     )
     state_topic: Any = Transactions()
-    ask = AddPartitionsRouter(Mock(side_effect=AssertionError), state_topic, peers, node_id=1)
+    ask = AddPartitionsRouter(state_topic, peers, node_id=1)
 
     async def verify() -> Any:
         return await ask("x", 7, 0, [("t", 0)], verify_only=True)
@@ -166,6 +163,28 @@ def test_share_states_are_collected_from_their_coordinators() -> None:
 
     (topic,) = trio.run(read).results
     assert {p.partition: p.start_offset for p in topic.partitions} == {0: 10, 1: 20}
+
+
+@pytest.mark.parametrize(("loading_s", "expected"), [(1, ErrorCode.NONE), (60, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)])
+def test_share_states_are_initialized_after_their_coordinator_has_loaded(loading_s: float, expected: ErrorCode) -> None:
+    class States:
+        def partition_for(self, key: str) -> int:
+            return 0
+
+        def leader_of(self, partition: int) -> int:
+            return 1
+
+        async def initialize_share_group_state(self, request: Any) -> Any:
+            code = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if trio.current_time() < loading_s else ErrorCode.NONE
+            return SimpleNamespace(results=[SimpleNamespace(partitions=[SimpleNamespace(error_code=code)])])
+
+    here: Any = States()
+    request = SimpleNamespace(
+        group_id="g", topics=[SimpleNamespace(topic_id=TOPIC, partitions=[SimpleNamespace(partition=0)])]
+    )
+    initialize = ShareStateRouter(here, here, node_id=1).initialize_share_group_state
+    response = trio.run(initialize, request, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert response.results[0].partitions[0].error_code is expected
 
 
 def test_a_broker_claims_a_clean_shutdown_only_if_it_lost_nothing(

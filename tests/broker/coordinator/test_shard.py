@@ -7,6 +7,7 @@ import pytest
 from ottla.broker.coordinator.core.shard import (
     BYTES_PER_BATCH_MAX,
     RECORDS_PER_BATCH_MAX,
+    CoordinatorRecord,
     LoadedRecord,
     Outcome,
     Reply,
@@ -125,6 +126,25 @@ def test_writes_too_large_for_one_batch_are_appended_separately() -> None:
     assert (group.appends, len(group.log)) == (3, 3)
     assert not any(group.is_parked(token) for token in tokens)
     assert group.restarted().durable() == group.durable()
+
+
+@pytest.mark.parametrize("is_atomic", [False, True])
+def test_a_write_that_is_too_large_is_split_unless_it_is_atomic(is_atomic: bool) -> None:
+    group = GroupContext()
+    shard, tombstones = group.shard, [records.offset_commit_tombstone("g", "t", p) for p in range(25)]
+    write = Outcome().write if is_atomic else Outcome().write_each
+    replies = shard.submit(write(tombstones, Reply(1)), group.now)
+    appended: list[CoordinatorRecord] = []
+    while (batch := shard.next_batch()) is not None:
+        if len(batch.records) > 4:
+            replies += shard.on_append_failed(ErrorCode.MESSAGE_TOO_LARGE, group.now)
+        else:
+            assert batch.base_offset == len(appended)
+            appended += batch.records
+            shard.on_appended()
+    replies += shard.on_high_watermark(len(appended), group.now)
+    assert appended == ([] if is_atomic else tombstones)
+    assert replies == [Reply(1, None, ErrorCode.MESSAGE_TOO_LARGE if is_atomic else ErrorCode.NONE)]
 
 
 def test_a_transactional_write_is_appended_before_the_next_request_is_processed() -> None:

@@ -100,6 +100,7 @@ async def call_handler(
         version=version,
         client_id=client_id,
         now=instant(),
+        is_immediate=False,
         may_describe=lambda _topic: True,
         may_create=lambda _topic: True,
         connection=SimpleNamespace(peer=("127.0.0.1", 4242), local=("127.0.0.1", 9092), listener_name="PLAINTEXT"),

@@ -189,6 +189,20 @@ def test_each_api_reports_its_own_error_while_groups_are_loading() -> None:
     run(world, test)
 
 
+def test_a_partition_is_watched_once_however_often_its_shard_starts() -> None:
+    """A second watcher would wake Python for each commit that the data plane serves."""
+    world = World()
+
+    async def test() -> None:
+        for is_registered in (True, False, True):
+            world.publish(image_of({CONSUMER_OFFSETS: (TOPIC_ID, 3)}), is_registered=is_registered)
+            assert world.coordinator.runtime.is_ready(0) is is_registered
+        assert [partition and partition.watchers for partition in world.partitions.values()] == [1, 1, 1]
+        await trio.lowlevel.checkpoint()
+
+    run(world, test)
+
+
 def test_the_coordinator_follows_partition_leadership() -> None:
     world = World()
 

@@ -122,7 +122,7 @@ def test_cache_hits_are_reported_once_to_the_state_machine_on_request(world: Wor
         lambda world: world.cache.withdraw_groups(MEMBER.partition, ["other", "group"]),
         lambda world: world.cache.withdraw_partition(MEMBER.partition),
         lambda world: world.cache.withdraw_all(),
-        lambda world: world.connection.evict_cached_response(),
+        lambda world: world.connection.evict(ApiKey.HEARTBEAT),
     ],
     ids=["of groups", "of a partition", "all", "of a connection"],
 )

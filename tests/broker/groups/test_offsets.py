@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 
 import pytest
+from msgspec.structs import astuple
 
 from ottla._protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
 from ottla.broker.coordinator.core.shard import LoadedRecord, TransactionMarker
@@ -329,7 +330,7 @@ class TestTransactions:
         self.begun(group)
         group.log += [records.offset_commit_tombstone("x", "x", 0)]
         group.machine.replay(
-            LoadedRecord(1, *records.offset_commit(GROUP, "topic", 0, records.OffsetCommitValue(11))[:2])
+            LoadedRecord(1, *astuple(records.offset_commit(GROUP, "topic", 0, records.OffsetCommitValue(11)))[:2])
         )
         group.machine.replay_marker(TransactionMarker(2, 42, True))
         group.machine.commit(3)

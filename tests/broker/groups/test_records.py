@@ -51,10 +51,10 @@ def test_offset_commits_match_kafka_byte_for_byte(
     at = (decoded_key.group, decoded_key.topic, decoded_key.partition)
     assert at == (kafka_key["group"], kafka_key["topic"], kafka_key["partition"])
     if value is None:
-        assert records.offset_commit_tombstone(*at)[:2] == (key, None)
+        assert structs.astuple(records.offset_commit_tombstone(*at))[:2] == (key, None)
         return
     decoded = records.decode_offset_commit_value(value)
-    assert records.offset_commit(*at, decoded)[:2] == (key, value)
+    assert structs.astuple(records.offset_commit(*at, decoded))[:2] == (key, value)
     data = kafka_value["data"]
     assert (decoded.offset, decoded.metadata, decoded.commit_timestamp_ms) == (
         data["offset"],
@@ -75,10 +75,10 @@ def test_group_metadata_matches_kafka_byte_for_byte(
 ) -> None:
     assert records.decode_key(key) == GroupMetadataKey(group=kafka_key["group"])
     if value is None:
-        assert records.group_metadata_tombstone(kafka_key["group"])[:2] == (key, None)
+        assert structs.astuple(records.group_metadata_tombstone(kafka_key["group"]))[:2] == (key, None)
         return
     decoded = decode_group_metadata(value)
-    assert records.group_metadata(kafka_key["group"], decoded)[:2] == (key, value)
+    assert structs.astuple(records.group_metadata(kafka_key["group"], decoded))[:2] == (key, value)
     data = kafka_value["data"]
     assert (decoded.protocol_type, decoded.generation, decoded.protocol, decoded.leader) == (
         data["protocolType"],
@@ -121,7 +121,7 @@ def test_consumer_and_share_group_records_match_kafka_byte_for_byte(
 ) -> None:
     content = records.decode(key, value)
     assert not isinstance(content, int)
-    assert codec.record(content.key, content.value) == (key, value, content)
+    assert structs.astuple(codec.record(content.key, content.value)) == (key, value, content)
     assert comparable(content.key) == list(kafka_key.values())
     if content.value is not None:
         assert comparable(content.value) == as_kafka_reads(kafka_value["data"])
@@ -283,5 +283,5 @@ def test_the_offsets_of_a_request_are_encoded_and_replayed_like_single_ones(
         value = OffsetCommitValue(p.committed_offset, p.committed_leader_epoch, metadata, 1_000, -1, topic.topic_id)
         single = records.offset_commit("group", topic.name, p.partition_index, value)
         assert (record.key, record.value) == (single.key, single.value)
-        read[topic.name, p.partition_index] = value._replace(record_offset=offset)
+        read[topic.name, p.partition_index] = structs.replace(value, record_offset=offset)
     assert commits.values(7) == read

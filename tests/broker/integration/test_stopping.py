@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import select
 import socket
 import struct
 import time
@@ -94,6 +95,7 @@ def test_accepted_records_are_acknowledged_before_shutdown(tmp_path: Path) -> No
             socks = [stack.enter_context(socket.create_connection(("127.0.0.1", broker.port))) for _ in range(20)]
             for sock in socks:
                 sock.sendall(request * 50)
+            assert select.select(socks, [], [], 60)[0], "the broker has begun to accept records"
             assert broker.terminate() == 0
             acknowledged = sum(answers_until_the_end(sock) for sock in socks)
         broker.start()

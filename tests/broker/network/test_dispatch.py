@@ -21,7 +21,7 @@ from ottla.broker.network.pending_reply import PendingReply
 from ottla.broker.observability.metrics import Metrics
 from ottla.errors import ErrorCode, KafkaError
 
-OPEN: Any = SimpleNamespace(authorizer=None, check=lambda *_: None, on_request=lambda *_, **__: 0)
+OPEN: Any = SimpleNamespace(authorizer=None, check=lambda *_: None, is_enabled=False, on_request=lambda *_, **__: 0)
 """No authorization and no quotas."""
 CLIENT: Any = SimpleNamespace(authenticator=None, principal="User:ANONYMOUS", is_node=lambda _: False)
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.network.pending_reply import PendingReply, finished
+from ottla.broker.network.pending_reply import PendingReply, chained, finished
 
 
 def fail() -> int:
@@ -37,6 +37,32 @@ def test_each_step_receives_the_result_of_the_previous_one(begin: Callable[[], i
     assert not came
     later.complete(begin)
     assert came == expected
+
+
+@pytest.mark.parametrize(("begin", "expected"), [(lambda: 1, 21), (fail, -1)])
+@pytest.mark.parametrize("waits_again", [False, True])
+def test_a_chain_ends_with_the_second_result_or_the_first_error(
+    begin: Callable[[], int], expected: int, waits_again: bool
+) -> None:
+    came: list[int] = []
+    first, second = PendingReply(lambda: None), PendingReply(lambda: None)
+    whole = chained(first, lambda found: second if waits_again else found * 20)
+    whole.then(counted).then(lambda get: came.append(get()))
+    first.complete(begin)
+    assert bool(came) == (not waits_again or begin is fail)
+    second.complete(lambda: 20)
+    assert came == [expected]
+
+
+@pytest.mark.parametrize("expected", ["first", "second"])
+def test_cancelling_a_chain_cancels_the_reply_that_it_waits_for(expected: str) -> None:
+    dropped: list[str] = []
+    first, second = PendingReply(lambda: dropped.append("first")), PendingReply(lambda: dropped.append("second"))
+    whole = chained(first, lambda _: second)
+    if expected == "second":
+        first.complete(lambda: 1)
+    whole.cancel()
+    assert dropped == [expected]
 
 
 def test_a_waiting_task_receives_the_result() -> None:

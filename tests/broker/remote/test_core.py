@@ -13,7 +13,14 @@ from ottla.broker.config import BrokerConfig, LogConfig
 from ottla.broker.remote.core.layout import seal, unseal
 from ottla.broker.remote.core.manifest import Chunk, Footer, Manifest, describe_object
 from ottla.broker.remote.core.policy import retained_from, rows_to_compact
-from ottla.broker.remote.core.wal import Entry, MissingRecords, Piece, continuation
+from ottla.broker.remote.core.wal import (
+    Entry,
+    MissingRecords,
+    Piece,
+    continuation,
+    directory_bytes_max,
+    encode_directory,
+)
 
 
 def manifest_of(count: int) -> Manifest:
@@ -28,6 +35,22 @@ def manifest_of(count: int) -> Manifest:
 
 def config(**overrides: object) -> LogConfig:
     return LogConfig.resolve({k.replace("_", "."): str(v) for k, v in overrides.items()}, BrokerConfig.load({}))
+
+
+def test_a_reader_that_advances_adds_whole_runs() -> None:
+    footer = Footer(tuple(Chunk(10 * number, 100 * number, 0, 0) for number in range(1, 9)))
+    assert footer.runs(0, 400, 300) == [range(3), range(3, 6)]
+    assert footer.runs(10, 400, 300) == [range(1, 3), range(3, 6)]
+    assert footer.runs(35, 400, 300) == [range(3, 6), range(6, 8)]
+    assert footer.runs(0, 200, 50) == [range(1), range(1, 2)]
+    assert footer.runs(80, 400, 300) == []
+
+
+@pytest.mark.parametrize("count", [0, 1, 100])
+def test_the_longest_directory_fits_its_space(count: int) -> None:
+    numbers: dict[str, Any] = dict.fromkeys(Entry.__struct_fields__, -(2**63))
+    entry = Entry(**numbers | {"topic_id": uuid.uuid4()})
+    assert len(encode_directory([entry] * count)) <= directory_bytes_max(count)
 
 
 def test_no_changed_byte_of_a_manifest_goes_unnoticed() -> None:
@@ -81,6 +104,6 @@ def test_a_gap_in_a_write_ahead_log_ends_it_unless_it_hides_acknowledged_records
         entry = Entry(**place, base_offset=base_offset, end_offset=base_offset + 10, committed_offset=committed_offset)
         return Piece(entry, base_offset)
 
-    assert continuation([piece(40, 30), piece(20, 10), piece(0, 0), piece(10, 0)], 15, "wal") == [10, 20]
+    assert continuation([piece(40, 30), piece(20, 10), piece(0, 0), piece(10, 0)], 15, "wal") == ([10, 20], 30)
     with pytest.raises(MissingRecords, match="from offset 10"):
         continuation([piece(0, 0), piece(20, 20)], 0, "wal")

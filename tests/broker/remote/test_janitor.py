@@ -14,7 +14,7 @@ from ottla.broker.metadata.core.image import EMPTY_IMAGE
 from ottla.broker.remote import janitor
 from ottla.broker.remote.bucket import Bucket
 from ottla.broker.remote.core.layout import wal_key
-from ottla.broker.remote.core.wal import encode_object
+from ottla.broker.remote.core.wal import encode_directory
 
 
 def test_a_brokers_closed_log_is_deleted_although_it_has_no_new_one(
@@ -32,7 +32,7 @@ def test_a_brokers_closed_log_is_deleted_although_it_has_no_new_one(
         cleaner = janitor.Janitor(Bucket(store), metadata, delete_delay_ms=0)
         cleaner.own_wal = "1-current"
         for name in ("1-current", "1-earlier"):
-            store.put(wal_key(name, 0), encode_object([]))
+            store.put(wal_key(name, 0), encode_directory([]))
         with trio.fail_after(20):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(cleaner.run)

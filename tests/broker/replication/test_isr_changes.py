@@ -58,8 +58,10 @@ class Plane:
         self.told.append(("refused", *refused))
         self.settled.set()
 
-    def lead(self, topic: str, partition: int, *, isr: Sequence[int], partition_epoch: int, **_: Any) -> None:
-        self.told.append(("lead", topic, partition, tuple(isr), partition_epoch))
+    def lead(
+        self, topic: str, partitions: Sequence[int], *, isr: Sequence[int], partition_epoch: int, **_: Any
+    ) -> None:
+        self.told += [("lead", topic, partition, tuple(isr), partition_epoch) for partition in partitions]
         self.settled.set()
 
 

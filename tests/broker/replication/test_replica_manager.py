@@ -74,11 +74,11 @@ class NotedPlane:
     def set_leadership(self, topic: str, partition: int, leader_epoch: int, *_now: int) -> None:
         self.calls.append(("lead", topic, partition, leader_epoch))
 
-    def lead(self, topic: str, partition: int, *, leader_epoch: int, **_: Any) -> None:
-        self.calls.append(("lead", topic, partition, leader_epoch))
+    def lead(self, topic: str, partitions: list[int], *, leader_epoch: int, **_: Any) -> None:
+        self.calls += [("lead", topic, partition, leader_epoch) for partition in partitions]
 
-    def follow(self, topic: str, partition: int, *, leader_id: int, leader_epoch: int, **_: Any) -> None:
-        self.calls.append(("follow", topic, partition, leader_id, leader_epoch))
+    def follow(self, topic: str, partitions: list[int], *, leader_id: int, leader_epoch: int, **_: Any) -> None:
+        self.calls += [("follow", topic, partition, leader_id, leader_epoch) for partition in partitions]
 
     def set_partition_count(self, topic: str, topic_id: bytes, count: int) -> None:
         """Do nothing. tests/broker/share/integration/test_cluster_queues.py covers the effect of this call."""
@@ -413,6 +413,18 @@ def test_a_replica_that_moves_before_a_stalled_disk_has_deleted_it_follows_the_l
         assert plane.served.keys() == {("t", index) for index in range(3) if moves[-1] == NODE}
 
     run(scenario, stall_timeout_s=STALL_TIMEOUT_S)
+
+
+def test_each_partition_of_a_large_change_gets_its_own_role_once() -> None:
+    async def scenario(_publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
+        indexes = range(150)
+        await commit(TopicRecord(name="t", topic_id=TOPIC), *map(partition_record, indexes))
+        plane.calls.clear()
+        changed = (*indexes, *indexes[::3])
+        await commit(*(PartitionChangeRecord(partition_id=index, topic_id=TOPIC, leader=NODE) for index in changed))
+        assert sorted(plane.calls) == [("lead", "t", index, changed.count(index)) for index in indexes]
+
+    run(scenario)
 
 
 def test_opening_many_partitions_is_no_stall_while_it_makes_progress() -> None:

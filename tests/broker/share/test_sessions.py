@@ -16,7 +16,7 @@ KEY = SessionKey("g", "m")
 
 
 def fetch(sessions: ShareSessions, epoch: int, *wanted: int, key: SessionKey = KEY, **fields: Any) -> ShareSession:
-    given = {"connection_id": 1, "forgotten": (), "acknowledges": False, "partitions_max": 5} | fields
+    given = {"connection_id": 1, "owner": "a", "forgotten": (), "acknowledges": False, "partitions_max": 5} | fields
     given["forgotten"] = [(TOPIC, i) for i in given["forgotten"]]
     return sessions.fetch(key, epoch, wanted=[(TOPIC, i) for i in wanted], **given)
 
@@ -100,3 +100,32 @@ def test_partitions_are_served_round_robin() -> None:
         assert sorted(session.rotated()) == [(TOPIC, i) for i in range(3)]
         fetch(sessions, epoch)
     assert firsts == [0, 1, 2, 0, 1, 2]
+
+
+def test_one_principal_cannot_keep_all_sessions() -> None:
+    sessions = ShareSessions(4)
+    displaced: list[SessionKey] = []
+    sessions.on_displaced = displaced.append
+    keys = [SessionKey("g", str(number)) for number in range(7)]
+    for key, owner in zip(keys[:6], "aaaabb", strict=True):
+        fetch(sessions, 0, 1, key=key, owner=owner)
+    for owner in "ab":
+        assert refusal(sessions, 0, key=keys[6], owner=owner) is ErrorCode.SHARE_SESSION_LIMIT_REACHED
+    assert displaced == keys[:2]
+    assert refusal(sessions, 1, key=keys[0]) is ErrorCode.SHARE_SESSION_NOT_FOUND
+
+
+def test_the_partitions_of_all_sessions_are_bounded_and_divided_between_principals() -> None:
+    sessions = ShareSessions(10, total_partitions_max=6)
+    second, third = SessionKey("g", "second"), SessionKey("g", "third")
+    fetch(sessions, 0, 1, 2, 3)
+    fetch(sessions, 0, 1, 2, key=second)
+    assert refusal(sessions, 0, wanted=(1, 2), key=third) is ErrorCode.SHARE_SESSION_LIMIT_REACHED
+    assert refusal(sessions, 1, wanted=(4, 5)) is ErrorCode.SHARE_SESSION_LIMIT_REACHED
+    fetch(sessions, 1, forgotten=(3,))
+    fetch(sessions, 2, 4, 5)
+    assert len(sessions) == 2
+    fetch(sessions, 0, 1, 2, key=third, owner="b")
+    assert sessions.get(KEY) is None
+    fetch(sessions, 1, 3, 4, key=second)
+    assert len(sessions) == 2

@@ -47,7 +47,7 @@ class Member:
 
     def begin(self) -> ShareSession:
         return self.fetches.sessions.fetch(
-            self.key, 0, connection_id=1, wanted=[AT], forgotten=(), acknowledges=False, partitions_max=10
+            self.key, 0, connection_id=1, owner="a", wanted=[AT], forgotten=(), acknowledges=False, partitions_max=10
         )
 
     async def fetch(self, *, min_bytes: int = 1) -> dict[Any, Fetched]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 from ottla.broker.transactions.core.config import TransactionConfig
@@ -79,6 +80,38 @@ def test_the_end_of_the_next_transaction_waits_for_the_end_of_this_one() -> None
     bench.complete(bench.completions[0])
     assert bench.ended(again) == (NONE, producer_id, epoch + 1), "a repetition"
     assert bench.ended(bench.send_end((producer_id, epoch - 1), commit=False))[0] is ErrorCode.PRODUCER_FENCED
+
+
+def test_a_waiting_request_can_be_written_together_with_the_completion() -> None:
+    bench, producer = opened()
+    _, producer_id, epoch = bench.end(producer, commit=True)
+    add = bench.send_add((producer_id, epoch), A)
+    bench.holding = True
+    bench.complete(bench.completions[0])
+    bench._submit(bench.machine.release("tx", bench.now))
+    assert add not in bench.replies
+    bench.let_go()
+    assert bench.added(add) is NONE
+    assert (bench.state().state, bench.state().partitions) == (TransactionState.ONGOING, {A})
+
+
+def test_a_late_commit_of_one_completion_releases_no_request_that_waits_for_the_next() -> None:
+    """Otherwise, the request would replace the next transaction's decision before its markers are written."""
+    bench, producer = opened()
+    _, producer_id, epoch = bench.end(producer, commit=True)
+    bench.send_add((producer_id, epoch), A)
+    bench.holding = True
+    bench.complete(bench.completions[0])
+    bench._submit(bench.machine.release("tx", bench.now))
+    bench.send_init()  # aborts the transaction that was just opened
+    init = bench.send_init()
+    bench.holding = False
+    bench.let_go()
+    assert init not in bench.replies
+    assert bench.state().state is TransactionState.PREPARE_ABORT
+    assert [(each.commit, each.partitions) for each in bench.completions] == [(False, {A})]
+    bench.complete(bench.completions[0])
+    assert bench.initialised(init)[0] is NONE
 
 
 def test_the_end_of_the_next_transaction_is_rejected_when_this_one_takes_long() -> None:
@@ -319,7 +352,7 @@ def test_unreadable_records_do_not_affect_others() -> None:
     bench, _ = opened()
     log = [CoordinatorRecord(b"\0\x09?", b""), CoordinatorRecord(b"\0\0\0\2tx", b"\0\1"), *bench.log]
     loaded = TransactionBench(log)
-    assert loaded.state() == bench.state()._replace(last_producer_epoch=-1)
+    assert loaded.state() == replace(bench.state(), last_producer_epoch=-1)
     report = loaded.machine.load_report()
     assert report == {"transactional_ids": 1, "open": 1, "to_be_ended": 0, "ignored": 1, "malformed": 1}
 

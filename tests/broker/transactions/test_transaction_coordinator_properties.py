@@ -10,6 +10,7 @@ from __future__ import annotations
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from msgspec.structs import replace
 
 from ottla.broker.transactions.core.ending import PendingCompletion
 from ottla.broker.transactions.core.transaction import PREPARED, TransactionState
@@ -196,7 +197,7 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         for name, transaction in bench.machine.transactions():
             assert transaction.state not in {*PREPARED, TransactionState.ONGOING}, name
             reloaded = bench.again().machine.describe(name)
-            assert reloaded == transaction._replace(last_producer_epoch=-1)
+            assert reloaded == replace(transaction, last_producer_epoch=-1)
 
 
 TransactionCoordinatorModel.TestCase.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)

@@ -10,6 +10,7 @@ import trio
 import trio.testing
 
 from ottla.broker.coordinator.core.shard import TransactionEnd
+from ottla.broker.network.pending_reply import PendingReply, result_of
 from ottla.broker.transactions.markers import COMMIT_TIMEOUT_S, TransactionMarkers
 from ottla.errors import ErrorCode, KafkaError
 from tests.kit.fakes import FakePartition
@@ -23,7 +24,8 @@ class World:
 
     def __init__(self) -> None:
         self.partitions = {at: FakePartition() for at in (A, B, GROUPS)}
-        self.groups_answer = trio.Event()
+        self.is_group_ready = False
+        self.group_reply = PendingReply(lambda: None)
         self.groups_error: ErrorCode | None = None
         self.ended: list[tuple[int, TransactionEnd]] = []
         self.markers = TransactionMarkers(cast(Any, self), self.end_offsets)
@@ -31,21 +33,16 @@ class World:
     def partition(self, topic: str, index: int) -> FakePartition | None:
         return self.partitions.get((topic, index))
 
-    async def end_offsets(self, partition: int, end: TransactionEnd) -> None:
-        await self.groups_answer.wait()
+    def end_offsets(self, partition: int, end: TransactionEnd) -> PendingReply | None:
         if self.groups_error is not None:
             raise KafkaError(self.groups_error)
         self.ended.append((partition, end))
+        return None if self.is_group_ready else self.group_reply
 
     async def write(self, *partitions: tuple[str, int]) -> Mapping[tuple[str, int], ErrorCode]:
-        return await self.markers.write(
-            producer_id=7,
-            producer_epoch=2,
-            commit=True,
-            coordinator_epoch=5,
-            transaction_version=2,
-            partitions=partitions,
-        )
+        found = self.markers.write(TransactionEnd(7, 2, True, 5, 2), partitions)
+        results: Mapping[tuple[str, int], ErrorCode] = await result_of(found)
+        return results
 
     def commit(self, at: tuple[str, int]) -> None:
         for pending in self.partitions[at].pending:
@@ -54,13 +51,17 @@ class World:
 
     @property
     def is_at_rest(self) -> bool:
-        return not self.markers._waiting and not any(p.watchers for p in self.partitions.values())
+        return not (self.markers._waiting or self.markers._writes or any(p.watchers for p in self.partitions.values()))
 
 
 def run(test: Callable[[World], Awaitable[None]]) -> None:
     async def main() -> None:
         world = World()
-        await test(world)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(world.markers.run)
+            with trio.fail_after(10 * COMMIT_TIMEOUT_S):
+                await test(world)
+            nursery.cancel_scope.cancel()
         assert world.is_at_rest
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
@@ -68,7 +69,6 @@ def run(test: Callable[[World], Awaitable[None]]) -> None:
 
 def test_the_write_returns_when_every_marker_is_committed() -> None:
     async def test(world: World) -> None:
-        world.groups_answer.set()
         results: list[Mapping[tuple[str, int], ErrorCode]] = []
         async with trio.open_nursery() as nursery:
 
@@ -82,6 +82,9 @@ def test_the_write_returns_when_every_marker_is_committed() -> None:
             await trio.testing.wait_all_tasks_blocked()
             assert not results
             world.commit(B)
+            await trio.testing.wait_all_tasks_blocked()
+            assert not results
+            world.group_reply.complete(lambda: None)
         assert results == [dict.fromkeys((A, GROUPS, B), ErrorCode.NONE)]
         end = TransactionEnd(7, 2, True, 5, 2)
         assert world.partitions[A].markers == [end._asdict()]
@@ -101,7 +104,6 @@ def test_the_write_returns_when_every_marker_is_committed() -> None:
 def test_group_errors_are_translated_for_the_transaction_coordinator(said: ErrorCode, told: ErrorCode) -> None:
     async def test(world: World) -> None:
         world.groups_error = said
-        world.groups_answer.set()
         assert await world.write(GROUPS) == {GROUPS: told}
 
     run(test)
@@ -111,7 +113,7 @@ def test_each_partition_has_its_own_result() -> None:
     async def test(world: World) -> None:
         world.partitions[A].error = ErrorCode.INVALID_PRODUCER_EPOCH
         with trio.move_on_after(1):
-            world.groups_answer.set()
+            world.is_group_ready = True
             results = await world.write(A, ("absent", 0), GROUPS)
         assert results == {
             A: ErrorCode.INVALID_PRODUCER_EPOCH,
@@ -144,9 +146,11 @@ def test_a_lost_marker_and_a_deleted_partition_are_not_waited_for() -> None:
 
 def test_the_wait_for_a_stalled_disk_is_bounded() -> None:
     async def test(world: World) -> None:
+        await trio.sleep(7)
         started_s = trio.current_time()
         assert await world.write(A, GROUPS) == dict.fromkeys((A, GROUPS), ErrorCode.REQUEST_TIMED_OUT)
         assert trio.current_time() - started_s == pytest.approx(COMMIT_TIMEOUT_S)
+        world.group_reply.complete(lambda: None)  # too late, and ignored
 
     run(test)
 

@@ -36,10 +36,10 @@ def test_clients_raise_in_a_forked_child_and_the_parent_continues() -> None:
                 admin.topics.list_topics,
             )
             for use in uses:
-                child = fork.Process(target=raises, args=(use, results))
+                child = fork.Process(target=raises, args=(use, results), daemon=True)
                 child.start()
-                assert "create a new one in the child" in results.get()
-                child.join(30)
+                child.join(60)
                 assert child.exitcode == 0
+                assert "create a new one in the child" in results.get()
             producer.send_and_wait("letters", b"c")
         broker.assert_records("letters", ["a", "c"])

@@ -37,6 +37,7 @@ from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.config import GroupConfig
 from ottla.broker.groups.core.machine import GroupMachine
 from ottla.errors import ErrorCode
+from tests.kit.groups.grants import Grants
 from tests.kit.groups.standing import Key, StandingBeats
 
 WALL_START_MS = 1_750_000_000_000
@@ -82,6 +83,7 @@ class GroupContext:
         self._tokens = 0
         self.machine = GroupMachine(self.config)
         self.standing = StandingBeats(self.machine)
+        self.grants = Grants(self.machine, GROUP)
         self.shard = Shard(self.machine, write_timeout_ms=WRITE_TIMEOUT_MS)
         self.shard.load(
             [LoadedRecord(offset, r.key, r.value) for offset, r in enumerate(self.log)],
@@ -158,7 +160,9 @@ class GroupContext:
                 self._note_reply(reply)
             batch = self.shard.next_batch()
             if batch is None or (self.gathering and not self.shard.is_due):
-                self.standing.withdraw(self.machine.table.take_changed())
+                changed = self.machine.table.take_changed()
+                self.standing.withdraw(changed)
+                self.grants.on_decided(changed)
                 return
             if self.append_error is not None:
                 replies = self.shard.on_append_failed(self.append_error, self.now)

@@ -26,6 +26,7 @@ from ottla.broker.groups.core.config import GroupConfig
 from ottla.broker.groups.core.machine import GroupMachine
 from ottla.errors import ErrorCode
 from tests.kit.groups.context import GROUP, WRITE_TIMEOUT_MS, GroupContext
+from tests.kit.groups.grants import Grants
 from tests.kit.groups.standing import StandingBeats
 
 Logged = LoadedRecord | TransactionMarker
@@ -41,6 +42,7 @@ class TransactionalContext(GroupContext):
         self.high_watermark = len(self.entries)
         self.machine = GroupMachine(self.config)
         self.standing = StandingBeats(self.machine)
+        self.grants = Grants(self.machine, GROUP)
         self.shard = Shard(self.machine, write_timeout_ms=WRITE_TIMEOUT_MS)
         self.shard.load(self.entries, end_offset=len(self.entries), high_watermark=len(self.entries))
         self._take(self.shard.finish_loading(self.now))

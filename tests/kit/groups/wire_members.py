@@ -1,8 +1,9 @@
-"""Group members of both protocols that talk to a running broker."""
+"""Group members of both protocols that talk to a running broker, and their offset requests."""
 
 from __future__ import annotations
 
 import uuid
+from typing import Any
 
 from ottla._protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
@@ -10,13 +11,25 @@ from ottla._protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatResponse,
 )
 from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla._protocol.messages.heartbeat import HeartbeatRequest
 from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla._protocol.messages.offset_commit import (
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic,
+)
+from ottla._protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchRequestTopics,
+)
 from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from tests.kit.wire import Wire
 
+COMMIT_VERSION = 9
 SESSION_MS = 600
 SETTINGS = {
     "group.min.session.timeout.ms": "100",
@@ -109,3 +122,45 @@ class Consumer:
                 group_id=self.group, member_id=self.member_id, member_epoch=self.epoch, topic_partitions=None
             )
         )
+
+
+def prepare(port: int) -> None:
+    with Wire(port) as wire:
+        wire.create("topic")
+        wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
+
+
+def commit_request(
+    group: str,
+    offset: int,
+    *,
+    topic: str = "topic",
+    member_id: str = "",
+    generation_id: int = -1,
+    instance_id: str | None = None,
+) -> OffsetCommitRequest:
+    partition = OffsetCommitRequestPartition(partition_index=0, committed_offset=offset, committed_metadata="")
+    return OffsetCommitRequest(
+        group_id=group,
+        member_id=member_id,
+        group_instance_id=instance_id,
+        generation_id_or_member_epoch=generation_id,
+        topics=(OffsetCommitRequestTopic(name=topic, partitions=(partition,)),),
+    )
+
+
+def commit(wire: Wire, group: str, offset: int, **options: Any) -> ErrorCode:
+    answer = wire.ask(ApiKey.OFFSET_COMMIT, COMMIT_VERSION, commit_request(group, offset, **options))
+    code: ErrorCode = answer.topics[0].partitions[0].error_code
+    return code
+
+
+def fetch(wire: Wire, group: str, *, topic: str = "topic", stable: bool = False) -> int | ErrorCode:
+    wanted = OffsetFetchRequestGroup(
+        group_id=group, topics=(OffsetFetchRequestTopics(name=topic, partition_indexes=(0,)),)
+    )
+    answer = wire.ask(ApiKey.OFFSET_FETCH, 8, OffsetFetchRequest(groups=(wanted,), require_stable=stable))
+    found = answer.groups[0].topics[0].partitions[0]
+    error: ErrorCode = found.error_code
+    offset: int = found.committed_offset
+    return offset if error is ErrorCode.NONE else error

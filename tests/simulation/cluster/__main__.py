@@ -103,6 +103,7 @@ def _live(
         seed, Path("data"), is_harsh=is_harsh, is_verbose=is_verbose, condition=condition, storage=storage, end=end
     )
     if bug:
+        world.commits_offsets = False  # unless the bug concerns them: their checks would hide the bug's own symptom
         getattr(bugs, bug)(world)
     trio.run(world.live, clock=world.loop, instruments=[world.loop])
 

@@ -12,10 +12,12 @@ from ottla._native import DataPlane, ReplicatedPlane
 from ottla._objects.store import ConditionFailed
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.controller.core.partition_control import PartitionControl
+from ottla.broker.coordinator.delegation import Delegation
+from ottla.broker.groups.heartbeat_cache import HeartbeatCache
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.remote.bucket import Bucket
 from ottla.broker.remote.core.layout import fence_key, wal_key
-from ottla.broker.remote.core.wal import encode_object
+from ottla.broker.remote.core.wal import encode_directory
 from ottla.broker.remote.wal import WriteAheadLog
 from ottla.broker.remote.wal_reader import FencedLog
 from ottla.broker.replication.manager import ReplicaManager
@@ -38,13 +40,14 @@ def early_watermark(_: World) -> None:
     hasty: dict[tuple[int, str, int], tuple[int, bool]] = {}
     """(Latest partition epoch, bug is active) by node and partition. The data plane ignores older epochs."""
 
-    def lead(lead: Any, plane: Any, topic: str, index: int, **role: Any) -> None:
+    def lead(lead: Any, plane: Any, topic: str, indexes: Sequence[int], **role: Any) -> None:
         node_id = current().node.node_id
         # Exclude PASSING_TOPIC, because its partition epochs restart each time it is recreated.
         is_hasty = len(role["isr"]) == len(role["replicas"]) and topic != PASSING_TOPIC
         latest = role["partition_epoch"], is_hasty
-        hasty[node_id, topic, index] = max(latest, hasty.get((node_id, topic, index), latest))
-        lead(plane, topic, index, **role | {"isr": [node_id] if is_hasty else role["isr"]})
+        for index in indexes:
+            hasty[node_id, topic, index] = max(latest, hasty.get((node_id, topic, index), latest))
+        lead(plane, topic, indexes, **role | {"isr": [node_id] if is_hasty else role["isr"]})
 
     def take_isr_changes(take: Any, plane: Any) -> list[Proposal]:
         return [proposal for proposal in take(plane) if not hasty[current().node.node_id, *proposal[:2]][1]]
@@ -79,7 +82,7 @@ def isr_without_the_controller(_: World) -> None:
                 asked.append((topic, index, leader_epoch, epoch // between, members))
                 continue
             role = {"leader_epoch": leader_epoch, "partition_epoch": (epoch + 1) / between, "isr": isr}
-            changes._plane.lead(topic, index, **role, replicas=partition.replicas, now_ms=now_ms(), wall_ms=wall_ms())
+            changes._plane.lead(topic, [index], **role, replicas=partition.replicas, now_ms=now_ms(), wall_ms=wall_ms())
         return [(*again[:3], again[3] * between, again[4]) for again in await ask(changes, asked)]
 
     _replace(ReplicatedPlane, "lead", spread)
@@ -116,6 +119,18 @@ def unchecked_addresses(_: World) -> None:
 def unconfirmed_leadership(_: World) -> None:
     """A group coordinator returns stable offsets without checking that it still leads."""
     _replace(GroupCoordinator, "check_leadership", lambda *_: None)
+
+
+def unreplayed_commits(world: World) -> None:
+    """A group coordinator reads offsets without replaying the commits that the data plane has served."""
+    world.commits_offsets = True
+    _replace(Delegation, "catch_up", lambda catch_up, it, *, suspends: suspends and catch_up(it, suspends=True))
+
+
+def kept_grants(world: World) -> None:
+    """The data plane keeps serving a member's commits after its group has changed."""
+    world.commits_offsets = True
+    _replace(HeartbeatCache, "withdraw_groups", lambda *_: None)
 
 
 def no_question(_: World) -> None:
@@ -162,7 +177,7 @@ def manifest_without_if_match(_: World) -> None:
 
 def seal_at_next_number(world: World) -> None:
     """In place of a fence, a successor creates the write-ahead log's next object, so that its writer cannot."""
-    store, seal, sealed = world.store, encode_object([]), set()
+    store, seal, sealed = world.store, encode_directory([]), set()
     assert store is not None
 
     def put(put: Any, key: str, content: bytes) -> None:

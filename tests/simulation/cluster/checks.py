@@ -55,6 +55,8 @@ class Checks:
         self._leaders: dict[tuple[str, int, int], str] = {}
         self._replicas: dict[ServerProcess, dict[tuple[str, int], list[Any]]] = defaultdict(dict)
         """The open replicas of each process, with the offset below which they were compared."""
+        self._local_starts: dict[tuple[str, tuple[str, int]], int] = {}
+        """The local start offset of each tiered replica at its last comparison, by host and partition."""
         before(ControllerRuntime, "on_claimed", lambda _, epoch: self._on_leader("metadata", 0, epoch))
         before(ClusterNode, "on_committed", lambda _, batches: self._on_metadata(batches))
         before(ReplicaManager, "_set_role", lambda _, *arguments: self._on_role(*arguments))
@@ -82,17 +84,18 @@ class Checks:
                 agrees = self._metadata.setdefault(offset, entry) == entry
                 self.expect(agrees, f"committed logs differ: {current().host} has other metadata at {offset}")
 
-    def _on_role(self, topic: str, index: int, role: Role) -> None:
+    def _on_role(self, topic: str, indexes: list[int], role: Role) -> None:
         process = current()
         if topic == PASSING_TOPIC or process.plane is None:
             return
-        if isinstance(role, Leader):
-            self._on_leader(topic, index, role.leader_epoch)
-        self._replicas[process].setdefault((topic, index), [0])
+        for index in indexes:
+            if isinstance(role, Leader):
+                self._on_leader(topic, index, role.leader_epoch)
+            self._replicas[process].setdefault((topic, index), [0])
 
     def _on_opening(self, opening: Any) -> None:
         if "diskless.enable" in opening.config:  # a lone replica gets its role as it is opened
-            self._on_role(opening.topic, opening.partition, opening.role)
+            self._on_role(opening.topic, [opening.partition], opening.role)
 
     def on_step(self, process: ServerProcess, plane: DataPlane) -> None:
         missed = plane.audit()
@@ -108,9 +111,11 @@ class Checks:
             elif high_watermark < compared[0]:
                 went_back = f"the high watermark of {at} went back from {compared[0]} on {process.host}"
                 # If the log start offset is inside a batch, an empty replica restarts at that batch's base offset, as
-                # in Kafka.
+                # in Kafka. So does a replica that has all its records in the bucket and lost its leader epochs in a
+                # power failure.
                 starts_over = high_watermark == partition.offsets().log_start_offset
-                was_deleted = starts_over and compared[0] <= self.deleted_below.get(at, 0)
+                empty_below = max(self.deleted_below.get(at, 0), self._local_starts.get((process.host, at), 0))
+                was_deleted = starts_over and compared[0] <= empty_below
                 # A log that failed restarts from its checkpointed high watermark.
                 self.expect(process.node.may_fail or was_deleted, went_back)
                 compared[0] = high_watermark
@@ -121,6 +126,7 @@ class Checks:
         if partition.is_remote:
             local_start_offset = RemoteLog(partition).status().local_start_offset
             process.node.world.store.expect_covered(partition.topic_id, partition.partition, local_start_offset)
+            self._local_starts[host, at] = local_start_offset
             offset = max(offset, local_start_offset)
         while offset < high_watermark:
             try:

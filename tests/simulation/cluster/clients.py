@@ -121,6 +121,9 @@ class Client:
     def remember(self, target: Target, node_id: int) -> None:
         self._targets[target] = node_id
 
+    def target(self, target: Target) -> int | None:
+        return self._targets.get(target)
+
     def forget(self, target: Target) -> None:
         self._targets.pop(target, None)
 
@@ -349,7 +352,8 @@ async def read(client: Client) -> None:
 async def read_replica(client: Client, at: At, node_id: int) -> dict[Place, str]:
     """Read all committed records from one replica."""
     start_offset = client.world.checks.deleted_below.get(at, 0)
-    client.replica, offset, found = node_id, start_offset, {}
+    # A diskless partition's only replica may still move.
+    client.replica, offset, found = None if client.world.storage == "diskless" else node_id, start_offset, {}
     while offset < len(client.world.checks.committed[at]):
         values, offset = await client.fetch(at, offset)
         found |= {(*at, place): value for place, value in values.items() if place >= start_offset}

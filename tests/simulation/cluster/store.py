@@ -62,7 +62,7 @@ class SimulatedStore:
         folder.PAGE_ROWS = self.random.choice((2, 512))
         folder.OBJECT_BYTES = self.random.choice((500, 1 << 20))
 
-    async def _send(self, operation: str, key: str, request: Callable[[], Any]) -> Any:
+    async def _send(self, operation: str, key: str, request: Callable[[], Any], _is_long: bool = False) -> Any:
         random, outcome = self.random, []
         fault = None
         if not self.world.network.is_calm and random.random() < FAULT_SHARE:

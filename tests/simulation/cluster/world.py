@@ -25,6 +25,7 @@ from tests.simulation.cluster.conditions import COMPACTS, CONDITIONS, UNDRAWN_CO
 from tests.simulation.cluster.loop import PROCESS, Loop
 from tests.simulation.cluster.network import CONTROLLER_PORT, Network
 from tests.simulation.cluster.node import Node, replace_the_machine
+from tests.simulation.cluster.offset_committer import commit_offsets
 from tests.simulation.cluster.share_consumer import take
 from tests.simulation.cluster.troubles import DISK_FAULTS, FAULTS, OPERATIONS, RARE_FAULTS, elect_uncleanly
 
@@ -108,6 +109,7 @@ class World(logging.Handler):
         """If set, all nodes may lose power, even at the same time."""
         self.compacts = COMPACTS.get(self._condition or "", self.random.random() < (0.6 if is_harsh else 0.3))
         self.loads = [load for load in LOADS if self.random.random() < (0.6 if is_harsh else 0.35)]
+        self.commits_offsets = seed % 3 != 0
         self.topics = ["plain", *(load for load in self.loads if load != "taken")]
         shape = self.random.choice(SHAPES)
         roles = dict(enumerate(SEPARATE_CONTROLLER if self._condition == "crashed_eligible_replica" else shape, 1))
@@ -128,6 +130,8 @@ class World(logging.Handler):
                 "metadata.log.max.record.bytes.between.snapshots": snapshot_bytes,
                 "replica.lag.time.max.ms": lag_ms,
             } | ({"log.flush.interval.messages": "1"} if self.syncs_each_write else {})
+            if seed % 4 == 3:  # `DataPlane.step` runs the threads' iterations one after another
+                settings["num.network.threads"] = "4"
             if storage:
                 cache_bytes = str(self.conditions.choice((1, 1 << 26)))
                 settings |= store.SETTINGS | {
@@ -225,6 +229,8 @@ class World(logging.Handler):
                 writers.start_soon(Client(self, f"writer{partition}").run, clients.write, partition)
             if "transactional" in self.loads:
                 writers.start_soon(Client(self, "committer").run, clients.write_transactions)
+            if self.commits_offsets:
+                writers.start_soon(Client(self, "member").run, commit_offsets)
             await trio.sleep(random.uniform(0, 1))
             if self._condition is not None:
                 await Client(self, "witness").run(self._live_through, self._condition)

@@ -97,12 +97,12 @@ def test_a_forked_child_may_connect_but_not_control_the_broker() -> None:
     fork = multiprocessing.get_context("fork")
     results = fork.SimpleQueue()
     with ottla.embedded() as broker:
-        child = fork.Process(target=in_child, args=(broker, "letters", results))
+        child = fork.Process(target=in_child, args=(broker, "letters", results), daemon=True)
         child.start()
+        child.join(60)
+        assert child.exitcode == 0
         assert "runs in the parent process" in results.get()
         assert results.get() is True
-        child.join(30)
-        assert child.exitcode == 0
         broker.assert_records("letters", ["from the child"])
 
 

@@ -15,6 +15,7 @@ SYSTEM_ENABLE: Final = "remote.log.storage.system.enable"
 STORAGE_DEFAULT: Final = "ottla.topic.storage.default"
 TIERED: Final = "remote.storage.enable"
 DISKLESS: Final = "diskless.enable"
+UNCLEAN: Final = "unclean.leader.election.enable"
 AS_TOTAL: Final = -2
 
 
@@ -29,6 +30,11 @@ def is_diskless(overrides: Mapping[str, str]) -> bool:
 def is_in_bucket(overrides: Mapping[str, str]) -> bool:
     """Return whether the bucket may have the only copy of a topic's records."""
     return _is_set(TIERED, overrides) or is_diskless(overrides)
+
+
+def accepts_loss(overrides: Mapping[str, str]) -> bool:
+    """Return whether a topic may continue without records that the bucket has lost. No broker default allows that."""
+    return _is_set(UNCLEAN, overrides)
 
 
 def is_backed_up(topic: str) -> bool:

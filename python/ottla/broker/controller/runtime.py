@@ -20,6 +20,7 @@ from typing import Any, Final, Protocol
 import trio
 
 from ottla._native import QuorumNotLeaderError
+from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import BrokerConfig
 from ottla.broker.controller.core.controller import Controller
@@ -58,6 +59,8 @@ STALL_THRESHOLD_MS: Final = 1_000
 """If a session expiry is noticed later than this, the controller itself probably stalled, not the broker."""
 LATE_WAKEUP_MS: Final = 100
 """A timer that fires later than this shows that the controller was not scheduled, and may have unread heartbeats."""
+CHANGES_PER_BATCH: Final = 10_000
+"""Partition changes in each batch of a broker's change of state that needs several."""
 RESIGNING_S: Final = 0.25
 """Retry delay for a deposed controller. A stalled disk can delay its resignation for a long time."""
 
@@ -210,7 +213,8 @@ class ControllerRuntime:
                 now_ms=self._monotonic_ms(),
                 next_offset=self.quorum.status().log_end_offset,
             )
-            self._decide(controller, result.records)
+            propose = self._change_broker if isinstance(request, BrokerHeartbeatRequest) else self._decide
+            propose(controller, result.records)
             last_offset = await self._wait_decided()
         except QuorumNotLeaderError as error:
             raise self._not_controller() from error
@@ -236,6 +240,20 @@ class ControllerRuntime:
             raise
         base_offset, epoch = self.quorum.propose_nowait(encoded)
         self._proposed.append((base_offset, epoch, records))
+
+    def _change_broker(self, controller: Controller, records: Sequence[MetadataRecord]) -> None:
+        """Like `_decide`, for a record that changes a broker's state, and the partition changes after it.
+
+        If they do not fit one batch, the broker changes last, so that a successor can finish an interrupted change.
+        """
+        try:
+            self._decide(controller, records)
+        except KafkaError as error:
+            if error.code is not ErrorCode.MESSAGE_TOO_LARGE:
+                raise
+            for start in range(1, len(records), CHANGES_PER_BATCH):
+                self._decide(controller, records[start : start + CHANGES_PER_BATCH])
+            self._decide(controller, records[:1])
 
     async def committed_offset(self) -> int:
         """Wait until all records proposed before this call are committed, and return the last offset.
@@ -295,7 +313,7 @@ class ControllerRuntime:
                     grace_until_ms = self._monotonic_ms() + session_ms
                     log.info("fencing_postponed", late_ms=self._monotonic_ms() - deadline_ms)
                 elif self._controller is controller:
-                    self._decide(controller, controller.on_tick(self._monotonic_ms()))
+                    self._change_broker(controller, controller.on_tick(self._monotonic_ms()))
             except QuorumNotLeaderError:
                 log.info("fencing_left_to_the_next_leader")
                 await trio.sleep(RESIGNING_S)
@@ -359,7 +377,7 @@ class ControllerRuntime:
             records = controller.on_broker_lost(broker_id)
             if records:
                 log.info("broker_lost", broker=broker_id)
-            self._decide(controller, records)
+            self._change_broker(controller, records)
         except QuorumNotLeaderError:
             log.info("fencing_left_to_the_next_leader")
 

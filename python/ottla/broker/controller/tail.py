@@ -13,7 +13,12 @@ from ottla.broker.controller.messages import MetadataPart
 from ottla.broker.controller.quorum import CommittedBatch
 
 KEPT_BYTES_MAX: Final = 8 << 20
-"""A broker that lags by more than this receives a snapshot."""
+"""The memory of the cached records. A broker that lags by more than these receives a snapshot."""
+RECORD_OVERHEAD_BYTES: Final = 48
+
+
+def _memory_bytes(batch: CommittedBatch) -> int:
+    return sum(map(len, batch.records)) + RECORD_OVERHEAD_BYTES * len(batch.records)
 
 
 class MetadataTail:
@@ -35,10 +40,10 @@ class MetadataTail:
         """Append committed batches, and evict the oldest beyond `KEPT_BYTES_MAX`."""
         for batch in batches:
             self._batches.append(batch)
-            self._kept_bytes += sum(map(len, batch.records))
+            self._kept_bytes += _memory_bytes(batch)
         while self._kept_bytes > KEPT_BYTES_MAX and len(self._batches) > 1:
             dropped = self._batches.popleft()
-            self._kept_bytes -= sum(map(len, dropped.records))
+            self._kept_bytes -= _memory_bytes(dropped)
             self._base_offset = dropped.last_offset + 1
         self._move(batches[-1].last_offset, batches[-1].epoch)
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import trio
 
-from ottla._native import DataPlane, Partition, RecordBatch, build_batch, decode_batches
+from ottla._native import CommitGate, DataPlane, Partition, RecordBatch, build_batch, decode_batches
 from ottla._protocol.messages.create_topics import (
     CreatableTopic,
     CreatableTopicConfig,
@@ -88,6 +88,12 @@ class NativePartitionLog:
         cut = self._partition.take_lost_tail()
         return None if cut is None else LostTail(*cut)
 
+    def create_gate(self) -> CommitGate:
+        return CommitGate(self._partition, leader_epoch=self._leader_epoch, compression=self._compression)
+
+    def unwatch(self) -> None:
+        self._partition.watch(False)
+
 
 class TopicCoordinator(Protocol):
     """The interface that FindCoordinator needs from the group, transaction and share coordinators."""
@@ -128,6 +134,8 @@ class CoordinatedTopic:
         self._creating = trio.Lock()
         self._led: dict[int, tuple[uuid.UUID, int]] = {}
         """Topic id and leader epoch of the partitions that this broker leads."""
+        self._logs: dict[int, NativePartitionLog] = {}
+        """The latest log of each partition that was led. Each is watched once."""
         self._partition_count = 0
 
     def follow(self, published: Published, *, compression: str) -> None:
@@ -159,8 +167,15 @@ class CoordinatedTopic:
             self._runtime.stop(partition)
             return False
         native.watch()
-        self._runtime.start(partition, NativePartitionLog(native, compression=compression, leader_epoch=leader_epoch))
+        if (before := self._logs.get(partition)) is not None:
+            before.unwatch()
+        self._logs[partition] = NativePartitionLog(native, compression=compression, leader_epoch=leader_epoch)
+        self._runtime.start(partition, self._logs[partition])
         return True
+
+    def gate(self, partition: int) -> CommitGate:
+        """Return the gate of a partition whose state machine is handling a write."""
+        return self._runtime.gate(partition, lambda index: self._logs[index].create_gate())
 
     def leader_epoch(self, partition: int) -> int | None:
         """Return the leader epoch of a partition, or None if this broker does not lead it."""

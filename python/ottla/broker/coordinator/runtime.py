@@ -6,7 +6,8 @@ with those of concurrent requests, and the caller resumes when the shard release
 or when the high watermark advances, another member sends a request, or a deadline passes.
 
 The runtime is the partition's only writer, and each batch carries the expected log end offset. A shard learns the high
-watermark only through `on_partition_moved`, in order, so other threads cannot affect a running state machine.
+watermark through `on_partition_moved`, in order, so other threads cannot affect a running state machine. Between its
+decisions, a shard may let the data plane write in its place (`delegation.py`).
 
 A shard that fails (a bug, an unreadable log or an unexpected log end offset) is discarded, and reloaded if its log is
 readable. Its clients rediscover their coordinator. Other shards are not affected.
@@ -26,6 +27,7 @@ from ottla.broker.batching import RequestBatch
 from ottla.broker.clock import instant, trio_time
 from ottla.broker.coordinator.core.replaying import to_replay
 from ottla.broker.coordinator.core.shard import (
+    TOO_LARGE,
     Batch,
     Instant,
     LoadedRecord,
@@ -38,13 +40,14 @@ from ottla.broker.coordinator.core.shard import (
     Write,
     coordinator_error,
 )
+from ottla.broker.coordinator.delegation import Delegation
 from ottla.broker.network.pending_reply import PendingReply, result_of
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.tasks import start_unless_stopped
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
-    from ottla._native import RecordBatch
+    from ottla._native import CommitGate, RecordBatch
 
 log = EventLog("coordinator")
 
@@ -107,6 +110,7 @@ class _Served(Generic[M]):
 
     __slots__ = (
         "commands",
+        "delegation",
         "is_broken",
         "log",
         "moved",
@@ -125,6 +129,7 @@ class _Served(Generic[M]):
         self.ticked_ms = self.next_tick_ms = -math.inf
         self.commands: list[Callable[[M, Instant], Outcome]] = []
         """Commands to run when loading has finished."""
+        self.delegation: Delegation | None = None
         self.is_broken = False
         """Whether the log is unreadable, so that no request can be served."""
         self.moved = trio.Event()
@@ -224,6 +229,9 @@ class CoordinatorRuntime(Generic[M]):
         """Stop a partition's shard, and fail its pending requests with `error`."""
         served = self._served.pop(partition, None)
         if served is not None:
+            if served.delegation is not None:
+                served.delegation.gate.close()
+                served.delegation = None
             self._on_stopped(partition)
             served.scope.cancel()
             self._deliver([Reply(t, None, error) for t, p in self._parked.items() if p.partition == partition])
@@ -315,6 +323,19 @@ class CoordinatorRuntime(Generic[M]):
         if self._served.get(served.partition) is served:
             self.start(served.partition, served.log)
 
+    def _catch_up(self, served: _Served[M], *, suspends: bool) -> bool:
+        """Replay the data plane's records. Return False if that has failed, and the shard was restarted instead.
+
+        With `suspends`, become the log's only writer again. `_execute` must follow, which ends the suspension.
+        """
+        if served.delegation is not None:
+            try:
+                served.delegation.catch_up(suspends=suspends)
+            except Exception as error:
+                self._reload_after_failure(served, error)
+                return False
+        return True
+
     def _handle_lost_tail(self, served: _Served[M]) -> bool:
         """Roll back state that depends on lost appends. Return False if the shard was restarted or stopped instead."""
         lost = served.log.take_lost_tail()
@@ -351,19 +372,25 @@ class CoordinatorRuntime(Generic[M]):
         served = self._serving(partition)
         now = now or self._clock()
         self._last_token = token = self._last_token + 1
-        outcome = decide(served.shard.machine, token, now)
+        if not self._catch_up(served, suspends=True):
+            raise KafkaError(ErrorCode.NOT_COORDINATOR)
+        try:
+            outcome = decide(served.shard.machine, token, now)
+        except Exception:
+            self._execute(served, partial(served.shard.submit, Outcome(), now))
+            raise
         parked = self._parked[token] = _HeldReply(partition, partial(self._parked.pop, token, None))
         self._execute(served, partial(served.shard.submit, outcome, now))
         return parked if parked.outcome is None else parked.outcome()
 
-    async def end_transaction(self, partition: int, end: TransactionEnd) -> None:
-        """Write a transaction marker to the partition, and wait until it is applied and committed.
+    def end_transaction(self, partition: int, end: TransactionEnd) -> object | PendingReply:
+        """Write a transaction marker to the partition. The reply is pending until it is applied and committed.
 
         Raises:
             KafkaError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, INVALID_PRODUCER_EPOCH,
                 TRANSACTION_COORDINATOR_FENCED or a write error.
         """
-        await self.write(partition, lambda _, token, __: Outcome(writes=[Write((), (Reply(token),), marker=end)]))
+        return self.write_nowait(partition, lambda _, token, __: Outcome([], [Write((), (Reply(token),), marker=end)]))
 
     def read(self, partition: int, read: Callable[[M, Instant], R]) -> R:
         """Query the state machine without waiting. Use it only for committed or non-durable state.
@@ -371,7 +398,17 @@ class CoordinatorRuntime(Generic[M]):
         Raises:
             KafkaError: NOT_COORDINATOR or COORDINATOR_LOAD_IN_PROGRESS.
         """
-        return read(self._serving(partition).shard.machine, self._clock())
+        served = self._serving(partition)
+        if not self._catch_up(served, suspends=False):
+            raise KafkaError(ErrorCode.NOT_COORDINATOR)
+        return read(served.shard.machine, self._clock())
+
+    def gate(self, partition: int, create: Callable[[int], CommitGate]) -> CommitGate:
+        """Return the partition's gate, which is created if necessary. Call it only from the `decide` of a write."""
+        served = self._served[partition]
+        if served.delegation is None:
+            served.delegation = Delegation(create(partition), served.shard)
+        return served.delegation.gate
 
     def for_each_machine(self, act: Callable[[M], None]) -> None:
         """Call `act` on every state machine, loaded or not. It must not produce records or replies."""
@@ -393,7 +430,7 @@ class CoordinatorRuntime(Generic[M]):
             served.commands.append(decide)
             return
         now = self._clock()
-        self._execute(served, partial(served.shard.submit, decide(served.shard.machine, now), now))
+        self._execute(served, lambda: served.shard.submit(decide(served.shard.machine, now), now))
 
     def _serving(self, partition: int) -> _Served[M]:
         served = self._served.get(partition)
@@ -415,6 +452,8 @@ class CoordinatorRuntime(Generic[M]):
         is_scheduled = shard.has_decided
         replies: list[Reply] = []
         try:
+            if served.delegation is not None:
+                served.delegation.catch_up(suspends=True)
             replies = decide()
             if shard.is_due:
                 replies += self._append(served)
@@ -422,6 +461,8 @@ class CoordinatorRuntime(Generic[M]):
             self._reload_after_failure(served, error)
         if shard.has_decided and not is_scheduled:
             self._request_batch.before_end(partial(self._finish, served))
+        elif served.delegation is not None:
+            served.delegation.resume()
         if replies:
             self._deliver(replies)
 
@@ -436,6 +477,8 @@ class CoordinatorRuntime(Generic[M]):
             self._arm(served.deadline_ms())
             if self._on_decided is not None:
                 self._on_decided(served.partition, served.shard.machine)
+            if served.delegation is not None:  # only now, because `on_decided` withdraws the grants of changed groups
+                served.delegation.resume()
         except Exception as error:
             self._reload_after_failure(served, error)
         self._deliver(replies)
@@ -458,6 +501,15 @@ class CoordinatorRuntime(Generic[M]):
                     log.error("coordinator_append_failed", topic=self._topic, partition=served.partition, error=error)
                 served.on_write_lost()
                 replies += shard.on_append_failed(code, self._clock())
+                if code in TOO_LARGE and shard.end_offset <= batch.base_offset:
+                    # The write could not be split. Its client sees only UNKNOWN_SERVER_ERROR, as in Kafka.
+                    log.warning(
+                        "coordinator_write_too_large",
+                        topic=self._topic,
+                        partition=served.partition,
+                        records=len(batch.records),
+                        reason="the records exceed max.message.bytes of this topic",
+                    )
             else:
                 shard.on_appended()
         return replies
@@ -473,7 +525,7 @@ class CoordinatorRuntime(Generic[M]):
     def on_partition_moved(self, partition: int, high_watermark: int) -> None:
         """Handle a change of the partition's high watermark, or the loss of appended records."""
         served = self._served.get(partition)
-        if served is None:
+        if served is None or not self._catch_up(served, suspends=True):
             return
         if self._handle_lost_tail(served) and served.shard.loaded:
             self._execute(served, partial(served.shard.on_high_watermark, high_watermark, self._clock()))
@@ -500,8 +552,10 @@ class CoordinatorRuntime(Generic[M]):
                     continue
                 served.ticked_ms = now.now_ms
                 with self._request_batch:
-                    self._before_tick(served.partition)
-                    self._execute(served, partial(served.shard.on_tick, now))
+                    # Suspend first, so that no commit is accepted after the sessions were reported.
+                    if self._catch_up(served, suspends=True):
+                        self._before_tick(served.partition)
+                        self._execute(served, partial(served.shard.on_tick, now))
                 if self._clock().now_ms - now.now_ms > TICKS_MS:
                     await trio.lowlevel.checkpoint()
                     now = self._clock()

@@ -51,6 +51,7 @@ from ottla.broker.groups.entries import merged
 from ottla.broker.groups.requests import GROUP_OPERATIONS, caller_of, write_to_group
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.groups.share.runtime import ShareGroups
+from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import Get, PendingReply, finished
@@ -86,6 +87,7 @@ class GroupApi:
         uses_ids = context.version >= _TOPIC_IDS_VERSION
         rejected: list[OffsetCommitResponseTopic] = []
         accepted: list[OffsetCommitRequestTopic] = []
+        topics: list[TopicImage] = []
         for asked in request.topics:
             if uses_ids:
                 topic = None if asked.topic_id is None else image.topics.get(asked.topic_id)
@@ -109,6 +111,7 @@ class GroupApi:
                 known = tuple(p for p in known if p.partition_index in existing)
             if known:
                 assert topic is not None
+                topics.append(topic)
                 accepted.append(OffsetCommitRequestTopic(name=topic.name, topic_id=topic.topic_id, partitions=known))
 
         def merge(found: Sequence[OffsetCommitResponseTopic]) -> OffsetCommitResponse:
@@ -122,6 +125,11 @@ class GroupApi:
             return merge(response.topics) if rejected else response
 
         def commit(machine: GroupMachine, caller: Caller, now: Instant) -> Outcome:
+            if context.is_immediate:
+                partition = self.coordinator.partition_for(request.group_id)
+                self.coordinator.commit_grants.add(
+                    context.connection, request, topics, partition=partition, machine=machine, caller=caller
+                )
             return machine.offsets.commit(request, caller, now, accepted)
 
         return (

@@ -3,7 +3,7 @@
 Nearly every heartbeat has the same bytes as the last one and gets the same response. Once the state machine reports a
 member as settled (`is_settled`), the response is cached for that connection until the group changes
 (`GroupTable.take_changed`). The state machine receives the time of the member's last heartbeat before it checks any
-deadline, and whenever a response is evicted.
+deadline, and whenever a response is evicted. The grants of `commit_grants.py` are tracked in the same way.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla._native import DataPlane
+from ottla._protocol.versions import ApiKey
 
 if TYPE_CHECKING:
     from ottla._native import CachedResponseHandle, Request
@@ -22,12 +23,13 @@ if TYPE_CHECKING:
 
 
 class GroupMember(NamedTuple):
-    """The sender of a heartbeat."""
+    """The sender of a heartbeat or an offset commit."""
 
     partition: int
     """The group's partition of `__consumer_offsets`."""
     group_id: str
-    member_id: str
+    member_id: str | None
+    """None if the requests renew no session."""
 
 
 class HeartbeatCache:
@@ -43,20 +45,27 @@ class HeartbeatCache:
     def __len__(self) -> int:
         return len(self._members)
 
+    def __contains__(self, answer: CachedResponseHandle) -> bool:
+        return answer in self._members
+
     def add(self, member: GroupMember, connection: Connection, request: Request, response: bytes) -> None:
         """Have the data plane repeat `response` for identical requests on this connection."""
-        connection.evict_cached_response()
+        connection.evict(ApiKey.HEARTBEAT)
         answer = self._plane.cache_response(connection.session_id, request, response)
+        self.track(answer, member)
+        connection.on_evict[ApiKey.HEARTBEAT] = partial(self.withdraw, (answer,))
+
+    def track(self, answer: CachedResponseHandle, member: GroupMember) -> None:
+        """Withdraw `answer` when the member's group changes, and report its use as heartbeats."""
         self._members[answer] = member
         groups = self._of_partitions.setdefault(member.partition, {})
         groups.setdefault(member.group_id, set()).add(answer)
-        connection.on_evict = partial(self._withdraw, (answer,))
 
     def withdraw_groups(self, partition: int, group_ids: Iterable[str]) -> None:
         """Evict the responses of groups that have changed."""
         groups = self._of_partitions.get(partition)
         if groups:
-            self._withdraw([answer for group_id in group_ids for answer in groups.get(group_id, ())])
+            self.withdraw([answer for group_id in group_ids for answer in groups.get(group_id, ())])
 
     def withdraw_partition(self, partition: int) -> None:
         """Evict the responses of a partition whose shard was stopped or restarted."""
@@ -64,7 +73,7 @@ class HeartbeatCache:
 
     def withdraw_all(self) -> None:
         """Evict all responses, after a change that may affect any group."""
-        self._withdraw(list(self._members))
+        self.withdraw(list(self._members))
 
     def report_heartbeats(self, partition: int) -> None:
         """Report the heartbeats served from the cache to the partition's state machine."""
@@ -74,7 +83,8 @@ class HeartbeatCache:
                 if heard_ms is not None:
                     self._report_heartbeat(self._members[answer], heard_ms)
 
-    def _withdraw(self, answers: Iterable[CachedResponseHandle]) -> None:
+    def withdraw(self, answers: Iterable[CachedResponseHandle]) -> None:
+        """Evict these responses, unless they are evicted already."""
         for answer in answers:
             member = self._members.pop(answer, None)
             if member is None:
@@ -90,6 +100,6 @@ class HeartbeatCache:
                 self._report_heartbeat(member, heard_ms)
 
     def _report_heartbeat(self, member: GroupMember, heard_ms: int) -> None:
-        self._runtime.notify(
-            member.partition, lambda machine: machine.on_heard(member.group_id, member.member_id, heard_ms)
-        )
+        partition, group_id, member_id = member
+        if member_id is not None:
+            self._runtime.notify(partition, lambda machine: machine.on_heard(group_id, member_id, heard_ms))

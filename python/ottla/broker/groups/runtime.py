@@ -22,6 +22,7 @@ from ottla.broker.config.group_overrides import GROUP_RESOURCE, group_settings
 from ottla.broker.config.keys.modern_group import CONSUMER_ASSIGNORS
 from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic
 from ottla.broker.coordinator.runtime import CoordinatorRuntime
+from ottla.broker.groups.commit_grants import CommitGrants
 from ottla.broker.groups.core.config import (
     ConsumerGroupConfig,
     GroupConfig,
@@ -113,6 +114,9 @@ class GroupCoordinator:
             node_id=node_id,
             image=image,
             create_topics=create_topics,
+        )
+        self.commit_grants = CommitGrants(
+            self.heartbeat_cache, self.topic.gate, timeout_ms=config.integer("offsets.commit.timeout.ms")
         )
 
     def _new_machine(self) -> GroupMachine:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -52,6 +52,8 @@ class MetadataApi:
     liveness: Liveness
     endpoints: BrokerEndpoints
     cluster_id: str
+    wait_taken_over: Callable[[Iterable[TopicImage]], Awaitable[None]] | None = None
+    """Waits for the diskless partitions that this broker is about to serve, if it has a bucket."""
 
     def _brokers(
         self, context: RequestContext, fenced: Collection[int] = ()
@@ -104,8 +106,10 @@ class MetadataApi:
 
     async def _confirm_leaders(self, topics: Iterable[TopicImage]) -> None:
         """If a leader of these topics has just failed, wait briefly for its successor."""
+        distinct = {topic.topic_id: topic for topic in topics}.values()
+        if self.wait_taken_over is not None:
+            await self.wait_taken_over(distinct)
         if len(self.metadata.image.brokers) > 1:
-            distinct = {topic.topic_id: topic for topic in topics}.values()
             leaders = {partition.leader for topic in distinct for partition in topic.partitions.values()}
             await self.liveness.confirm(leaders - {self.metadata.node_id})
 

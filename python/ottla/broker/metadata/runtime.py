@@ -62,6 +62,7 @@ class MetadataPublisher:
         self.image: MetadataImage = EMPTY_IMAGE
         self.config = config
         """The configuration with the dynamic settings of the newest image, which may not be published yet."""
+        self._broker_config = EMPTY_IMAGE, self._config_of(EMPTY_IMAGE)
         self.unavailable: Mapping[tuple[str, int], bytes] = {}
         """Topic ids of this broker's partitions that are not open although they should be."""
         self.in_offline_dirs: Mapping[tuple[str, int], bytes] = {}
@@ -118,7 +119,9 @@ class MetadataPublisher:
     @property
     def broker_config(self) -> BrokerConfig:
         """This broker's configuration with the dynamic settings of the image that is being served."""
-        return self._config_of(self.image)
+        if self._broker_config[0] is not self.image:
+            self._broker_config = self.image, self._config_of(self.image)
+        return self._broker_config[1]
 
     def _config_of(self, image: MetadataImage) -> BrokerConfig:
         return self.config.with_dynamic(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import uuid
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 import trio
 
@@ -12,6 +12,7 @@ from ottla._protocol.messages.api_versions import ApiVersion
 from ottla._protocol.versions import ApiKey
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.metadata.channel import ControllerChannel
+from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.metadata.core.readiness import lagging_replicas
 from ottla.broker.metadata.core.records import Endpoint as RegisteredEndpoint
 from ottla.broker.metadata.endpoints import BrokerEndpoints
@@ -46,6 +47,8 @@ class Metadata:
         """
         self._metadata, self._controller, self._peers = metadata, controller, peers
         self._liveness = Liveness(peers)
+        self.wait_taken_over: Callable[[Iterable[TopicImage]], Awaitable[None]] | None = None
+        """See `MetadataApi`."""
         self._changes: Counter[str] = Counter()
         self.endpoints = BrokerEndpoints(metadata, advertised)
         self.lifecycle = BrokerLifecycle(
@@ -74,7 +77,7 @@ class Metadata:
         def metadata_api() -> object:
             from ottla.broker.metadata.api import MetadataApi
 
-            return MetadataApi(metadata, controller, self._liveness, self.endpoints, cluster_id)
+            return MetadataApi(metadata, controller, self._liveness, self.endpoints, cluster_id, self.wait_taken_over)
 
         @handlers.register(ApiKey.DESCRIBE_TOPIC_PARTITIONS)
         def topic_partitions_api() -> object:

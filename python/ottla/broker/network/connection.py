@@ -213,8 +213,8 @@ class Connection:
         self.session_id = session_id
         self.software: tuple[str, str] = UNKNOWN_SOFTWARE
         """Name and version of the client's software (KIP-511)."""
-        self.on_evict: Callable[[], None] | None = None
-        """Evicts the response that the data plane has cached for this client."""
+        self.on_evict: dict[ApiKey, Callable[[], None]] = {}
+        """The functions that stop the data plane from serving this client's heartbeats or offset commits."""
         self._listener = listener
         self.principal = ANONYMOUS
         """The client's principal, as `type:name`."""
@@ -293,7 +293,7 @@ class Connection:
             self._work.cancel()
         if self._parked is not None:
             self._parked.cancel()
-        self.evict_cached_response()
+        self.evict(*self.on_evict)
         self._detach()
         if reason is not None:
             log.info("connection_closed", peer=f"{self.peer[0]}:{self.peer[1]}", reason=reason)
@@ -316,7 +316,7 @@ class Connection:
     def authenticate_again(self) -> None:
         """Require the client to re-authenticate before any other request is served."""
         if self.identity is not None and self.authenticator is None:
-            self.evict_cached_response()
+            self.evict(*self.on_evict)
             self.expires_ms = None
             self.authenticator = self.identity.new_authenticator()
             self.admit(NOTHING)
@@ -336,11 +336,11 @@ class Connection:
         self._attach(self._listener.principal_of(self.session_id))
 
     def _attach(self, principal: str) -> None:
-        self._detach()
-        self.principal = principal
-        if self._listener is not None and not self._is_closed:
-            self._is_attached = True
-            self.admit(self._listener.attach(principal, self.peer[0]))
+        listener = None if self._is_closed else self._listener
+        if listener is not None:
+            self.admit(listener.attach(principal, self.peer[0]))
+        self._detach()  # only now, so that a principal that re-authenticates keeps its fetch sessions
+        self.principal, self._is_attached = principal, listener is not None
 
     def _detach(self) -> None:
         if self._is_attached and self._listener is not None:
@@ -365,11 +365,11 @@ class Connection:
         except Exception as error:
             self._fail(error)
 
-    def evict_cached_response(self) -> None:
-        """Stop the data plane from repeating a cached response."""
-        withdraw, self.on_evict = self.on_evict, None
-        if withdraw is not None:
-            withdraw()
+    def evict(self, *apis: ApiKey) -> None:
+        """Stop the data plane from serving these APIs without Python. HEARTBEAT stands for all group types."""
+        for api in apis:
+            if (withdraw := self.on_evict.pop(api, None)) is not None:
+                withdraw()
 
     def _send_parked(self, request: Request, get: Callable[[], Response]) -> None:
         self._parked = None

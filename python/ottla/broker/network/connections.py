@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from ottla._native import batch_wakeups
 from ottla.broker.clock import subscribe_to_clock
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.endpoints import Endpoint
@@ -33,6 +34,8 @@ log = EventLog("network")
 BACKLOG_MAX: Final = 1024
 REQUESTS_PER_ITERATION: Final = 1000
 """Maximum number of requests to take from the I/O thread at once."""
+REPEAT_NS: Final = SLICE_NS // 4
+"""For this long, new events are dispatched without an event loop iteration, which costs as much as a small request."""
 _NO_LIMIT: Final = 2**31 - 1
 
 HighWatermarkMoved = Callable[[str, int, int], None]
@@ -91,7 +94,10 @@ class Network:
                     await trio.lowlevel.checkpoint()
                 else:
                     await trio.lowlevel.wait_readable(self._plane.fileno())
-                self._dispatch_events()
+                ends_ns = monotonic_ns() + REPEAT_NS
+                batch_wakeups(self._dispatch_events)
+                while self._plane.has_events() and not self._backlog and monotonic_ns() < ends_ns:
+                    batch_wakeups(self._dispatch_events)
         finally:
             subscribe_to_clock(lambda _advances: None)
 
@@ -130,7 +136,8 @@ class Network:
 
     def _dispatch_events(self) -> None:
         moved, opened, requests, unverified, closed, refused = self._plane.take(REQUESTS_PER_ITERATION)
-        self._provisional.update(self._plane.take_provisional())
+        if opened:
+            self._provisional.update(self._plane.take_provisional())
         with self._request_batch:
             # Keep this order. A request must see all state that its client has seen, and must be handled before its
             # connection's close event.
@@ -163,9 +170,10 @@ class Network:
                 else:
                     self._backlog.append((session_id, request))
             self._backlog.extend(closed)
-            self._serve_backlog()
-        if unverified:
-            self._verify(unverified)
+            if unverified:
+                self._verify(unverified)
+            if self._backlog:
+                self._serve_backlog()
         for refused_peer, reason in refused:
             if refused_peer is None:
                 log.error("accept_failed", reason=reason)

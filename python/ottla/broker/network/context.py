@@ -58,6 +58,8 @@ class RequestContext(Struct):
     client_id: str | None
     now: Instant
     """The time at which handling started."""
+    is_immediate: bool = False
+    """Whether the handler runs directly after authorization, so that neither the ACLs nor the connection changed."""
     throttle_ms: int = 0
     """How long the client must wait before its next request."""
     on_response: Callable[[Connection, Request, bytes], None] | None = None

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
-from inspect import iscoroutine, iscoroutinefunction
+from functools import cache, partial
+from inspect import iscoroutinefunction
 from time import monotonic_ns
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import WeakValueDictionary
 
@@ -27,7 +28,6 @@ from ottla.broker.network.forwarding import SERVED, Served
 from ottla.broker.network.handlers import NATIVE, Handler, Handlers, respond
 from ottla.broker.network.pending_reply import Get, PendingReply
 from ottla.broker.network.time_slices import SLICE_NS, ClientWork, offload
-from ottla.broker.observability.error_codes import visit_errors
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Metrics
 from ottla.errors import ErrorCode, KafkaError
@@ -39,6 +39,10 @@ log = EventLog("dispatch")
 
 
 class RequestQuotas(Protocol):
+    @property
+    def is_enabled(self) -> bool:
+        """Whether any quota is defined."""
+
     def on_request(self, principal: str, client_id: str | None, *, duration_us: int, now_ms: int) -> int:
         """Record the time that a request took. Returns the client's throttle time in ms."""
 
@@ -62,6 +66,7 @@ class Dispatcher:
         self._routes = {int(api): (api, *span) for api, span in handlers.versions().items() if api not in NATIVE}
         self._sync_routes: dict[tuple[int, int], _SyncRoute] = {}
         """The routes that need no task, by API key and version. Each is added on its first request."""
+        self._encoder = cache(lambda api, version: response_frame_encoder(api, version, partial(metrics.on_error, api)))
         self._large_requests = WeakValueDictionary[tuple[str, bool], trio.Lock]()
         """The queues of large requests to decode and authorize, by principal and by whether they are throttled."""
 
@@ -80,7 +85,7 @@ class Dispatcher:
             message = decode(body)
         except MalformedMessage as error:
             return NEEDS_TASK if len(body) > SMALL_ITEMS_MAX else self._malformed(error)
-        context = RequestContext(self._access, connection, api, version, client_id, instant())
+        context = RequestContext(self._access, connection, api, version, client_id, instant(), is_immediate=True)
         try:
             response = self._handle(handler, context, message)
         except Exception as error:
@@ -184,7 +189,7 @@ class Dispatcher:
         if verdict is not None and verdict.request is None:
             return verdict.finish(None)
         response = handler(context, message if verdict is None else verdict.request)
-        if iscoroutine(response):
+        if isinstance(response, CoroutineType):
             response.close()
             return NEEDS_TASK
         if verdict is None:
@@ -220,7 +225,8 @@ class Dispatcher:
 
     def _throttle(self, context: RequestContext, worked_ns: int) -> None:
         """Charge the request's processing time to the client's quota, whether or not the request has succeeded."""
-        context.throttle_ms = max(context.throttle_ms, self._charge(context, worked_ns))
+        if self._quotas.is_enabled:
+            context.throttle_ms = max(context.throttle_ms, self._charge(context, worked_ns))
         if context.throttle_ms:
             context.connection.mute(context.throttle_ms)  # in case the client ignores the throttle time (KIP-219)
 
@@ -253,8 +259,7 @@ class Dispatcher:
             response = replace(response, throttle_time_ms=context.throttle_ms)
         api, version = context.api, context.version
         try:
-            visit_errors(response, partial(self._metrics.on_error, api))
-            return response_frame_encoder(api, version)(correlation_id, response)
+            return self._encoder(api, version)(correlation_id, response)
         except Exception as error:
             log.error("response_not_encoded", api=api.name, version=version, client_id=context.client_id, error=error)
             return CloseConnection(f"the response to {api.name} cannot be encoded")

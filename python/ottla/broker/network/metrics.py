@@ -58,8 +58,9 @@ def network_families(metrics: Metrics, native: DataPlaneMetrics, *, connections:
 
 def _error_codes(metrics: Metrics, native: DataPlaneMetrics) -> Family:
     counts = dict(metrics.error_codes)
-    for api, found in ((ApiKey.PRODUCE, native["produce"]), (ApiKey.FETCH, native["fetch"])):
-        counts |= {(api, code): count for code, count in found["error_codes"].items()}
+    served = {ApiKey.PRODUCE: native["produce"], ApiKey.FETCH: native["fetch"]}
+    for api, found in (served | {ApiKey.OFFSET_COMMIT: native["offset_commit"]}).items():
+        counts |= {(api, code): counts.get((api, code), 0) + count for code, count in found["error_codes"].items()}
     family = Family("ottla_response_errors_total", "counter", "Error codes in responses, including each partition's.")
     for (api, code), count in counts.items():
         family.add(count, {"api": api.name, "error": ErrorCode(code).name})
@@ -75,9 +76,14 @@ def _requests(metrics: Metrics, native: DataPlaneMetrics) -> Iterator[Family]:
         # Responses served from a cache are counted in the lowest latency bucket.
         answered = native["answered"].get(int(api), 0)
         first, *others = counters.latency_counts
-        requests.add(counters.requests + answered, labels)
+        counts, sum_us = [first + answered, *others], counters.latency_sum_us
+        if api is ApiKey.OFFSET_COMMIT:
+            granted = native["offset_commit"]
+            counts = [own + more for own, more in zip(counts, granted["latency_counts"], strict=True)]
+            sum_us += granted["latency_sum_us"]
+        requests.add(sum(counts), labels)
         errors.add(counters.errors, labels)
-        durations.add_histogram((first + answered, *others), LATENCY_BUCKETS_US, counters.latency_sum_us, labels)
+        durations.add_histogram(counts, LATENCY_BUCKETS_US, sum_us, labels)
     request_bytes = Family("ottla_request_bytes_total", "counter", "Bytes of produce and fetch requests.")
     record_bytes = Family("ottla_record_bytes_total", "counter", "Bytes of record batches produced and fetched.")
     for name, api in NATIVE.items():

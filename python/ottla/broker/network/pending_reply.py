@@ -81,6 +81,23 @@ def finished(begin: Get, finish: Callable[[Get], R]) -> R | PendingReply:
     return found.then(finish) if isinstance(found, PendingReply) else finish(lambda: found)
 
 
+def chained(first: PendingReply, proceed: Callable[[Any], object]) -> PendingReply:
+    """Call `proceed` with the result of `first`, unless that is an error. It may return another `PendingReply`."""
+    waits_for = first
+
+    def cancel() -> None:
+        waits_for.cancel()
+
+    def step(get: Get) -> None:
+        nonlocal waits_for
+        following: PendingReply | None = finished(lambda: proceed(get()), whole.complete)
+        waits_for = following or first
+
+    whole = PendingReply(cancel)
+    first.then(step)
+    return whole
+
+
 async def result_of(found: object) -> Any:
     """Return a result, or wait for it if it is a `PendingReply`."""
     return await found.wait() if isinstance(found, PendingReply) else found

@@ -13,8 +13,9 @@ from typing import Final
 
 from ottla._protocol.versions import ApiKey
 
-LATENCY_BUCKETS_US: Final = (100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
+LATENCY_BUCKETS_US: Final = (50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000,
                              1_000_000, 5_000_000, 30_000_000)  # fmt: skip
+"""The same as the data plane's, so that the counts of an API that both serve can be added."""
 
 Labels = Mapping[str, str]
 

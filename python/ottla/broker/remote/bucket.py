@@ -15,6 +15,7 @@ import trio
 from ottla._common.backoff import backoff
 from ottla._objects.store import ConditionFailed, Listed, ObjectMissing, Store, StoreError
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.threads import LowPriorityThreads
 
 log = EventLog("bucket")
 
@@ -26,6 +27,12 @@ RETRY_MAX_S: Final = 5.0
 HUNG_S: Final = 10.0
 THREADS: Final = 32
 """Concurrent requests. The write-ahead log and downloads for readers have separate limits, and never wait for these."""
+LOW_PRIORITY_BYTES: Final = 1 << 20
+"""A shorter range takes too little CPU time to delay anything."""
+
+
+class ObjectCorrupt(StoreError):
+    """An object fails its checksum, or cannot be decoded."""
 
 
 class Conflict(Exception):
@@ -41,6 +48,8 @@ class Usage:
     moved_bytes: Counter[str] = field(default_factory=Counter)
     error: str = ""
     """Why a request keeps failing, until any request succeeds."""
+    failing: dict[str, str] = field(default_factory=dict)
+    """By key, why a request that is still being retried has failed more than once."""
     in_flight: dict[object, float] = field(default_factory=dict)
     """When each pending request was made, oldest first."""
 
@@ -54,44 +63,60 @@ class Bucket:
     """A store with counters. Calls retry for ever, unless `attempts` limits them."""
 
     def __init__(
-        self, store: Store, *, threads: int = THREADS, attempts: int | None = None, like: Bucket | None = None
+        self,
+        store: Store,
+        *,
+        threads: int = THREADS,
+        attempts: int | None = None,
+        like: Bucket | None = None,
+        yields: bool = False,
     ) -> None:
-        """Wrap a store. With `like`, share that bucket's counters."""
+        """Wrap a store. With `like`, share that bucket's counters. With `yields`, read long ranges at low priority."""
         self.store = store
         self._threads = trio.CapacityLimiter(threads)
+        self._low_priority = LowPriorityThreads(threads) if yields else None
         self._attempts = attempts
         self.usage: Usage = Usage() if like is None else like.usage
 
-    async def send(self, operation: str, key: str, request: Callable[[], T]) -> T:
+    async def send(self, operation: str, key: str, request: Callable[[], T], is_long: bool = False) -> T:
         """Make one attempt. If the caller is cancelled, the request may still take effect."""
+        if is_long and self._low_priority is not None:
+            return await self._low_priority.run(request)
         return await trio.to_thread.run_sync(request, limiter=self._threads, abandon_on_cancel=True)
 
     async def _retry(self, operation: str, key: str, attempt: Callable[[], Awaitable[T]]) -> T:
         delays_s = backoff(RETRY_S, RETRY_MAX_S, jitter=lambda delay_s: random.uniform(delay_s / 2, delay_s))
         failures = 0
-        while True:
-            try:
-                return await attempt()
-            except ObjectMissing:
-                if operation == "get":
-                    raise
-                error = StoreError(f"cannot {operation} {self.store.url}/{key}: the bucket does not exist")
-            except StoreError as failed:
-                error = failed
-            self.usage.failures[operation] += 1
-            failures += 1
-            if failures == self._attempts:
-                raise error
-            self.usage.error = str(error) if failures > 1 else self.usage.error
-            delay_s = next(delays_s)
-            log.warning("bucket_request_failed", reason=str(error), attempt=failures, retry_s=round(delay_s, 2))
-            await trio.sleep(delay_s)
+        try:
+            while True:
+                try:
+                    return await attempt()
+                except ObjectMissing:
+                    if operation == "get":
+                        raise
+                    error = StoreError(f"cannot {operation} {self.store.url}/{key}: the bucket does not exist")
+                except StoreError as failed:
+                    error = failed
+                self.usage.failures[operation] += 1
+                failures += 1
+                if failures == self._attempts:
+                    raise error
+                if failures > 1:
+                    self.usage.error = self.usage.failing[key] = str(error)
+                delay_s = next(delays_s)
+                log.warning("bucket_request_failed", reason=str(error), attempt=failures, retry_s=round(delay_s, 2))
+                await trio.sleep(delay_s)
+        finally:
+            if failures > 1:
+                self.usage.failing.pop(key, None)
 
-    async def _once(self, operation: str, key: str, request: Callable[[], T], size_bytes: int = 0) -> T:
+    async def _once(
+        self, operation: str, key: str, request: Callable[[], T], size_bytes: int = 0, *, is_long: bool = False
+    ) -> T:
         self.usage.requests[operation] += 1
         self.usage.in_flight[request] = trio.current_time()
         try:
-            result = await self.send(operation, key, request)
+            result = await self.send(operation, key, request, is_long)
         finally:
             del self.usage.in_flight[request]
         self.usage.moved_bytes[operation] += size_bytes
@@ -114,9 +139,12 @@ class Bucket:
                     raise ValueError(f"it ends before byte {span[1]}")
                 return decode(fetched.content), fetched.tag, len(fetched.content)
             except ValueError as error:
-                raise StoreError(f"{self.store.url}/{key} is corrupt: {error}") from None
+                raise ObjectCorrupt(f"{self.store.url}/{key} is corrupt: {error}") from None
 
-        value, tag, size_bytes = await self._retry("get", key, partial(self._once, "get", key, request))
+        is_long = span is not None and span[1] - span[0] >= LOW_PRIORITY_BYTES
+        value, tag, size_bytes = await self._retry(
+            "get", key, partial(self._once, "get", key, request, is_long=is_long)
+        )
         self.usage.moved_bytes["get"] += size_bytes
         return value, tag
 

@@ -1,7 +1,8 @@
 """Downloads for readers below the local start, and the bound on the memory that they take.
 
-The data plane serves cached chunks by itself. It reports a miss, and also the first read of each chunk, which makes
-this module read ahead. A download outlives the fetch that caused it.
+The data plane serves cached chunks by itself. It reports a miss, and also the first read of each download, which
+makes this module read ahead. A miss downloads one chunk, to be quick. Reading ahead downloads runs of chunks, to need
+few requests. A download outlives the fetch that caused it.
 """
 
 from __future__ import annotations
@@ -12,15 +13,16 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from itertools import groupby
+from typing import Final, NamedTuple
 
 import trio
 
 from ottla._native import RemoteChunk, RemoteLog
 from ottla._objects.store import ObjectMissing
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.remote.bucket import Bucket
-from ottla.broker.remote.core.manifest import Manifest
+from ottla.broker.remote.bucket import HUNG_S, Bucket
+from ottla.broker.remote.core.manifest import Footer, Manifest
 from ottla.broker.remote.folder import Folder
 from ottla.broker.tasks import start_unless_stopped
 from ottla.broker.threads import in_thread
@@ -29,15 +31,44 @@ log = EventLog("bucket")
 
 CHUNK_BYTES: Final = 2 << 20
 """The usual size of a chunk."""
-AHEAD_CHUNKS: Final = 6
+RUN_BYTES: Final = 12 << 20
+"""The largest usual size of a request. With its last chunk, it still fits a reused buffer."""
+AHEAD_BYTES: Final = 4 * RUN_BYTES
+AHEAD_RUNS: Final = 3
+"""The fewest requests into which the bytes that are read ahead are divided."""
+AHEAD_OBJECTS: Final = 6
 KEPT_S: Final = 60.0
 """How long a chunk stays in the cache."""
+REPORTED_S: Final = 30.0
+"""How long `ottla why` shows a failed read."""
+REJECTION_DELAY_S: Final = 0.1
+"""How long a reader waits for its error while a download hangs, so that it does not retry in a tight loop."""
 CLIENTS_MAX: Final = 100
 """Client ids that are counted separately."""
 OTHER_CLIENTS: Final = "(other)"
 BROKER: Final = "(broker)"
 """The client for reads of share groups, coordinators and searches by time."""
 ALL_OFFSETS: Final = -(2**63), 2**63 - 1
+
+
+class _Run(NamedTuple):
+    """Consecutive chunks of one object."""
+
+    manifest: Manifest
+    version: int
+    """The reader's version when it had this manifest."""
+    place: int
+    """The index of the object's row."""
+    footer: Footer
+    numbers: range
+
+    def offsets(self, number: int) -> tuple[int, int]:
+        """Return the offsets that a chunk covers, with any gap before it."""
+        before = self.footer.chunks[:number] or self.manifest.rows[max(self.place - 1, 0) : self.place]
+        return before[-1].end_offset if before else self.manifest.start_offset, self.footer.chunks[number].end_offset
+
+    def names(self) -> list[tuple[str, int]]:
+        return [(self.manifest.rows[self.place].name, number) for number in self.numbers]
 
 
 class Cache:
@@ -54,9 +85,10 @@ class Cache:
         self._readers: Counter[Reader] = Counter()
         self._added = trio.Event()
 
-    def ahead_count(self) -> int:
-        """Return how many chunks a partition may read ahead without evicting those that others have not read yet."""
-        return min(self._capacity_bytes // (2 * CHUNK_BYTES * max(len(self._readers), 1)), AHEAD_CHUNKS)
+    def ahead_bytes(self) -> int:
+        """Return how far a partition may read ahead without evicting the chunks that others have not read yet."""
+        share_bytes = self._capacity_bytes // (2 * max(len(self._readers), 1))
+        return min(share_bytes - share_bytes % CHUNK_BYTES, AHEAD_BYTES)
 
     def has(self, reader: Reader, end_offset: int) -> bool:
         return (reader, end_offset) in self._chunks
@@ -110,12 +142,21 @@ class Reader:
         """`manifest` returns the manifest in use. Its argument says that an object in it was missing."""
         self.remote = remote
         self.last_client_id = ""
-        self.last_error: str | None = None
+        self._failure = "", -math.inf
         self.downloaded_bytes = 0
         self._cache, self._folder, self._manifest = cache, folder, manifest
         self._downloads: dict[tuple[str, int], trio.Event] = {}
+        self._misses: dict[int, tuple[trio.Event, float]] = {}
+        """By offset that is being loaded for a reader: the end of that, and the time from which it counts as hung."""
         self._searches: set[int] = set()
         self._version = 0
+        self._missed_end = -1
+        """The end offset of the last chunk that a reader needed before it was being downloaded."""
+
+    @property
+    def last_error(self) -> str | None:
+        """Why a read has recently failed. Reads of other objects may have succeeded since."""
+        return self._failure[0] if trio.current_time() < self._failure[1] + REPORTED_S else None
 
     def clear(self) -> None:
         """Drop the cached chunks and the downloads in flight, because compaction or a new leader has replaced them."""
@@ -127,7 +168,7 @@ class Reader:
         offsets, ahead, timestamps = self.remote.take_wants()
         for offset, client_id in offsets:
             self.last_client_id = (client_id or BROKER)[:200]
-            start_unless_stopped(nursery, self._serve_offset, offset)
+            start_unless_stopped(nursery, self._serve_offset, nursery, offset)
         for offset in ahead:
             start_unless_stopped(nursery, self._read_ahead, nursery, offset)
         for timestamp in set(timestamps) - self._searches:
@@ -142,65 +183,108 @@ class Reader:
             except ObjectMissing:
                 await work(await self._manifest(True))
         except OSError as error:
-            self.last_error = str(error)
-            log.error("remote_read_failed", client_id=self.last_client_id, reason=str(error))
+            self._report(str(error))
             return False
-        self.last_error = None
         return True
 
-    async def _serve_offset(self, offset: int) -> None:
-        is_loaded = await self._attempt(partial(self._load, offset))
+    def _report(self, reason: str) -> None:
+        self._failure = reason, trio.current_time()
+        log.error("remote_read_failed", client_id=self.last_client_id, reason=reason)
+
+    async def _serve_offset(self, nursery: trio.Nursery, offset: int) -> None:
+        """Have a chunk loaded. While that hangs, its readers get a retriable error, and the download continues."""
+        if offset not in self._misses:
+            self._misses[offset] = trio.Event(), trio.current_time() + HUNG_S
+            nursery.start_soon(self._load_missed, offset)
+        done, hung_s = self._misses[offset]
+        with trio.move_on_at(max(hung_s, trio.current_time() + REJECTION_DELAY_S)):
+            await done.wait()
+        if not done.is_set():
+            url = f"{self._cache.bucket.store.url}/{self._folder.path}"
+            self._report(f"the download of offset {offset} from {url} has taken more than {HUNG_S:g} s")
+            await in_thread(partial(self.remote.wake_readers, (offset, offset + 1), True))
+
+    async def _load_missed(self, offset: int) -> None:
+        try:
+            is_loaded = await self._attempt(partial(self._load, offset))
+        finally:
+            self._misses.pop(offset)[0].set()
         await in_thread(partial(self.remote.wake_readers, (offset, offset + 1), not is_loaded))
 
-    async def _load(self, offset: int, manifest: Manifest, is_wanted: bool = True) -> None:
+    async def _load(self, offset: int, manifest: Manifest) -> None:
         """Cache the chunk that has `offset`, or wait for the task that is downloading it."""
         if not manifest.start_offset <= offset < manifest.end_offset:
             return
-        version, bucket, place = self._version, self._cache.bucket, manifest.row_number(offset)
+        version, place = self._version, manifest.row_number(offset)
         if place == len(manifest.rows):  # compaction has removed all records from here on
             self._cache.add(self, manifest.end_offset, 0)
-            self.remote.cache((offset, manifest.end_offset), RemoteChunk(b"", 0), [], None)
+            self.remote.cache((offset, manifest.end_offset), RemoteChunk(b"", 0), [], None, False)
             return
-        row = manifest.rows[place]
-        footer = await self._folder.footer(bucket, row)
+        footer = await self._folder.footer(self._cache.bucket, manifest.rows[place])
         number = bisect_right(footer.chunks, offset, key=lambda chunk: chunk.end_offset)
-        before = footer.chunks[:number] or manifest.rows[max(place - 1, 0) : place]
-        offsets = before[-1].end_offset if before else manifest.start_offset, footer.chunks[number].end_offset
-        if (download := self._downloads.get((row.name, number))) is not None:
+        run = _Run(manifest, version, place, footer, range(number, number + 1))
+        if (download := self._downloads.get(run.names()[0])) is not None:
             await download.wait()
-            return
-        if not is_wanted and self._cache.has(self, offsets[1]):
-            return
-        download = self._downloads[row.name, number] = trio.Event()
+        else:
+            self._missed_end = footer.chunks[number].end_offset
+            await self._download(run, self._begin(run))
+
+    def _begin(self, run: _Run) -> trio.Event:
+        """Register a download. `_download` must follow."""
+        done = trio.Event()
+        self._downloads |= dict.fromkeys(run.names(), done)
+        return done
+
+    async def _download(self, run: _Run, done: trio.Event) -> None:
+        manifest, bucket = run.manifest, self._cache.bucket
         try:
-            chunk = await self._folder.chunk(bucket, row, footer, number)
-            aborted = await self._folder.aborted(bucket, manifest, *offsets)
-            start, end = footer.span(number)
-            self.downloaded_bytes += end - start
-            self._cache.count(self.last_client_id, end - start)
-            if version == self._version:
-                is_undecided = manifest.open_from is not None and manifest.open_from < offsets[1]
-                self._cache.add(self, offsets[1], end - start)
-                self.remote.cache(offsets, chunk, aborted, manifest.end_offset if is_undecided else None)
+            chunks = await self._folder.run(bucket, manifest.rows[run.place], run.footer, run.numbers)
+            for number, chunk in zip(run.numbers, chunks, strict=True):
+                offsets, (start, end) = run.offsets(number), run.footer.span(number)
+                aborted = await self._folder.aborted(bucket, manifest, *offsets)
+                self.downloaded_bytes += end - start
+                self._cache.count(self.last_client_id, end - start)
+                if run.version == self._version:
+                    is_undecided = manifest.open_from is not None and manifest.open_from < offsets[1]
+                    undecided_at = manifest.end_offset if is_undecided else None
+                    self._cache.add(self, offsets[1], end - start)
+                    self.remote.cache(offsets, chunk, aborted, undecided_at, number == run.numbers[0])
         finally:
-            del self._downloads[row.name, number]
-            download.set()
+            for key in run.names():
+                del self._downloads[key]
+            done.set()
 
     async def _read_ahead(self, nursery: trio.Nursery, offset: int) -> None:
         """Start downloading the chunks from `offset` on. An error is left to the reader that needs the chunk."""
 
-        async def load(offset: int) -> None:
+        async def download(run: _Run, done: trio.Event) -> None:
             with suppress(OSError):
-                await self._load(offset, manifest, is_wanted=False)
+                await self._download(run, done)
 
         with suppress(OSError):
-            manifest, left = await self._manifest(False), self._cache.ahead_count()
-            for row in manifest.rows[manifest.row_number(offset) :][:left]:
-                for chunk in (await self._folder.footer(self._cache.bucket, row)).chunks if left else ():
-                    if chunk.end_offset > offset and left:
-                        if not self._cache.has(self, chunk.end_offset):
-                            nursery.start_soon(load, offset)
-                        offset, left = chunk.end_offset, left - 1
+            manifest = await self._manifest(False)
+            version, first, left_bytes = self._version, manifest.row_number(offset), self._cache.ahead_bytes()
+            run_bytes = min(left_bytes // AHEAD_RUNS, RUN_BYTES)
+            if offset == self._missed_end:
+                left_bytes = run_bytes  # this reader may want only a few records
+            for place, row in enumerate(manifest.rows[first : first + AHEAD_OBJECTS], first):
+                if left_bytes <= 0:
+                    return
+                footer = await self._folder.footer(self._cache.bucket, row)
+                for numbers in footer.runs(offset, left_bytes, run_bytes):
+                    left_bytes -= footer.span(numbers[-1])[1] - footer.span(numbers[0])[0]
+                    for missing in self._missing(row.name, footer, numbers):
+                        run = _Run(manifest, version, place, footer, missing)
+                        nursery.start_soon(download, run, self._begin(run))
+
+    def _missing(self, name: str, footer: Footer, numbers: range) -> list[range]:
+        """Return the parts of a run that are neither cached nor being downloaded."""
+
+        def is_missing(number: int) -> bool:
+            return (name, number) not in self._downloads and not self._cache.has(self, footer.chunks[number].end_offset)
+
+        parts = [list(part) for missing, part in groupby(numbers, is_missing) if missing]
+        return [range(part[0], part[-1] + 1) for part in parts]
 
     async def _serve_time(self, timestamp: int) -> None:
         try:
@@ -212,7 +296,7 @@ class Reader:
     async def _search(self, timestamp: int, manifest: Manifest) -> None:
         """Find the first record at or after `timestamp`, or for a negative one, the first with the greatest."""
         bucket, start_offset = self._cache.bucket, manifest.start_offset
-        wanted = timestamp if timestamp >= 0 else max((row.max_timestamp for row in manifest.rows), default=0)
+        wanted = timestamp if timestamp >= 0 else await self._greatest_timestamp(manifest)
         for row in (row for row in manifest.rows if row.max_timestamp >= wanted):
             footer = await self._folder.footer(bucket, row)
             for number, chunk in enumerate(footer.chunks):
@@ -224,3 +308,20 @@ class Reader:
                         self.remote.answer_time(timestamp, found)
                         return
         self.remote.answer_time(timestamp, None)
+
+    async def _greatest_timestamp(self, manifest: Manifest) -> int:
+        """Return the greatest timestamp from the log start on, or 0. The first object may have deleted records."""
+        bucket, start_offset, rows = self._cache.bucket, manifest.start_offset, manifest.rows
+        greatest = max([0, *(row.max_timestamp for row in rows if row.base_offset >= start_offset)])
+        if not rows or rows[0].max_timestamp <= greatest:
+            return greatest
+        footer = await self._folder.footer(bucket, rows[0])
+        number = bisect_right(footer.chunks, start_offset, key=lambda chunk: chunk.end_offset)
+        greatest = max([greatest, *(chunk.max_timestamp for chunk in footer.chunks[number + 1 :])])
+        content = await self._folder.chunk(bucket, rows[0], footer, number)
+        limit = footer.chunks[number].max_timestamp
+        while greatest < limit:  # a binary search
+            middle = (greatest + limit + 1) // 2
+            found = await in_thread(partial(content.find_time, middle, start_offset))
+            greatest, limit = (middle, limit) if found else (greatest, middle - 1)
+        return greatest

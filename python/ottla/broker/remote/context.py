@@ -23,6 +23,8 @@ UPLOADS_MAX: Final = 4
 DOWNLOADS_MAX: Final = 8
 DOWNLOAD_ATTEMPTS: Final = 4
 """After this many attempts, readers get a retriable error."""
+DELETE_ATTEMPTS: Final = 3
+"""After this many attempts, a partition continues with its uploads, and deletes later."""
 
 
 class Context:
@@ -35,8 +37,9 @@ class Context:
         self.interval_s = config.integer("remote.log.manager.task.interval.ms") / 1000
         self.delete_delay_ms = config.integer("ottla.remote.delete.delay.ms")
         self.bucket = Bucket(store)
-        downloads = Bucket(store, threads=DOWNLOADS_MAX, attempts=DOWNLOAD_ATTEMPTS, like=self.bucket)
+        downloads = Bucket(store, threads=DOWNLOADS_MAX, attempts=DOWNLOAD_ATTEMPTS, like=self.bucket, yields=True)
         self.cache = Cache(downloads, config.integer("ottla.remote.cache.bytes"))
+        self.deletions = Bucket(store, attempts=DELETE_ATTEMPTS, like=self.bucket)
         self.janitor = Janitor(self.bucket, metadata, delete_delay_ms=self.delete_delay_ms)
         self.upload_slots = trio.Semaphore(UPLOADS_MAX)
         self.is_compacting = False

@@ -5,13 +5,14 @@ from __future__ import annotations
 import uuid
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 from msgspec.structs import replace
 
 from ottla._native import RemoteChunk, RemoteUpload
-from ottla._objects.store import ObjectMissing
+from ottla._objects.buffers import BUFFER_BYTES, take_buffer
+from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
 from ottla.broker.remote.bucket import Bucket, concurrently
 from ottla.broker.remote.core.layout import MANIFEST, partition_folder, seal, unseal
@@ -24,6 +25,33 @@ FOOTERS_MAX: Final = 16
 """Footers that are cached per partition."""
 
 _decode_manifest: Final[Callable[[memoryview], Manifest]] = partial(unseal, Manifest)
+
+
+class Built(NamedTuple):
+    """An object in memory."""
+
+    content: memoryview
+    footer: Footer
+    epochs: list[tuple[int, int]]
+    """Each leader epoch in it, with its first offset there."""
+
+
+def next_object(upload: RemoteUpload) -> Built | None:
+    """Read and verify about `OBJECT_BYTES` of batches, and append the footer. Return None at the end. Blocking."""
+    bytes_max, found = OBJECT_BYTES, None
+    while found is None:
+        size_bytes = min(bytes_max, upload.left_bytes())
+        buffer = take_buffer(max(size_bytes, BUFFER_BYTES))
+        bytes_max, found = 2 * bytes_max, upload.read_into(buffer[:size_bytes])
+    chunks, aborted, epochs = found
+    if not chunks:
+        return None
+    footer = Footer(tuple(map(Chunk._make, chunks)), tuple(aborted))
+    sealed, position = seal(footer), footer.chunks[-1].end_position
+    if (end := position + len(sealed)) > len(buffer):
+        return Built(memoryview(b"".join((buffer[:position], sealed))), footer, epochs)
+    buffer[position:end] = sealed
+    return Built(buffer[:end], footer, epochs)
 
 
 class Folder:
@@ -57,6 +85,18 @@ class Folder:
         self.manifest, self._tag = stored.with_pages(rows), tag
         return self.manifest
 
+    async def has_records(self) -> bool:
+        """Return whether the folder has objects of records, other than those that the manifest is about to delete."""
+        garbage = {self.key(name) for name, _ in self.manifest.garbage}
+        return any(each.key.endswith(".log") and each.key not in garbage for each in await self.bucket.list(self.path))
+
+    async def read_unless_lost(self) -> Manifest:
+        """Like `read`, but raise `StoreError` for objects without a manifest, which is always written before them."""
+        if not (await self.read()).counter and await self.has_records() and not (await self.read()).counter:
+            url = f"{self.bucket.store.url}/{self.path}"
+            raise StoreError(f"{url} has records, but no {MANIFEST}: put that object back, or delete the folder")
+        return self.manifest
+
     async def write(self, manifest: Manifest) -> Manifest:
         """Replace the version that was last read or written, or raise `Conflict`."""
         while len(rows := manifest.unpaged_rows()) > PAGE_ROWS:
@@ -86,19 +126,18 @@ class Folder:
             while not is_read:
                 async with slots:
                     async with reading:
-                        is_read = is_read or len(written) == count_max
-                        made = None if is_read else await in_thread(partial(upload.next_object, OBJECT_BYTES))
+                        is_read = is_read or len(written) == count_max or not upload.left_bytes()
+                        made = None if is_read else await in_thread(partial(next_object, upload))
                         if made is None:
                             is_read = True
                             return
-                        content, chunks, aborted, epochs = made
-                        footer = Footer(tuple(map(Chunk._make, chunks)), tuple(aborted))
-                        content += (sealed := seal(footer))
+                        content, footer, epochs = made
+                        footer_bytes = len(content) - footer.chunks[-1].end_position
                         base = written[-1][0].end_offset if written else base_offset
                         name = f"{base:020}-{claim}-{uuid.uuid4().hex}.log"
-                        row = describe_object(name, base, footer, footer_bytes=len(sealed), wall_ms=wall_ms())
+                        row = describe_object(name, base, footer, footer_bytes=footer_bytes, wall_ms=wall_ms())
                         written.append((row, epochs))
-                    await self.bucket.put(self.key(name), memoryview(content))
+                    await self.bucket.put(self.key(name), content)
                     del made, content
 
         await concurrently(worker, range(3), 3)
@@ -126,8 +165,17 @@ class Folder:
         return footer
 
     async def chunk(self, bucket: Bucket, row: Row, footer: Footer, number: int) -> RemoteChunk:
-        crc = footer.chunks[number].crc
-        return await bucket.get(self.key(row.name), lambda content: RemoteChunk(content, crc), footer.span(number))
+        return (await self.run(bucket, row, footer, range(number, number + 1)))[0]
+
+    async def run(self, bucket: Bucket, row: Row, footer: Footer, numbers: range) -> list[RemoteChunk]:
+        """Download consecutive chunks in one request. They share its memory."""
+        spans = [(*footer.span(number), footer.chunks[number].crc) for number in numbers]
+        first = spans[0][0]
+
+        def verify(content: memoryview) -> list[RemoteChunk]:
+            return [RemoteChunk(content[start - first : end - first], crc) for start, end, crc in spans]
+
+        return await bucket.get(self.key(row.name), verify, (first, spans[-1][1]))
 
     async def chunks(self, bucket: Bucket, row: Row) -> list[RemoteChunk]:
         """Download a whole object."""

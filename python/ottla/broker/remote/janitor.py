@@ -122,7 +122,10 @@ class Janitor:
             if trio.current_time() >= self._pruned_s + PRUNE_S:
                 self._pruned_s = trio.current_time()
                 old = [s.key for s in await self._bucket.list("metadata") if s.modified_ms < wall_ms() - HISTORY_MS]
-                await self._bucket.delete(old[:-1])
+                try:
+                    await Bucket(self._bucket.store, attempts=3, like=self._bucket).delete(old[:-1])
+                except StoreError as error:  # it must not keep the next snapshot from being written
+                    log.error("bucket_upkeep_failed", url=self._bucket.store.url, reason=str(error))
 
     async def _sweep(self) -> None:
         await trio.sleep(self._delay_s)
@@ -145,11 +148,18 @@ class Janitor:
         """Delete a log's objects unless a manifest still needs them. Return whether they are gone."""
         objects = await FencedLog(self._bucket, wal).fence_and_list()
         directories = await concurrently(partial(read_object, self._bucket, ()), objects, READS_MAX)
-        for at in dict.fromkeys((e.topic_id, e.partition) for entries, _ in directories for e in entries):
-            key = f"{layout.partition_folder(*at)}/{layout.MANIFEST}"
+        claims = {(e.topic_id, e.partition): e.claim for entries, _ in directories for e in entries}
+        for (topic_id, index), claim in claims.items():
+            key = f"{layout.partition_folder(topic_id, index)}/{layout.MANIFEST}"
+            manifest = Manifest()
             with suppress(ObjectMissing):
-                if (await self._bucket.get(key, partial(layout.unseal, Manifest))).wal == wal:
-                    return False
+                manifest = await self._bucket.get(key, partial(layout.unseal, Manifest))
+            if manifest.wal == wal:
+                return False
+            topic = self._metadata.image.topics.get(topic_id)
+            partition = None if topic is None else topic.partitions.get(index)
+            if partition is not None and manifest.claim < claim and manifest.leader_epoch < partition.leader_epoch:
+                return False  # the manifest is lost or old, and no leader has accepted that: it may be put back
         await self._bucket.delete(found.key for found in objects)
         return True
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import uuid
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -21,9 +21,9 @@ from ottla._native import Partition, RemoteLog, RemoteStatus, RemoteUpload
 from ottla._objects.store import StoreError
 from ottla.broker.clock import wall_ms
 from ottla.broker.config import BrokerConfig, LogConfig, ResourceType
-from ottla.broker.config.bucket import is_backed_up, is_diskless
+from ottla.broker.config.bucket import UNCLEAN, accepts_loss, is_backed_up, is_diskless
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.remote.bucket import Conflict
+from ottla.broker.remote.bucket import Conflict, concurrently
 from ottla.broker.remote.cache import ALL_OFFSETS, Reader
 from ottla.broker.remote.compaction import compact
 from ottla.broker.remote.context import Context
@@ -43,7 +43,13 @@ OBJECTS_PER_WRITE: Final = 8
 """A backlog is added to the manifest in steps of this many objects."""
 HANDOVER_S: Final = 3.0
 """How long a new leader waits for a live predecessor to release a diskless partition, before it fences it."""
+TAKEOVER_WAIT_S: Final = 1.0
+"""How long after its election the leader of a diskless partition delays Metadata responses, unless it serves."""
 RELEASE_S: Final = 30.0
+TAIL_REST_S: Final = 0.1
+"""The shortest wait for records that are due, so that a tiny `segment.ms` does not make each batch an object."""
+LATE_PUT_S: Final = 5.0
+"""The shortest wait for a cancelled PUT, which can still take effect."""
 STALE_S: Final = 60.0
 """The age at which a follower reads the manifest again before it downloads."""
 MANIFEST_WAIT_S: Final = 5.0
@@ -71,6 +77,7 @@ class Replica:
         self.last_error: str | None = None
         self.pending_since_s: float | None = None
         """Since when committed records have been waiting for their upload, on Trio's clock."""
+        self._tail_due_s = math.inf
         self.stopped = trio.Event()
         self._context, self._partition = context, partition
         self._overrides = self._current_overrides() or {}
@@ -78,6 +85,7 @@ class Replica:
         self._resolved: tuple[Mapping[str, str], BrokerConfig, LogConfig] | None = None
         self._is_stopping = False
         self._is_serving = False
+        self._role_since_s = -math.inf
         self._scope = trio.CancelScope()
         self._woken = trio.Event()
         self._adopted = trio.Event()
@@ -90,16 +98,29 @@ class Replica:
         self._frozen: tuple[Manifest, RemoteUpload, int] | None = None
         """A manifest, the records that continue it, and the high watermark at which they end."""
         self._is_frozen = False
+        self._deletes_at_s = -math.inf
         self.wants_tail = False
         """Whether to upload all committed records now, and not only closed segments."""
+
+    @property
+    def error(self) -> str | None:
+        """Why this partition's task has failed, or keeps retrying the request for its manifest."""
+        return self.last_error or self._context.bucket.usage.failing.get(self.folder.key(layout.MANIFEST))
 
     # Events
 
     def set_role(self, leader_epoch: int | None) -> None:
         """Lead in an epoch, or with None, follow."""
         if leader_epoch != self.leader_epoch:
-            self.leader_epoch = leader_epoch
+            self.leader_epoch, self._role_since_s = leader_epoch, trio.current_time()
             self._scope.cancel()
+
+    async def wait_taken_over(self) -> None:
+        """If this broker has just become the leader of a diskless partition, wait briefly until it accepts records."""
+        if self.is_diskless and not self._is_serving:
+            with trio.move_on_at(self._role_since_s + TAKEOVER_WAIT_S):
+                while self.leader_epoch is not None and not self._is_serving:
+                    await self._adopted.wait()
 
     def wake(self) -> None:
         self._woken.set()
@@ -120,7 +141,8 @@ class Replica:
             self._membership[0].on_status(self._membership[1], status)
         if self._is_serving and status.is_held:
             self._scope.cancel()
-        has_tail = status.high_watermark > self.folder.manifest.end_offset
+        # The data plane announces a diskless partition's appends, but not the high watermark that follows them.
+        has_tail = status.high_watermark > self.folder.manifest.end_offset, status.pending_bytes > 0
         is_large = status.pending_bytes >= policy.TAIL_BYTES_MAX
         seen = status.closed_offset, status.log_start_offset, has_tail, is_large
         if seen != self._seen or status.must_restart:
@@ -224,9 +246,51 @@ class Replica:
                 await self._adopted.wait()
             return self.manifest
         bucket = self._context.bucket
-        reason = self.last_error or bucket.usage.trouble() or "the store has not responded"
+        reason = self.error or bucket.usage.trouble() or "the store has not responded"
         url = f"{bucket.store.url}/{self.folder.key(layout.MANIFEST)}"
         raise StoreError(f"{url} is still unavailable after {MANIFEST_WAIT_S:g} s: {reason}")
+
+    async def _check_for_loss(self) -> None:
+        """Raise `StoreError` if the manifest that was just read is missing or old, unless the topic accepts that.
+
+        Relying on it would skip records or reuse their offsets, and then delete their objects. The evidence is the
+        local start, which never passes a manifest's end, and the objects, which are written after the first manifest.
+        """
+        is_missing, end_offset = not self.folder.manifest.counter, self.folder.manifest.end_offset
+        local_start_offset = self.remote.status().local_start_offset
+        is_lost, is_empty = end_offset < local_start_offset, not self._partition.offsets().log_end_offset
+        if is_missing and is_empty:
+            is_lost = bool(self.leader_epoch) and await self.folder.has_records()  # epoch 0 has no predecessor
+        elif self.is_diskless:
+            is_lost = is_lost or is_missing
+        elif is_lost:
+            # Retention leaves a gap too, before tiering is turned on or while it is off.
+            may_be_left_over = self._config.remote_log_delete_on_disable and not is_missing
+            is_lost = not may_be_left_over and await self.folder.has_records()
+        if is_lost:
+            self._on_loss(end_offset, local_start_offset)
+
+    async def _check_acknowledged(self, end_offset: int) -> None:
+        """Like `_check_for_loss`, given where a diskless partition's manifest and write-ahead log end together.
+
+        The evidence is this broker's checkpointed high watermark.
+        """
+        counter, acknowledged_offset = self.folder.manifest.counter, self.remote.status().acknowledged_offset
+        if end_offset < acknowledged_offset:
+            if (await self.folder.read()).counter != counter:
+                raise Conflict(self.folder.path)  # a later manifest may have let the log be trimmed
+            self._on_loss(end_offset, acknowledged_offset)
+
+    def _on_loss(self, end_offset: int, reached_offset: int) -> None:
+        is_missing = not self.folder.manifest.counter
+        state = "is missing" if is_missing else f"ends at offset {end_offset}, but once reached {reached_offset}"
+        problem = f"{self._context.bucket.store.url}/{self.folder.key(layout.MANIFEST)} {state}"
+        if not accepts_loss(self._current_overrides() or {}):
+            raise StoreError(
+                f"{problem}. Put its latest version back, with any other missing objects, or set {UNCLEAN}=true on the "
+                "topic to continue without the records"
+            )
+        log.warning("bucket_loss_accepted", topic=self.topic, partition=self.index, reason=problem)
 
     async def _delete_local_segments(self) -> RemoteStatus:
         if count := await in_thread(partial(self.remote.delete_local_segments, wall_ms())):
@@ -255,6 +319,7 @@ class Replica:
                 continue
             self._must_read, epoch = False, self._partition.offsets().leader_epoch
             manifest = await self.folder.read()
+            await self._check_for_loss()
             if status.must_restart:
                 await self._restart(manifest, epoch)
                 log.info("replica_starts_from_bucket", topic=self.topic, partition=self.index, at=manifest.end_offset)
@@ -280,15 +345,15 @@ class Replica:
                 while await self._maintain():
                     await trio.lowlevel.checkpoint()
                 if trio.current_time() >= sweep_s:
-                    await self._delete_orphans()
-                    sweep_s = math.inf
+                    sweep_s = math.inf if await self._delete_orphans() else trio.current_time() + context.interval_s
             except (KafkaError, OSError) as error:
                 self._report(error)
                 await trio.sleep(next(delays_s))
                 continue
-            delays_s, manifest = backoff(RETRY_S, RETRY_MAX_S), self.folder.manifest
-            has_work = manifest.garbage or self.remote.status().high_watermark > manifest.start_offset
-            await self._rest(context.interval_s if has_work else max(sweep_s - trio.current_time(), 0))
+            delays_s, manifest, status = backoff(RETRY_S, RETRY_MAX_S), self.folder.manifest, self.remote.status()
+            has_work = manifest.garbage or status.pending_bytes or status.high_watermark > manifest.start_offset
+            rest_s = context.interval_s if has_work else max(sweep_s - trio.current_time(), 0)
+            await self._rest(min(rest_s, max(self._tail_due_s - trio.current_time(), TAIL_REST_S)))
 
     async def _read_for_claim(self, epoch: int) -> Manifest:
         """Read the manifest, and return it as this leader will write it."""
@@ -301,6 +366,7 @@ class Replica:
     async def _claim(self, epoch: int) -> None:
         """Claim a tiered partition. If the local log does not continue the bucket's records, the bucket wins."""
         manifest = await self._read_for_claim(epoch)
+        await self._check_for_loss()
         if manifest.end_offset < (local_start_offset := self.remote.status().local_start_offset):
             manifest = manifest.emptied(local_start_offset, wall_ms())
         manifest = await self.folder.write(manifest)
@@ -322,9 +388,13 @@ class Replica:
         while self._may_be_released(self.folder.manifest) and trio.current_time() < until_s:
             await trio.sleep(next(pauses_s))
             manifest = await self._read_for_claim(epoch)
-        if (name := manifest.wal) is not None:
+        await self._check_for_loss()
+        if (name := manifest.wal) is None:
+            await self._check_acknowledged(manifest.end_offset)
+        else:
             pieces = await context.fenced_log(name).read((self.folder.topic_id, self.index, self.folder.manifest.claim))
-            chunks = continuation(pieces, manifest.end_offset, f"{context.bucket.store.url}/wal/{name}")
+            chunks, end_offset = continuation(pieces, manifest.end_offset, f"{context.bucket.store.url}/wal/{name}")
+            await self._check_acknowledged(end_offset)
             upload = RemoteUpload.of_chunks(chunks, manifest.end_offset, manifest.producers)
             manifest = await self.folder.append(manifest, upload, context.upload_slots)
             del pieces, chunks, upload
@@ -368,20 +438,22 @@ class Replica:
     async def _release(self) -> None:
         """Upload a diskless partition's acknowledged records, and write a manifest that names no write-ahead log.
 
-        If that fails, the next leader fences the log, so it is abandoned at once.
+        If that fails, the next leader fences the log, so it is abandoned at once. A deleted topic's records are
+        uploaded for a restore as of an earlier time, unless its objects could be deleted before that is done.
         """
         if self._membership is None:
             return
         await self.freeze()
         (wal, member), frozen, is_released = self._membership, self._frozen, self._current_overrides() is None
         self._membership = self._frozen = None
-        if frozen is not None and frozen[0] is self.folder.manifest and not is_released:
+        is_needed = not is_released or self._context.delete_delay_ms > RELEASE_S * 1000
+        if frozen is not None and frozen[0] is self.folder.manifest and is_needed:
             with trio.move_on_after(RELEASE_S), suppress(Conflict, KafkaError, OSError):
                 manifest = await self.folder.append(frozen[0], frozen[1], self._context.upload_slots)
                 if manifest.end_offset == frozen[2]:
                     await self.folder.write(replace(manifest, wal=None))
                     is_released = True
-        if is_released:
+        if is_released or self._current_overrides() is None:
             wal.on_covered(member, math.inf)
         else:
             wal.close()
@@ -395,7 +467,9 @@ class Replica:
         # Records with old timestamps expire as they arrive. The interval keeps each batch from becoming an object.
         if status.expired_offset > status.closed_offset or (is_backed_up(self.topic) and not self.is_diskless):
             age_s_max = min(age_s_max, self._context.interval_s)
-        is_old = self.pending_since_s is not None and trio.current_time() >= self.pending_since_s + age_s_max
+        due_s = math.inf if self.pending_since_s is None else self.pending_since_s + age_s_max
+        is_old = trio.current_time() >= due_s
+        self._tail_due_s = math.inf if is_old else due_s
         return self.wants_tail or is_old or (self._membership is not None and self._membership[1].must_upload)
 
     async def _maintain(self) -> bool:
@@ -417,19 +491,35 @@ class Replica:
         else:
             manifest = manifest.starting_at(policy.retained_from(manifest, status, config, wall_ms()), wall_ms())
             manifest = await self._compacted(manifest, config) if manifest is before else manifest
-        due = {name for name, since_ms in before.garbage if wall_ms() - since_ms >= context.delete_delay_ms}
-        if due:
-            await context.bucket.delete(map(folder.key, sorted(due)))
-            manifest = replace(manifest, garbage=tuple(each for each in manifest.garbage if each[0] not in due))
+        due = [name for name, since_ms in before.garbage if wall_ms() - since_ms >= context.delete_delay_ms]
+        if deleted := await self._delete(due):
+            manifest = replace(manifest, garbage=tuple(each for each in manifest.garbage if each[0] not in deleted))
         if manifest.config != self._overrides:
             manifest = replace(manifest, config=dict(self._overrides))
         if manifest is not before:
             self._adopt(await folder.write(manifest))
+            self.on_moved()  # the tail may be gone, and the next record must then start its timer
         if manifest.end_offset >= status.high_watermark:
             self.wants_tail, self.pending_since_s = False, None
             if self._membership is not None:
                 self._membership[1].must_upload = False
         return manifest is not before
+
+    async def _delete(self, names: Sequence[str]) -> set[str]:
+        """Delete objects, and return those that are gone. A store that rejects this must not hold uploads back."""
+        deleted: set[str] = set()
+
+        async def delete_one(name: str) -> None:
+            await self._context.deletions.delete([self.folder.key(name)])
+            deleted.add(name)
+
+        if names and trio.current_time() >= self._deletes_at_s:
+            try:
+                await concurrently(delete_one, names, 8)
+            except StoreError as error:
+                self._report(error)
+                self._deletes_at_s = trio.current_time() + self._context.interval_s
+        return deleted
 
     async def _compacted(self, manifest: Manifest, config: LogConfig) -> Manifest:
         context = self._context
@@ -442,20 +532,26 @@ class Replica:
         finally:
             context.is_compacting = False
 
-    async def _delete_orphans(self) -> None:
-        """Delete what earlier leaders uploaded and never named. They can no longer write the manifest."""
+    async def _delete_orphans(self) -> bool:
+        """Delete what earlier leaders uploaded and can no longer name. Return whether all of it is gone."""
         manifest = self.folder.manifest
         named = manifest.names() | {name for name, _ in manifest.garbage}
         names = (found.key.rpartition("/")[2] for found in await self._context.bucket.list(self.folder.path))
         orphans = [n for n in names if n not in named and (layout.claim_of(n) or manifest.claim) < manifest.claim]
-        await self._context.bucket.delete(map(self.folder.key, orphans))
+        return len(await self._delete(orphans)) == len(orphans)
 
     async def _delete_all(self, epoch: int) -> None:
         """Empty the folder, after tiering was turned off with `remote.log.delete.on.disable`."""
         with suppress(_Deposed, Conflict, OSError):
-            found = await self._read_for_claim(epoch)
-            if self._partition.is_remote:
-                return  # tiering was turned on again during the read
-            manifest = await self.folder.write(found.emptied(0, wall_ms()))
+            manifest = None
+            while manifest is None:
+                found = await self._read_for_claim(epoch)
+                if self._partition.is_remote:
+                    return  # tiering was turned on again during the read
+                with suppress(Conflict):  # a cancelled write of the manifest can still take effect
+                    manifest = await self.folder.write(found.emptied(0, wall_ms()))
             await self._context.bucket.delete(self.folder.key(name) for name, _ in manifest.garbage)
             await self.folder.write(replace(manifest, garbage=()))
+            await self._delete_orphans()  # no manifest names the objects of the upload that was cancelled
+            await trio.sleep(max(self._context.delete_delay_ms / 1000, LATE_PUT_S))
+            await self._delete_orphans()

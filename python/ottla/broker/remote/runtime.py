@@ -12,16 +12,18 @@ import trio
 
 from ottla._common.backoff import backoff
 from ottla._native import DataPlane
+from ottla._objects.buffers import release_buffers
 from ottla._objects.probe import probe
 from ottla._objects.store import ConditionFailed, ObjectMissing, Store, StoreError, StoreRejected
 from ottla.broker.config import InvalidConfig, ResourceType
-from ottla.broker.config.bucket import URL, is_backed_up
+from ottla.broker.config.bucket import UNCLEAN, URL, accepts_loss, is_backed_up, is_in_bucket
+from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.metadata.runtime import Published
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.remote.bucket import RETRY_MAX_S, concurrently
 from ottla.broker.remote.context import Context
 from ottla.broker.remote.core.layout import CLUSTER_KEY, FORMAT, Cluster, decode_cluster, generation_of, seal
-from ottla.broker.remote.replica import Replica
+from ottla.broker.remote.replica import RELEASE_S, Replica
 from ottla.broker.tasks import start_unless_stopped
 
 log = EventLog("bucket")
@@ -30,6 +32,7 @@ STARTUP_WAIT_S: Final = 15.0
 """How long startup waits for an unavailable store. The broker then serves the partitions that do not need it."""
 SHUTDOWN_WAIT_S: Final = 5.0
 FREEZE_WAIT_S: Final = 2.0
+RELEASE_BUFFERS_S: Final = 30.0
 
 
 def read_cluster(store: Store) -> tuple[Cluster, str]:
@@ -44,14 +47,23 @@ def read_cluster(store: Store) -> tuple[Cluster, str]:
     return cluster, fetched.tag
 
 
-def _test_and_claim(store: Store, cluster_id: str) -> Cluster:
-    """Test the store, and return its owner, which is this cluster if it had none. Blocking."""
-    probe(store)
+def _owner(store: Store, *, tests: bool = False, claimant: Cluster | None = None) -> Cluster | None:
+    """Return the store's owner, which becomes `claimant` if it had none. With `tests`, test it first. Blocking."""
+    if tests:
+        probe(store)
     with suppress(ObjectMissing):
         return read_cluster(store)[0]
+    if claimant is None:
+        return None
     with suppress(ConditionFailed):
-        store.replace(CLUSTER_KEY, seal(Cluster(cluster_id=cluster_id)), None)
+        store.replace(CLUSTER_KEY, seal(claimant), None)
     return read_cluster(store)[0]
+
+
+async def _keep_releasing_buffers() -> None:
+    while True:
+        await trio.sleep(RELEASE_BUFFERS_S)
+        release_buffers()
 
 
 class RemoteRuntime:
@@ -60,6 +72,8 @@ class RemoteRuntime:
         self._plane, self._context, self._cluster_id = plane, context, cluster_id
         self._running: dict[Replica, None] = {}
         self._registered = trio.Event()
+        self._earlier_topics: list[uuid.UUID] = []
+        """The topics that were tiered or diskless when this broker registered."""
         self._is_draining = False
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -77,25 +91,50 @@ class RemoteRuntime:
 
         async with trio.open_nursery() as context.nursery:
             context.nursery.start_soon(report_started)
-            cluster = await self._open()
+            cluster = await self._open(tests=True)
             answered.set()
             await self._registered.wait()
+            cluster = cluster or await self._claim()
             if cluster.generation != (generation := generation_of(context.metadata.image)):
+                reason = "Another cluster was restored from it, and has replaced this one."
+                if cluster.generation < generation:
+                    reason = "It is a copy from before this cluster was restored: use the current bucket."
                 raise InvalidConfig(
                     f"{URL}: {context.bucket.store.url} has generation {cluster.generation}, and this cluster has "
-                    f"{generation}. Another cluster was restored from it, and has replaced this one."
+                    f"{generation}. {reason}"
                 )
             context.generation = generation
             context.is_open.set()
             log.info("bucket_opened", url=context.bucket.store.url, generation=generation)
             context.nursery.start_soon(context.cache.run)
+            context.nursery.start_soon(_keep_releasing_buffers)
             await context.janitor.run()
 
-    async def _open(self) -> Cluster:
+    async def _claim(self) -> Cluster:
+        """Claim a bucket without an owner, or wait for the right one to appear if topics should have records in it."""
+        bucket, delays_s = self._context.bucket, backoff(0.2, RETRY_MAX_S)
+        while True:
+            image = self._context.metadata.image
+            names = (image.topics[each].name for each in self._earlier_topics if each in image.topics)
+            configs = {name: image.config(ResourceType.TOPIC, name) for name in names}
+            stranded = sorted(name for name, own in configs.items() if is_in_bucket(own) and not accepts_loss(own))
+            claimant = None if stranded else Cluster(cluster_id=self._cluster_id, generation=generation_of(image))
+            if (cluster := await self._open(claimant=claimant)) is not None:
+                return cluster
+            bucket.usage.error = (
+                f"{bucket.store.url} has no {CLUSTER_KEY}, so it lacks the records of {', '.join(stranded[:5])}"
+                f"{' and more' * (len(stranded) > 5)}. Correct {URL}, mount the directory, or copy the old bucket "
+                f"there. To continue without those records, set {UNCLEAN}=true on each such topic."
+            )
+            log.error("bucket_unavailable", setting=URL, reason=bucket.usage.error)
+            await trio.sleep(next(delays_s))
+
+    async def _open(self, *, tests: bool = False, claimant: Cluster | None = None) -> Cluster | None:
+        """Call `_owner` until the store responds."""
         bucket, delays_s = self._context.bucket, backoff(0.2, RETRY_MAX_S)
         while True:
             try:
-                cluster = await bucket.send("probe", "", partial(_test_and_claim, bucket.store, self._cluster_id))
+                cluster = await bucket.send("probe", "", partial(_owner, bucket.store, tests=tests, claimant=claimant))
             except StoreRejected as error:
                 remedy = "Check the URL, the bucket, and the credentials in the environment."
                 if error.code == "NotImplemented":
@@ -106,7 +145,8 @@ class RemoteRuntime:
                 bucket.usage.error = str(error)
                 await trio.sleep(next(delays_s))
                 continue
-            if cluster.cluster_id == self._cluster_id:
+            if cluster is None or cluster.cluster_id == self._cluster_id:
+                bucket.usage.error = ""
                 return cluster
             raise InvalidConfig(
                 f"{URL}: {bucket.store.url} belongs to cluster {cluster.cluster_id}, not to {self._cluster_id}. Use "
@@ -117,6 +157,12 @@ class RemoteRuntime:
         self._context.janitor.on_published(published)
         is_first = published.is_registered and not self._registered.is_set()
         if is_first:
+            image = published.image
+            self._earlier_topics = [
+                topic_id
+                for name, topic_id in image.topic_ids.items()
+                if is_in_bucket(image.config(ResourceType.TOPIC, name))
+            ]
             self._registered.set()
         if self._registered.is_set() and not self._is_draining:
             everything = [*self._plane.partitions(), *self.replicas] if is_first or published.is_retry else ()
@@ -151,8 +197,16 @@ class RemoteRuntime:
         if (replica := self.replicas.get((topic, index))) is not None:
             replica.on_moved()
 
-    async def before_deletion(self, partitions: Iterable[tuple[str, int]]) -> None:
-        """Prepare the release of diskless partitions that have moved away, while their files still exist."""
+    async def wait_taken_over(self, topics: Iterable[TopicImage]) -> None:
+        """Wait briefly for this broker's takeovers in these topics: a producer with acks=0 cannot retry."""
+        for topic in topics:
+            for index in topic.partitions:
+                if (replica := self.replicas.get((topic.name, index))) is not None:
+                    await replica.wait_taken_over()
+
+    async def before_deletion(self, moved_away: Iterable[tuple[str, int]], deleted: Iterable[tuple[str, int]]) -> None:
+        """Prepare the release of diskless partitions that have moved away or were deleted, while their files exist."""
+        partitions = *moved_away, *(deleted if self._context.delete_delay_ms > RELEASE_S * 1000 else ())
         leaving = [replica for at in partitions if (replica := self.replicas.get(at)) and replica.is_diskless]
         for replica in leaving:
             replica.set_role(None)

@@ -13,16 +13,18 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import trio
 from msgspec import Struct
 
 from ottla._native import RemoteLog, RemoteStatus
+from ottla._objects.buffers import BUFFER_BYTES, take_buffer
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.remote.bucket import Bucket
 from ottla.broker.remote.core.layout import fence_key, wal_key
-from ottla.broker.remote.core.wal import Entry, Piece, encode_object
+from ottla.broker.remote.core.wal import Entry, directory_bytes_max, encode_directory
 from ottla.broker.threads import in_thread
 from ottla.errors import KafkaError
 
@@ -132,7 +134,7 @@ class WriteAheadLog:
                 due_s = trio.current_time() + self._interval_s
             members = list(self._unstaged)
             self._unstaged, self._unstaged_bytes, self._is_urgent = {}, 0, False
-            content, ends = await in_thread(lambda: _gather(members))  # noqa: B023  # awaited at once
+            content, ends = await in_thread(partial(_gather, members, OBJECT_BYTES_MAX))
             # Partitions that did not fit come first next time.
             for member in sorted(members, key=dict(ends).__contains__):
                 with suppress(KafkaError):
@@ -151,7 +153,12 @@ class WriteAheadLog:
         return self._is_urgent or self._unstaged_bytes >= OBJECT_BYTES
 
     async def _commit(
-        self, written: _Written, content: bytes, earlier_stored: trio.Event, stored: trio.Event, slots: trio.Semaphore
+        self,
+        written: _Written,
+        content: memoryview,
+        earlier_stored: trio.Event,
+        stored: trio.Event,
+        slots: trio.Semaphore,
     ) -> None:
         async def store() -> None:
             await self._bucket.put(wal_key(self.name, written.number), content)
@@ -193,20 +200,28 @@ class WriteAheadLog:
                 await self._bucket.delete(keys)
 
 
-def _gather(members: list[Member]) -> tuple[bytes, list[tuple[Member, int]]]:
-    """Build an object, and return it with the end offset of each partition in it. Blocking."""
-    pieces: list[Piece[bytes]] = []
-    ends, position = [], 0
+def _gather(members: list[Member], bytes_max: int) -> tuple[memoryview, list[tuple[Member, int]]]:
+    """Build an object, and return it with the end offset of each partition in it. Blocking.
+
+    The batches are read into their place, after enough space for the directory. They exceed `bytes_max` only if
+    the first one does.
+    """
+    entries, ends, position, start = [], [], 0, directory_bytes_max(len(members))
+    buffer = take_buffer(max(start + bytes_max, BUFFER_BYTES))[: start + bytes_max]
     for member in members:
-        if position >= OBJECT_BYTES_MAX:
+        if position == bytes_max:
             break
         try:
             committed_offset = member.remote.status().high_watermark
-            staged = member.remote.stage(member.term, OBJECT_BYTES_MAX - position)
+            staged = member.remote.stage(member.term, buffer[start + position :])
         except (KafkaError, OSError):
             continue  # the log is closed or offline, which is reported elsewhere
+        if isinstance(staged, int):
+            if position:
+                break
+            return _gather(members, staged)
         if staged is not None:
-            base_offset, end_offset, crc, content = staged
+            base_offset, end_offset, size_bytes, crc = staged
             entry = Entry(
                 topic_id=member.topic_id,
                 partition=member.index,
@@ -215,10 +230,12 @@ def _gather(members: list[Member]) -> tuple[bytes, list[tuple[Member, int]]]:
                 end_offset=end_offset,
                 committed_offset=committed_offset,
                 position=position,
-                size_bytes=len(content),
+                size_bytes=size_bytes,
                 crc=crc,
             )
-            pieces.append(Piece(entry, content))
+            entries.append(entry)
             ends.append((member, end_offset))
-            position += len(content)
-    return encode_object(pieces), ends
+            position += size_bytes
+    directory = encode_directory(entries)
+    buffer[start - len(directory) : start] = directory
+    return buffer[start - len(directory) : start + position], ends

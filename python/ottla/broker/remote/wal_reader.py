@@ -29,9 +29,11 @@ async def read_object(bucket: Bucket, wanted: Collection[Claim], listed: Listed)
 
     def cut(content: memoryview, start: int, entries: list[Entry]) -> Pieces:
         """Verify the entries, given content in which position 0 is at `start`."""
+        is_dense = sum(e.size_bytes for e in entries) == len(content)
+        keep = memoryview if is_dense else bytes  # a view would keep the entries of other partitions in memory
         return {
             (e.topic_id, e.partition, e.claim): [
-                Piece(e, RemoteChunk(content[start + e.position :][: e.size_bytes], e.crc))
+                Piece(e, RemoteChunk(keep(content[start + e.position :][: e.size_bytes]), e.crc))
             ]
             for e in entries
         }

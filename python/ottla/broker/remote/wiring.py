@@ -49,7 +49,7 @@ class Remote:
             upload_lag_ms=round(lag_s(replica) * 1000) * leads,
             read_bytes=replica.reader.downloaded_bytes,
             last_reader=replica.reader.last_client_id,
-            error=replica.last_error or replica.reader.last_error or "",
+            error=replica.error or replica.reader.last_error or "",
         )
         return (described,)
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import cache, partial
 from itertools import count, islice
@@ -57,8 +58,8 @@ WORKERS: Final = 4
 THREADS_MAX: Final = 32
 """A separate thread limit for all publications, so that a stalled disk cannot exhaust the shared limiter."""
 PARTITIONS_PER_CALL: Final = 64
-"""Partitions opened per call to a worker thread. Starting a call costs as much as opening a few partitions."""
-PARTITIONS_PER_SLICE: Final = 1000
+"""Partitions opened per call to a worker thread, and roles changed per native call. Each call wakes other threads."""
+PARTITIONS_PER_SLICE: Final = 16 * PARTITIONS_PER_CALL
 """Roles that are applied before other tasks get a turn, so that a failover does not delay heartbeats."""
 
 
@@ -115,7 +116,7 @@ class ReplicaManager:
             on_not_opened: Called with the topic id and index of a replicated partition that failed to open.
             stall_timeout_s: How long a publication waits for a disk that makes no progress.
         """
-        self.before_deletion: Callable[[list[tuple[str, int]]], Awaitable[None]] | None = None
+        self.before_deletion: Callable[[list[tuple[str, int]], list[tuple[str, int]]], Awaitable[None]] | None = None
         """Awaited with the partitions that have moved to other brokers, before their files are deleted."""
         self._metadata = metadata
         self._image = EMPTY_IMAGE
@@ -244,7 +245,7 @@ class ReplicaManager:
         """Apply changes of role and configuration that happened while the partition was being opened."""
         role = self._role(opening)
         if role is not None and role != opening.role:
-            self._set_role(opening.topic, opening.partition, role)
+            self._set_role(opening.topic, [opening.partition], role)
         config = self._log_config(self._image, opening.topic)
         if config != opening.config:
             self._plane.update_config(opening.topic, opening.partition, config)
@@ -277,8 +278,8 @@ class ReplicaManager:
         # A recreated topic cannot be served until the old topic of that name is deleted.
         deletions = self._open_partitions_of(topic for topic in removed if topic.name in image.topic_ids)
         moved_away = self._moved_away(image, delta)
-        if moved_away and self.before_deletion is not None:
-            await self.before_deletion(moved_away)
+        if (moved_away or removed) and self.before_deletion is not None:
+            await self.before_deletion(moved_away, self._open_partitions_of(removed))
         deletions += moved_away
         self._update_peers(image, delta)
         openings = await self._to_open(image, delta)
@@ -321,9 +322,12 @@ class ReplicaManager:
         for topic_id, indexes in delta.changed_partitions.items():
             topic, id_bytes = image.topics[topic_id], topic_id.bytes
             config: dict[str, str] | None = None
+            roles = defaultdict[Role, list[int]](list)
             for index in sorted(indexes):
-                if next(counter) % PARTITIONS_PER_SLICE == 0:
-                    await trio.lowlevel.checkpoint()
+                if (seen := next(counter)) % PARTITIONS_PER_CALL == 0:
+                    self._set_roles(topic.name, roles)
+                    if seen % PARTITIONS_PER_SLICE == 0:
+                        await trio.lowlevel.checkpoint()
                 if (role := role_in(topic.partitions[index])) is None:
                     continue
                 partition = self._plane.partition(topic.name, index)
@@ -331,7 +335,7 @@ class ReplicaManager:
                     if (work := self._busy.get((topic.name, index))) is not None:
                         with contextlib.suppress(ValueError):  # cancel the partition's deletion, if one is queued
                             work.deletions.remove((topic.name, index))
-                    self._set_role(topic.name, index, role)
+                    roles[role].append(index)
                     continue
                 if self._offline is not None and self._offline.is_offline(topic, index):
                     continue
@@ -339,26 +343,35 @@ class ReplicaManager:
                 openings.append(
                     _Opening(topic=topic.name, partition=index, topic_id=id_bytes, role=role, config=config)
                 )
+            self._set_roles(topic.name, roles)
         if self._offline is not None and (in_offline_dirs := self._offline.take_newly_offline()):
             reason = "their log directory is offline"
             log.error("partitions_offline", partitions=in_offline_dirs[:10], count=len(in_offline_dirs), reason=reason)
         return openings
 
-    def _set_role(self, topic: str, index: int, role: Role) -> None:
-        """Make an open partition a leader or a follower. Repeating its current role has no effect."""
+    def _set_roles(self, topic: str, roles: dict[Role, list[int]]) -> None:
+        """Apply and remove the roles, which map to partition indexes."""
+        for role, indexes in roles.items():
+            self._set_role(topic, indexes, role)
+        roles.clear()
+
+    def _set_role(self, topic: str, indexes: Sequence[int], role: Role) -> None:
+        """Make open partitions leaders or followers. Repeating a partition's current role has no effect."""
         now, wall = now_ms(), wall_ms()
         if self._is_alone:
-            partition = self._plane.partition(topic, index)
-            if partition is not None and partition.offsets().leader_epoch != role.leader_epoch:
-                self._plane.set_leadership(topic, index, role.leader_epoch, now, wall)
+            for index in indexes:
+                partition = self._plane.partition(topic, index)
+                if partition is not None and partition.offsets().leader_epoch != role.leader_epoch:
+                    self._plane.set_leadership(topic, index, role.leader_epoch, now, wall)
             return
         if isinstance(role, Leader):
-            partition = self._plane.partition(topic, index) if role.is_recovering else None
-            if partition is not None and partition.offsets().leader_epoch < role.leader_epoch:
-                RemoteLog(partition).hold()  # after an unclean election, the bucket may have more than this log
+            for index in indexes if role.is_recovering else ():
+                partition = self._plane.partition(topic, index)
+                if partition is not None and partition.offsets().leader_epoch < role.leader_epoch:
+                    RemoteLog(partition).hold()  # after an unclean election, the bucket may have more than this log
             self._plane.lead(
                 topic,
-                index,
+                indexes,
                 leader_epoch=role.leader_epoch,
                 partition_epoch=role.partition_epoch,
                 replicas=role.replicas,
@@ -369,7 +382,7 @@ class ReplicaManager:
         else:
             self._plane.follow(
                 topic,
-                index,
+                indexes,
                 leader_id=role.leader_id,
                 leader_epoch=role.leader_epoch,
                 partition_epoch=role.partition_epoch,
@@ -433,8 +446,12 @@ class ReplicaManager:
                 await in_thread(partial(self._open_chunk, work, chunk), limiter=self._threads)
                 followed += [opening for opening in chunk if not isinstance(opening.role, Leader)]
             # Start the followers together: each addition to a fetcher interrupts its fetch.
+            roles = defaultdict[tuple[str, Role], list[int]](list)
             for opening in filter(self._is_served, followed):
-                self._set_role(opening.topic, opening.partition, opening.role)
+                roles[opening.topic, opening.role].append(opening.partition)
+            for (topic, role), indexes in roles.items():
+                for start in range(0, len(indexes), PARTITIONS_PER_CALL):
+                    self._set_role(topic, indexes[start : start + PARTITIONS_PER_CALL], role)
 
         async with trio.open_nursery() as nursery:
             for _ in range(min(WORKERS, len(work.openings) // PARTITIONS_PER_CALL + 1)):
@@ -487,7 +504,7 @@ class ReplicaManager:
             rename_conflicting_partition(self._plane, opening.topic, opening.partition)
             create()
         if isinstance(role, Leader) and not is_alone:
-            self._set_role(opening.topic, opening.partition, role)
+            self._set_role(opening.topic, [opening.partition], role)
 
     def _configure(self, image: MetadataImage, topic: TopicImage) -> None:
         config = self._log_config(image, topic.name)

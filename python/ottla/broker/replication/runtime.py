@@ -156,7 +156,7 @@ class IsrChanges:
         try:
             self._plane.lead(
                 topic,
-                index,
+                [index],
                 leader_epoch=result.leader_epoch,
                 partition_epoch=result.partition_epoch,
                 replicas=partition.replicas,

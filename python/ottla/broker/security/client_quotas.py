@@ -95,6 +95,11 @@ class ClientQuotas:
         self._plane.add_quota(number, _rate(group, limit))
         return number
 
+    @property
+    def is_enabled(self) -> bool:
+        """Whether any quota is defined."""
+        return bool(self._quotas)
+
     def on_request(self, principal: str, client_id: str | None, *, duration_us: int, now_ms: int) -> int:
         """Record a request's processing time. Return the throttle time in ms."""
         if not self._quotas:

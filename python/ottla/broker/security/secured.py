@@ -61,9 +61,7 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
     (listener,) = listeners
     names = [*(settings.get("log.dirs") or settings["log.dir"]).split(","), settings.get("metadata.log.dir", "")]
     directory = _prepare([Path(name.strip()) for name in names if name.strip()])
-    scheme, _, bucket = settings.get(URL, "").strip().partition("://")
-    if scheme == "file" and bucket.strip("/"):  # it holds records and SCRAM credentials too
-        _close_if_usable(Path(bucket))
+    _close_bucket(settings)
     is_first_start = not (directory / CLIENT_PROPERTIES).exists()
     users = _plain_users(directory)
     # Only the first startup writes the address before binding the port. On later startups, another broker may already
@@ -85,6 +83,12 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
     return secured, directory / CLIENT_PROPERTIES
 
 
+def _close_bucket(settings: Mapping[str, str]) -> None:
+    scheme, _, bucket = settings.get(URL, "").strip().partition("://")
+    if scheme == "file" and bucket.strip("/"):  # it holds records and SCRAM credentials too
+        _close_if_usable(Path(bucket))
+
+
 def secure_nodes(data_dir: Path, nodes: Mapping[int, Mapping[str, str]]) -> dict[int, dict[str, str]]:
     """Return the settings of a local cluster's nodes with security enabled. Blocking.
 
@@ -100,6 +104,8 @@ def secure_nodes(data_dir: Path, nodes: Mapping[int, Mapping[str, str]]) -> dict
         OSError: The files cannot be read or written, or belong to another user.
     """
     directory = _prepare([data_dir])
+    for settings in nodes.values():
+        _close_bucket(settings)
     write_private(directory / _USERS, f"plain={_plain_users(directory)}\n".encode())
     shared = {
         **_SETTINGS,

@@ -47,6 +47,7 @@ class ShareFetchApi:
                 key,
                 request.share_session_epoch,
                 connection_id=context.connection.session_id,
+                owner=context.connection.principal,
                 wanted=_partitions(request.topics),
                 forgotten=((topic.topic_id, i) for topic in request.forgotten_topics_data for i in topic.partitions),
                 acknowledges=bool(acknowledged),

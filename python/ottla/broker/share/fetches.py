@@ -17,6 +17,7 @@ import trio
 from msgspec import Struct, field
 
 from ottla.broker.clock import now_ms
+from ottla.broker.network.time_slices import pause
 from ottla.broker.share.core.acknowledgement import Acknowledgement, check_acknowledgements
 from ottla.broker.share.core.partition import Acquired, FetchedBatch
 from ottla.broker.share.core.sessions import SessionKey, ShareKey, ShareSession, ShareSessions, TopicPartition
@@ -96,6 +97,7 @@ class ShareFetches:
         self._fetch_bytes_max = fetch_bytes_max
         self._counters = counters
         self.sessions = ShareSessions(sessions_max)
+        self.sessions.on_displaced = self._on_ended
         partitions.has_readers = self.sessions.has_group
         partitions.on_evicted = self.sessions.on_evicted
 
@@ -116,8 +118,11 @@ class ShareFetches:
     def on_connection_closed(self, connection_id: int) -> None:
         """Close the sessions of a connection and release their members' records."""
         for key in self.sessions.on_connection_closed(connection_id):
-            self._release(key)
-            self._retire(key.group_id)
+            self._on_ended(key)
+
+    def _on_ended(self, key: SessionKey) -> None:
+        self._release(key)
+        self._retire(key.group_id)
 
     def _release(self, key: SessionKey) -> list[WriteOutcome]:
         outcomes = []
@@ -265,6 +270,7 @@ class ShareFetches:
             session.unchecked.update(session.partitions)
         session.checked_for = settings, wanted.access
         for at in session.rotated(session.unchecked):
+            await pause()  # a small request visits all partitions that have an error
             if not wanted.may_read(at[0]):
                 found[at] = Fetched(error=KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED))
                 continue

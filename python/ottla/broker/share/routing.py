@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 from msgspec.structs import replace
 
+from ottla._common.backoff import backoff
 from ottla._protocol.codec import response_class
 from ottla._protocol.versions import ApiKey
 from ottla.broker.rpc.broker_peers import BrokerPeers
@@ -25,6 +26,11 @@ _METHODS: Final = {
     ApiKey.DELETE_SHARE_GROUP_STATE: "delete_share_group_state",
     ApiKey.READ_SHARE_GROUP_STATE_SUMMARY: "read_share_group_state_summary",
 }
+RETRY_S: Final = 5.0
+"""How long the group coordinator's requests are repeated while a share coordinator is loading or moving."""
+_UNAVAILABLE: Final = frozenset(
+    {ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.NOT_COORDINATOR}
+)
 
 
 class ShareStateRouter:
@@ -40,7 +46,7 @@ class ShareStateRouter:
         await self._here.ensure_topic()
 
     async def initialize_share_group_state(self, request: Any) -> Any:
-        return await self._route(ApiKey.INITIALIZE_SHARE_GROUP_STATE, request)
+        return await self._route_with_retries(ApiKey.INITIALIZE_SHARE_GROUP_STATE, request)
 
     async def read_share_group_state(self, request: Any) -> Any:
         return await self._route(ApiKey.READ_SHARE_GROUP_STATE, request)
@@ -49,10 +55,20 @@ class ShareStateRouter:
         return await self._route(ApiKey.WRITE_SHARE_GROUP_STATE, request)
 
     async def delete_share_group_state(self, request: Any) -> Any:
-        return await self._route(ApiKey.DELETE_SHARE_GROUP_STATE, request)
+        return await self._route_with_retries(ApiKey.DELETE_SHARE_GROUP_STATE, request)
 
     async def read_share_group_state_summary(self, request: Any) -> Any:
         return await self._route(ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, request)
+
+    async def _route_with_retries(self, api: ApiKey, request: Any) -> Any:
+        """Route an idempotent request, and repeat it while a coordinator is unavailable, as Kafka's persister does."""
+        until_s, delays_s = trio.current_time() + RETRY_S, backoff(0.02, 0.5)
+        while True:
+            response = await self._route(api, request)
+            codes = {partition.error_code for result in response.results for partition in result.partitions}
+            if codes.isdisjoint(_UNAVAILABLE) or trio.current_time() >= until_s:
+                return response
+            await trio.sleep(next(delays_s))
 
     async def _route(self, api: ApiKey, request: Any) -> Any:
         """Send each coordinator its part of the request, and merge the responses by topic."""

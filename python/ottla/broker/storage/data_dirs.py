@@ -29,6 +29,8 @@ EARLY_DIRECTORY_ID: Final = Path(METADATA_PARTITION) / "directory-id"
 LOCK: Final = ".lock"
 SECURITY: Final = "security"
 """The subdirectory for the keys and passwords of `ottla serve --secure`. It may exist before formatting."""
+UNFINISHED: Final = "restore-unfinished"
+"""Marks a data directory whose restore has not finished. No node starts on it, and another restore may overwrite it."""
 VOLUME_ENTRIES: Final = frozenset(
     {"lost+found", ".snapshot", ".snapshots", ".zfs", ".DS_Store", ".gitignore", ".gitkeep", ".keep"}
 )
@@ -121,6 +123,13 @@ def known_identity(
         if found is not None:
             read[text] = found
     return _agreed(read, "cluster.id"), _node_id(_agreed(read, "node.id", "broker.id"), node_id, node_id_default)
+
+
+def check_restored(paths: Sequence[str]) -> None:
+    """Raise `InvalidDataDirectory` for a directory that `ottla restore` has filled only in part. Blocking."""
+    for path in paths:
+        if os.path.exists(Path(path) / UNFINISHED):
+            raise InvalidDataDirectory(f"the restore into {path} has not finished: run `ottla restore` again")
 
 
 def check_cluster_id(stored: str | None, configured: str | None) -> None:

@@ -19,6 +19,8 @@ ACKNOWLEDGING_S: Final = 2.0
 ACKNOWLEDGED_CHECK_S: Final = 0.002
 CLOSING_S: Final = 15.0
 """How long shutdown waits for a log directory, which may have much data to sync."""
+CLOSING_PARTITION_S: Final = 0.01
+"""The additional time for each partition of the broker, which may have indexes and a snapshot to write."""
 
 
 def open_plane(identity: DataDirs, metadata_dir: str, config: BrokerConfig) -> tuple[DataPlane, DataDirs]:
@@ -39,13 +41,14 @@ async def close_plane(plane: DataPlane, log_dirs: Sequence[str]) -> None:
 
     If any directory fails to close, the first error is raised.
     """
+    grace_s = CLOSING_S + CLOSING_PARTITION_S * len(plane.partitions())
     await in_thread(plane.stop)
     errors: list[Exception] = []
 
     async def close(index: int) -> None:
         try:
             closing = partial(plane.close, now_ms(), wall_ms(), index)
-            await close_in_thread(log_dirs[index], closing, grace_s=CLOSING_S)
+            await close_in_thread(log_dirs[index], closing, grace_s=grace_s)
         except Exception as error:
             errors.append(error)
 

@@ -101,10 +101,16 @@ class TransactionApi:
         A response with per-partition errors lists each partition once, because Kafka collects them in a map.
         """
         partitions = [(topic.name, index) for topic in asked.topics for index in topic.partitions]
-        image = self.metadata.image
-        refused = {at: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION for at in partitions if image.partition(*at) is None}
-        if context.version < _BATCHED_FROM_VERSION:  # clients must not cause markers in internal topics
-            refused |= {at: ErrorCode.TOPIC_AUTHORIZATION_FAILED for at in partitions if is_internal(at[0])}
+        image, refused = self.metadata.image, {}
+        for topic in asked.topics:
+            found = image.topic(topic.name)
+            # Clients must not cause markers in internal topics.
+            is_forbidden = context.version < _BATCHED_FROM_VERSION and is_internal(topic.name)
+            for index in topic.partitions:
+                if is_forbidden:
+                    refused[topic.name, index] = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+                elif found is None or index not in found.partitions:
+                    refused[topic.name, index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         if refused:
             return _by_topic((at, refused.get(at, ErrorCode.OPERATION_NOT_ATTEMPTED)) for at in partitions)
         if not asked.transactional_id:
@@ -113,7 +119,7 @@ class TransactionApi:
         if not asked.verify_only:
             rules = _NEW_RULES if context.version >= _ADD_BY_NEW_RULES_FROM_VERSION else _OLD_RULES
             return finished(
-                lambda: self.transactions.add(*producer, partitions, client_version=rules),
+                partial(self.transactions.add, *producer, partitions, client_version=rules),
                 lambda get: _as_asked(asked, _error_of(get, context.version)),
             )
         try:
@@ -266,16 +272,13 @@ def _by_transaction(request: AddPartitionsToTxnRequest, results: Iterable[_Resul
 
 def _as_asked(asked: AddPartitionsToTxnTransaction, error: ErrorCode) -> _Results:
     """Return the same error for every entry of the request, in order and including duplicates."""
-    return tuple(
-        AddPartitionsToTxnTopicResult(
-            name=topic.name,
-            results_by_partition=tuple(
-                AddPartitionsToTxnPartitionResult(partition_index=index, partition_error_code=error)
-                for index in topic.partitions
-            ),
-        )
-        for topic in asked.topics
-    )
+    results = []
+    for topic in asked.topics:
+        each = [
+            AddPartitionsToTxnPartitionResult(partition_index=i, partition_error_code=error) for i in topic.partitions
+        ]
+        results.append(AddPartitionsToTxnTopicResult(name=topic.name, results_by_partition=tuple(each)))
+    return tuple(results)
 
 
 def _by_topic(errors: Iterable[tuple[TopicPartition, ErrorCode]]) -> _Results:

@@ -8,14 +8,17 @@ Source: Kafka's `KafkaApis.handleWriteTxnMarkersRequest`.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import trio
+from msgspec import Struct
 
 from ottla._common.topics import CONSUMER_OFFSETS
 from ottla.broker.clock import wall_ms
 from ottla.broker.coordinator.core.shard import TransactionEnd
+from ottla.broker.network.pending_reply import Get, PendingReply, finished
 from ottla.broker.observability.event_log import EventLog
 from ottla.errors import ErrorCode, KafkaError
 
@@ -26,8 +29,9 @@ if TYPE_CHECKING:
 log = EventLog("transaction_markers")
 
 TopicPartition: TypeAlias = tuple[str, int]
-EndOffsets: TypeAlias = Callable[[int, TransactionEnd], Awaitable[None]]
-"""Ends a transaction in a partition of `__consumer_offsets`. May raise `KafkaError`."""
+Results: TypeAlias = Mapping[TopicPartition, ErrorCode]
+EndOffsets: TypeAlias = Callable[[int, TransactionEnd], object]
+"""Ends a transaction in a partition of `__consumer_offsets`. May return a `PendingReply`, or raise `KafkaError`."""
 
 COMMIT_TIMEOUT_S: Final = 30
 """Maximum time for a marker to be committed. After it, the partition's result is REQUEST_TIMED_OUT."""
@@ -38,30 +42,15 @@ _RETRIABLE: Final = frozenset(
 """Group coordinator errors that a transaction coordinator does not expect. They map to NOT_LEADER_OR_FOLLOWER."""
 
 
-class _Waiting:
-    """A marker that is not known to be committed."""
+class _Write(Struct, eq=False):
+    """The markers of one transaction."""
 
-    __slots__ = ("at", "error", "partition", "pending", "settled")
-
-    def __init__(self, at: TopicPartition, partition: Partition, pending: PendingAppend) -> None:
-        self.at = at
-        self.partition = partition
-        self.pending = pending
-        self.settled = trio.Event()
-        self.error = ErrorCode.REQUEST_TIMED_OUT
-        """The result to report if the wait ends now."""
-
-    def settle(self, error: ErrorCode) -> None:
-        self.error = error
-        self.settled.set()
-
-    def poll(self) -> None:
-        """Settle the marker if it has been committed or lost."""
-        try:
-            if self.pending.is_committed():
-                self.settle(ErrorCode.NONE)
-        except KafkaError as error:
-            self.settle(error.code)
+    deadline_s: float
+    """On Trio's clock."""
+    results: dict[TopicPartition, ErrorCode]
+    left: set[TopicPartition]
+    """The partitions whose marker is not known to be committed or lost."""
+    reply: PendingReply | None = None
 
 
 class TransactionMarkers:
@@ -70,18 +59,22 @@ class TransactionMarkers:
     def __init__(self, plane: DataPlane, end_offsets: EndOffsets) -> None:
         self._plane = plane
         self._end_offsets = end_offsets
-        self._waiting: dict[TopicPartition, list[_Waiting]] = {}
+        self._writes: dict[_Write, None] = {}
+        """The unfinished writes, oldest first."""
+        self._waiting: dict[TopicPartition, dict[_Write, tuple[Partition, PendingAppend]]] = {}
+        """The uncommitted markers of each watched partition."""
 
-    async def write(
-        self,
-        *,
-        producer_id: int,
-        producer_epoch: int,
-        commit: bool,
-        coordinator_epoch: int,
-        transaction_version: int,
-        partitions: Iterable[TopicPartition],
-    ) -> Mapping[TopicPartition, ErrorCode]:
+    async def run(self) -> None:
+        """Time out writes until cancelled. They all have the same timeout, so a new one never needs to wake this."""
+        while True:
+            oldest = next(iter(self._writes), None)
+            if oldest is None:
+                await trio.sleep(COMMIT_TIMEOUT_S)
+            else:
+                await trio.sleep_until(oldest.deadline_s)
+                self._expire(oldest)
+
+    def write(self, end: TransactionEnd, partitions: Iterable[TopicPartition]) -> Results | PendingReply:
         """End a producer's transaction in these partitions. Writing a marker twice is harmless.
 
         Returns:
@@ -89,45 +82,74 @@ class TransactionMarkers:
             discarded. Retriable: UNKNOWN_TOPIC_OR_PARTITION (unless the topic was deleted), NOT_LEADER_OR_FOLLOWER,
             KAFKA_STORAGE_ERROR, REQUEST_TIMED_OUT. Fatal: INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED.
         """
-        end = TransactionEnd(producer_id, producer_epoch, commit, coordinator_epoch, transaction_version)
-        results: dict[TopicPartition, ErrorCode] = {}
-        appended: list[_Waiting] = []
-        of_groups: list[TopicPartition] = []
-        try:
-            # Append without yielding: appends in one event loop iteration are written and committed together.
-            for at in dict.fromkeys(partitions):
-                results[at] = self._append(at, end, appended, of_groups)
-            with trio.move_on_after(COMMIT_TIMEOUT_S):
-                await self._end_in_groups(of_groups, end, results)
-                for waiting in appended:
-                    await waiting.settled.wait()
-        finally:
-            for waiting in appended:
-                self._unregister(waiting)
-        return results | {waiting.at: waiting.error for waiting in appended}
+        results = dict.fromkeys(partitions, ErrorCode.REQUEST_TIMED_OUT)
+        write = _Write(trio.current_time() + COMMIT_TIMEOUT_S, results, set(results))
+        for at in results:
+            partition = self._plane.partition(*at)
+            if partition is None:
+                self._settle(write, at, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+            elif at[0] == CONSUMER_OFFSETS:
+                finished(partial(self._end_offsets, at[1], end), partial(self._on_offsets_ended, write, at))
+            else:
+                self._append(write, at, partition, end)
+        if not write.left:
+            return results
+        self._writes[write] = None
+        write.reply = PendingReply(partial(self._cancel, write))
+        return write.reply
 
-    def _append(
-        self, at: TopicPartition, end: TransactionEnd, appended: list[_Waiting], of_groups: list[TopicPartition]
-    ) -> ErrorCode:
-        """Append one marker and return its provisional result. Add pending work to `appended` or `of_groups`."""
-        topic, index = at
-        partition = self._plane.partition(topic, index)
-        if partition is None:
-            return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-        if topic == CONSUMER_OFFSETS:
-            of_groups.append(at)
-            return ErrorCode.REQUEST_TIMED_OUT
+    def _append(self, write: _Write, at: TopicPartition, partition: Partition, end: TransactionEnd) -> None:
         partition.watch()
         try:
             pending = partition.append_marker(**end._asdict(), wall_ms=wall_ms())
         except KafkaError as error:
             partition.watch(False)
-            return error.code
-        waiting = _Waiting(at, partition, pending)
-        self._waiting.setdefault(at, []).append(waiting)
-        appended.append(waiting)
-        waiting.poll()
-        return waiting.error
+            self._settle(write, at, error.code)
+        else:
+            self._waiting.setdefault(at, {})[write] = partition, pending
+            self._poll(write, at, pending)
+
+    def _poll(self, write: _Write, at: TopicPartition, pending: PendingAppend) -> None:
+        """Settle a marker if it has been committed or lost."""
+        result = ErrorCode.NONE
+        try:
+            if not pending.is_committed():
+                return
+        except KafkaError as error:
+            result = error.code
+        self._settle(write, at, result)
+
+    def _on_offsets_ended(self, write: _Write, at: TopicPartition, get: Get) -> None:
+        result = ErrorCode.NONE
+        try:
+            get()
+        except KafkaError as error:
+            result = ErrorCode.NOT_LEADER_OR_FOLLOWER if error.code in _RETRIABLE else error.code
+        self._settle(write, at, result)
+
+    def _settle(self, write: _Write, at: TopicPartition, error: ErrorCode) -> None:
+        """Record a partition's first result, and complete the reply after the last partition."""
+        if at not in write.left:
+            return
+        write.left.remove(at)
+        write.results[at] = error
+        here = self._waiting.get(at)
+        if here is not None and write in here:
+            here.pop(write)[0].watch(False)
+            if not here:
+                del self._waiting[at]
+        if not write.left:
+            self._writes.pop(write, None)
+            if write.reply is not None:
+                write.reply.complete(write.results.copy)
+
+    def _expire(self, write: _Write) -> None:
+        for at in sorted(write.left):
+            self._settle(write, at, ErrorCode.REQUEST_TIMED_OUT)
+
+    def _cancel(self, write: _Write) -> None:
+        write.reply = None
+        self._expire(write)
 
     def is_open(self, at: TopicPartition, producer_id: int, producer_epoch: int) -> bool:
         """Return whether the producer may have an open transaction in the partition, at this or an earlier epoch."""
@@ -141,40 +163,18 @@ class TransactionMarkers:
             for found, epoch, _, _, _, start_offset in known
         )
 
-    async def _end_in_groups(
-        self, partitions: Sequence[TopicPartition], end: TransactionEnd, results: dict[TopicPartition, ErrorCode]
-    ) -> None:
-        async def end_one(at: TopicPartition) -> None:
-            try:
-                await self._end_offsets(at[1], end)
-                results[at] = ErrorCode.NONE
-            except KafkaError as error:
-                is_passing = error.code in _RETRIABLE
-                results[at] = ErrorCode.NOT_LEADER_OR_FOLLOWER if is_passing else error.code
-
-        if len(partitions) == 1:
-            await end_one(partitions[0])  # the common case; avoids the cost of a task
-            return
-        async with trio.open_nursery() as nursery:
-            for at in partitions:
-                nursery.start_soon(end_one, at)
-
-    def _unregister(self, waiting: _Waiting) -> None:
-        waiting.partition.watch(False)
-        here = self._waiting[waiting.at]
-        here.remove(waiting)
-        if not here:
-            del self._waiting[waiting.at]
-
     def on_high_watermark(self, topic: str, partition: int) -> None:
         """Handle a change of a watched partition's high watermark, or the loss of appended records."""
-        for waiting in self._waiting.get((topic, partition), ()):
-            waiting.poll()
+        at = topic, partition
+        if at not in self._waiting:
+            return
+        for write, (_, pending) in list(self._waiting[at].items()):
+            self._poll(write, at, pending)
 
     def on_published(self, published: Published) -> None:
         """Fail the pending markers of partitions that are no longer served."""
-        for at, here in self._waiting.items():
+        for at, here in list(self._waiting.items()):
             if self._plane.partition(*at) is None:
                 log.info("marker_abandoned", topic=at[0], partition=at[1])
-                for waiting in here:
-                    waiting.settle(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+                for write in list(here):
+                    self._settle(write, at, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)

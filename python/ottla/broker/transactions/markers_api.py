@@ -5,7 +5,6 @@ Source: Kafka's `KafkaApis.handleWriteTxnMarkersRequest` and `handleDescribeProd
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -27,10 +26,12 @@ from ottla._protocol.messages.write_txn_markers import (
     WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 )
+from ottla.broker.coordinator.core.shard import TransactionEnd
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.pending_reply import result_of
 from ottla.broker.network.time_slices import map_in_slices, pause
-from ottla.broker.transactions.markers import TransactionMarkers
+from ottla.broker.transactions.markers import Results, TransactionMarkers
 from ottla.errors import ErrorCode, KafkaError
 
 NO_PRODUCER_ID: Final = -1
@@ -71,21 +72,22 @@ class MarkerApi:
             )
         )
 
-    async def _write(self, marker: WritableTxnMarker) -> Mapping[tuple[str, int], ErrorCode]:
+    async def _write(self, marker: WritableTxnMarker) -> Results:
         """Write one marker, and wait until it is committed or has failed."""
         partitions = [(topic.name, p) for topic in marker.topics for p in topic.partition_indexes]
         if marker.transaction_version == UNKNOWN_VERSION:
             return dict.fromkeys(partitions, ErrorCode.UNKNOWN_SERVER_ERROR)  # as in Apache Kafka 4.3.1
         if marker.producer_id == NO_PRODUCER_ID:
             return dict.fromkeys(partitions, ErrorCode.INVALID_PRODUCER_ID_MAPPING)
-        return await self.transaction_markers.write(
+        end = TransactionEnd(
             producer_id=marker.producer_id,
             producer_epoch=marker.producer_epoch,
             commit=marker.transaction_result,
             coordinator_epoch=marker.coordinator_epoch,
             transaction_version=marker.transaction_version,
-            partitions=partitions,
         )
+        results: Results = await result_of(self.transaction_markers.write(end, partitions))
+        return results
 
     async def handle_describe_producers(
         self, context: RequestContext, request: DescribeProducersRequest

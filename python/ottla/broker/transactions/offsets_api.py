@@ -6,7 +6,8 @@ Source: Kafka's `KafkaApis.handleTxnOffsetCommitRequest` and `GroupCoordinatorSe
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final, cast
+from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -19,17 +20,18 @@ from ottla._protocol.messages.txn_offset_commit import (
     TxnOffsetCommitResponseTopic,
 )
 from ottla.broker.coordinator.core.shard import Producer, coordinator_error
-from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.transactional_offsets import txn_commit_error
 from ottla.broker.groups.entries import merged
+from ottla.broker.groups.requests import caller_of
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.pending_reply import Get, PendingReply, chained, finished
 from ottla.broker.transactions.verifier import (
     OFFSETS_ABORTABLE_FROM,
     OFFSETS_ADD_FROM,
-    AddPartitions,
-    add_or_verify_partitions,
+    Results,
+    TransactionVerifier,
     transaction_error,
 )
 from ottla.errors import ErrorCode, KafkaError
@@ -43,26 +45,29 @@ _LOADING_KNOWN_FROM: Final = 2
 class TxnOffsetApi:
     metadata: MetadataPublisher
     groups: GroupCoordinator
-    add_partitions: AddPartitions
+    verifier: TransactionVerifier
 
-    async def handle_txn_offset_commit(
+    def handle_txn_offset_commit(
         self, context: RequestContext, request: TxnOffsetCommitRequest
-    ) -> TxnOffsetCommitResponse:
+    ) -> TxnOffsetCommitResponse | PendingReply:
         accepted, rejected = self._split_unknown(context, request)
 
         def key(topic: TxnOffsetCommitResponseTopic) -> object:
             return topic.topic_id if context.version >= _TOPIC_IDS_FROM else topic.name
 
+        def finish(get: Get) -> TxnOffsetCommitResponse:
+            try:
+                response: TxnOffsetCommitResponse = get()
+            except KafkaError as failure:
+                code = coordinator_error(failure.code)
+                if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and context.version < _LOADING_KNOWN_FROM:
+                    code = ErrorCode.COORDINATOR_NOT_AVAILABLE
+                response = txn_commit_error(accepted, code)
+            return TxnOffsetCommitResponse(topics=merged(rejected, response.topics, key)) if rejected else response
+
         if not accepted.topics:
             return TxnOffsetCommitResponse(topics=merged(rejected, (), key))
-        try:
-            response = await self._commit(context, accepted)
-        except KafkaError as failure:
-            code = coordinator_error(failure.code)
-            if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and context.version < _LOADING_KNOWN_FROM:
-                code = ErrorCode.COORDINATOR_NOT_AVAILABLE
-            response = txn_commit_error(accepted, code)
-        return TxnOffsetCommitResponse(topics=merged(rejected, response.topics, key))
+        return finished(partial(self._commit, context, accepted), finish)
 
     def _split_unknown(
         self, context: RequestContext, request: TxnOffsetCommitRequest
@@ -86,53 +91,36 @@ class TxnOffsetApi:
                 rejected.append(
                     TxnOffsetCommitResponseTopic(name=asked.name, topic_id=asked.topic_id, partitions=tuple(partitions))
                 )
-            known = tuple(p for p in asked.partitions if p.partition_index in existing)
+            known = tuple(p for p in asked.partitions if p.partition_index in existing) if unknown else asked.partitions
             if known:
                 assert topic is not None
                 accepted.append(replace(asked, name=topic.name, partitions=known))
         return replace(request, topics=tuple(accepted)), rejected
 
-    async def _commit(self, context: RequestContext, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse:
+    def _commit(self, context: RequestContext, request: TxnOffsetCommitRequest) -> object | PendingReply:
+        """Verify that the producer's transaction includes the group's partition, and then write the offsets."""
         if not request.group_id:
             raise KafkaError(ErrorCode.INVALID_GROUP_ID)
         partition = self.groups.partition_for(request.group_id)
-        producer = await self._verified(context, request, partition)
+        at, producer_id, epoch = (CONSUMER_OFFSETS, partition), request.producer_id, request.producer_epoch
+        adds, guard = context.version >= OFFSETS_ADD_FROM, None
+        if adds or self.verifier.is_enabled:
+            guard = self.groups.begin_verification(partition, producer_id, epoch, supports_epoch_bump=adds)
+        producer = Producer(producer_id, epoch, guard)
 
-        def caller(token: int) -> Caller:
-            return Caller(
-                token=token,
-                api_version=context.version,
-                client_id=context.client_id or "",
-                client_host=f"/{context.connection.peer[0]}",
-                unique_id="",
+        def write(results: Results) -> object | PendingReply:
+            if results[at] is not ErrorCode.NONE:
+                raise KafkaError(
+                    transaction_error(results[at], knows_abortable=context.version >= OFFSETS_ABORTABLE_FROM)
+                )
+            return self.groups.runtime.write_nowait(
+                partition,
+                lambda machine, token, now: machine.transactional_offsets.commit(
+                    request, caller_of(context, token, is_named=True), producer, now
+                ),
             )
 
-        answered = await self.groups.runtime.write(
-            partition,
-            lambda machine, token, now: machine.transactional_offsets.commit(request, caller(token), producer, now),
-        )
-        return cast(TxnOffsetCommitResponse, answered)
-
-    async def _verified(self, context: RequestContext, request: TxnOffsetCommitRequest, partition: int) -> Producer:
-        """Return the request's producer after verifying that its transaction includes the partition."""
-        producer_id, epoch = request.producer_id, request.producer_epoch
-        adds = context.version >= OFFSETS_ADD_FROM
-        config = self.metadata.broker_config
-        if not adds and not config.boolean("transaction.partition.verification.enable"):
-            return Producer(producer_id, epoch)
-        guard = self.groups.begin_verification(partition, producer_id, epoch, supports_epoch_bump=adds)
-        if guard:
-            at = (CONSUMER_OFFSETS, partition)
-            answers = await add_or_verify_partitions(
-                self.add_partitions,
-                request.transactional_id,
-                producer_id,
-                epoch,
-                [at],
-                adds=adds,
-                config=config,
-            )
-            error = transaction_error(answers[at], knows_abortable=context.version >= OFFSETS_ABORTABLE_FROM)
-            if error is not ErrorCode.NONE:
-                raise KafkaError(error)
-        return Producer(producer_id, epoch, guard)
+        if not guard:
+            return write({at: ErrorCode.NONE})
+        found = self.verifier.add_or_verify(request.transactional_id, producer_id, epoch, [at], adds=adds)
+        return chained(found, write) if isinstance(found, PendingReply) else write(found)

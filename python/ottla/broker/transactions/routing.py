@@ -1,13 +1,10 @@
-"""Routing of transaction requests: markers to partition leaders, AddPartitionsToTxn to the coordinator.
-
-Each router calls its local counterpart directly for partitions that this broker leads.
-"""
+"""Routing of transaction requests: markers to partition leaders, AddPartitionsToTxn to the coordinator."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 import trio
 
@@ -25,10 +22,11 @@ from ottla._protocol.messages.write_txn_markers import (
 )
 from ottla._protocol.versions import ApiKey
 from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic
+from ottla.broker.coordinator.core.shard import TransactionEnd
 from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.network.pending_reply import PendingReply, result_of
 from ottla.broker.rpc.broker_peers import BrokerPeers
-from ottla.broker.transactions.markers import TransactionMarkers
-from ottla.broker.transactions.verifier import AddPartitions
+from ottla.broker.transactions.markers import Results, TransactionMarkers
 from ottla.errors import ErrorCode, KafkaError
 
 TopicPartition: TypeAlias = tuple[str, int]
@@ -52,7 +50,16 @@ class MarkerRouter:
         self._node_id = node_id
         self._image = image
 
-    async def write(self, *, partitions: Iterable[TopicPartition], **marker: Any) -> Mapping[TopicPartition, ErrorCode]:
+    def write_here(self, end: TransactionEnd, partitions: Collection[TopicPartition]) -> Results | PendingReply | None:
+        """Call `TransactionMarkers.write` if this broker leads all of the partitions. Otherwise, return None."""
+        image = self._image()
+        for topic, index in partitions:
+            registration = image.partition(topic, index)
+            if registration is None or registration.leader != self._node_id:
+                return None
+        return self._here.write(end, partitions)
+
+    async def write(self, end: TransactionEnd, partitions: Iterable[TopicPartition]) -> Results:
         """Like `TransactionMarkers.write`. Partitions for which a broker did not respond get a retriable error."""
         image = self._image()
         by_leader: dict[int, list[TopicPartition]] = defaultdict(list)
@@ -63,11 +70,11 @@ class MarkerRouter:
 
         async def write_at(leader: int, wanted: list[TopicPartition]) -> None:
             if leader == self._node_id:
-                results.update(await self._here.write(partitions=wanted, **marker))
+                results.update(await result_of(self._here.write(end, wanted)))
             elif leader < 0:
                 results.update(dict.fromkeys(wanted, ErrorCode.LEADER_NOT_AVAILABLE))
             else:
-                results.update(await self._write_remote(leader, wanted, marker))
+                results.update(await self._write_remote(leader, wanted, end))
 
         if len(by_leader) == 1:
             for leader, wanted in by_leader.items():
@@ -78,17 +85,15 @@ class MarkerRouter:
                 nursery.start_soon(write_at, leader, wanted)
         return results
 
-    async def _write_remote(
-        self, leader: int, wanted: list[TopicPartition], marker: Mapping[str, Any]
-    ) -> Mapping[TopicPartition, ErrorCode]:
+    async def _write_remote(self, leader: int, wanted: list[TopicPartition], end: TransactionEnd) -> Results:
         request = WriteTxnMarkersRequest(
             markers=(
                 WritableTxnMarker(
-                    producer_id=marker["producer_id"],
-                    producer_epoch=marker["producer_epoch"],
-                    transaction_result=marker["commit"],
-                    coordinator_epoch=marker["coordinator_epoch"],
-                    transaction_version=marker["transaction_version"],
+                    producer_id=end.producer_id,
+                    producer_epoch=end.producer_epoch,
+                    transaction_result=end.commit,
+                    coordinator_epoch=end.coordinator_epoch,
+                    transaction_version=end.transaction_version,
                     topics=tuple(
                         WritableTxnMarkerTopic(name=name, partition_indexes=indexes)
                         for name, indexes in _indexes(wanted).items()
@@ -121,11 +126,10 @@ class MarkerRouter:
 
 
 class AddPartitionsRouter:
-    """Sends this broker's add and verify requests to the coordinator of the transactional id."""
+    """Sends this broker's add and verify requests to the coordinator of the transactional id on another broker."""
 
-    def __init__(self, here: AddPartitions, topic: CoordinatedTopic, peers: BrokerPeers, *, node_id: int) -> None:
+    def __init__(self, topic: CoordinatedTopic, peers: BrokerPeers, *, node_id: int) -> None:
         self._topic = topic
-        self._here = here
         self._peers = peers
         self._node_id = node_id
 
@@ -140,9 +144,7 @@ class AddPartitionsRouter:
     ) -> Mapping[TopicPartition, ErrorCode]:
         """See `verifier.AddPartitions`."""
         leader = self._topic.leader_of(self._topic.partition_for(transactional_id))
-        if leader == self._node_id:
-            return await self._here(transactional_id, producer_id, producer_epoch, partitions, verify_only=verify_only)
-        if leader < 0:
+        if leader < 0 or leader == self._node_id:  # the partition is offline, or this broker has just become its leader
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         transaction = AddPartitionsToTxnTransaction(
             transactional_id=transactional_id,

@@ -7,6 +7,7 @@ transactions, retrying until every partition has one.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 import trio
@@ -15,13 +16,15 @@ from ottla._common.backoff import backoff
 from ottla._common.topics import TRANSACTION_STATE
 from ottla._native import DataPlane
 from ottla._protocol.messages.create_topics import CreateTopicsRequest, CreateTopicsResponse
+from ottla.broker.batching import RequestBatch
 from ottla.broker.config import BrokerConfig
 from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic
+from ottla.broker.coordinator.core.shard import TransactionEnd
 from ottla.broker.coordinator.runtime import CoordinatorRuntime
 from ottla.broker.metadata.core.features import TRANSACTION_VERSION_FEATURE
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import Published
-from ottla.broker.network.pending_reply import PendingReply, result_of
+from ottla.broker.network.pending_reply import Get, PendingReply
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.tasks import start_unless_stopped
 from ottla.broker.transactions.core.config import TransactionConfig
@@ -33,6 +36,7 @@ if TYPE_CHECKING:
     from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
     from ottla.broker.transactions.core.ending import PendingCompletion
     from ottla.broker.transactions.core.machine import TransactionMachine
+    from ottla.broker.transactions.markers import Results
     from ottla.broker.transactions.routing import MarkerRouter
 
 log = EventLog("transaction_coordinator")
@@ -46,9 +50,9 @@ RETRY_MS_MAX: Final = 1_000
 """Bounds of the backoff between attempts to write markers."""
 COMPLETIONS_PER_ITERATION: Final = 16
 """Transactions to complete per event loop iteration. Thousands may time out at once, at up to 1 ms each."""
+COMPLETIONS_WITHOUT_TASK_MAX: Final = 64
+"""With more transactions in progress, each further one is completed by a task, within that limit."""
 _REJECTIONS: Final = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
-ADDED_BY_BROKERS: Final = 2
-"""The transaction.version at which a Produce request adds its partitions to the transaction (KIP-890)."""
 
 
 class TransactionCoordinator:
@@ -65,6 +69,7 @@ class TransactionCoordinator:
         create_topics: Callable[[CreateTopicsRequest], Awaitable[CreateTopicsResponse]],
         config: BrokerConfig,
         is_alone: Callable[[], bool],
+        request_batch: RequestBatch | None = None,
     ) -> None:
         """Initialize with no shards.
 
@@ -74,6 +79,7 @@ class TransactionCoordinator:
             create_topics: Creates topics and waits until they are served.
             config: The initial broker configuration; `on_published` updates it.
             is_alone: Returns whether this is a single-broker cluster that cannot grow, so topics have one replica.
+            request_batch: Combines the writes of requests that arrive together.
         """
         self._markers = markers
         self._producer_ids = producer_ids
@@ -89,6 +95,7 @@ class TransactionCoordinator:
             self._new_machine,
             write_timeout_ms=WRITE_TIMEOUT_MS,
             on_decided=self._take_completions,
+            request_batch=request_batch,
         )
         self.topic = CoordinatedTopic(
             TRANSACTION_STATE, self.runtime, plane=plane, node_id=node_id, image=image, create_topics=create_topics
@@ -144,7 +151,7 @@ class TransactionCoordinator:
     async def init_producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
         """Initialize a transactional producer."""
         transactional_id = request.transactional_id or ""
-        partition = self.partition_for(transactional_id)
+        partition = self.topic.partition_for(transactional_id)
         spare = await self.spare_producer_id(transactional_id)
         answered = await self.runtime.write(
             partition,
@@ -155,7 +162,7 @@ class TransactionCoordinator:
     def end(self, request: EndTxnRequest, *, client_version: int, spare: int | None) -> object | PendingReply:
         """Commit or abort a transaction. The result is an `EndTxnResponse`. `spare` is from `spare_producer_id`."""
         return self.runtime.write_nowait(
-            self.partition_for(request.transactional_id),
+            self.topic.partition_for(request.transactional_id),
             lambda machine, token, now: machine.end(
                 request, token, now, client_version=client_version, spare_producer_id=spare
             ),
@@ -163,7 +170,7 @@ class TransactionCoordinator:
 
     def needs_producer_id(self, transactional_id: str) -> bool:
         """Return whether the next transition of the transactional id may need a new producer id."""
-        partition = self.partition_for(transactional_id)
+        partition = self.topic.partition_for(transactional_id)
         return self.runtime.read(partition, lambda machine, _: machine.needs_producer_id(transactional_id))
 
     async def spare_producer_id(self, transactional_id: str) -> int | None:
@@ -181,7 +188,7 @@ class TransactionCoordinator:
     ) -> object | PendingReply:
         """Add partitions to a transaction, all or none. The result is an `ErrorCode`."""
         return self.runtime.write_nowait(
-            self.partition_for(transactional_id),
+            self.topic.partition_for(transactional_id),
             lambda machine, token, now: machine.add_partitions(
                 transactional_id, producer_id, producer_epoch, partitions, token, now, client_version=client_version
             ),
@@ -192,47 +199,50 @@ class TransactionCoordinator:
     ) -> Mapping[TopicPartition, ErrorCode]:
         """Check for each partition that it is part of the transaction."""
         return self.runtime.read(
-            self.partition_for(transactional_id),
+            self.topic.partition_for(transactional_id),
             lambda machine, _: machine.verify_partitions(transactional_id, producer_id, producer_epoch, partitions),
         )
-
-    async def add_partitions(
-        self,
-        transactional_id: str,
-        producer_id: int,
-        producer_epoch: int,
-        partitions: Collection[TopicPartition],
-        *,
-        verify_only: bool,
-    ) -> Mapping[TopicPartition, ErrorCode]:
-        """Add or verify the partitions that a producer is writing to. Implements `verifier.AddPartitions`."""
-        if verify_only:
-            return self.verify(transactional_id, producer_id, producer_epoch, partitions)
-        error: ErrorCode = await result_of(
-            self.add(transactional_id, producer_id, producer_epoch, partitions, client_version=ADDED_BY_BROKERS)
-        )
-        return dict.fromkeys(partitions, error)
 
     # Ending transactions
 
     def _take_completions(self, partition: int, machine: TransactionMachine) -> None:
         for completion in machine.take_completions():
-            if completion not in self._completing and self._nursery is not None:
-                self._completing.add(completion)
-                start_unless_stopped(self._nursery, self._complete, partition, completion)
+            if completion not in self._completing:
+                self._begin_completion(partition, completion)
 
-    async def _complete(self, partition: int, completion: PendingCompletion) -> None:
-        epoch = self.topic.leader_epoch(partition)
-        try:
-            await self._throttle()
-            is_written = epoch is not None and await self._write_markers(partition, completion, epoch)
-            await self._throttle()
-        finally:
-            self._completing.discard(completion)
+    def _begin_completion(self, partition: int, completion: PendingCompletion) -> None:
+        """Write the markers. That needs no task if this broker leads all partitions, and the first attempt succeeds."""
+        epoch, found = self.topic.leader_epoch(partition), None
+        if epoch is not None and len(self._completing) < COMPLETIONS_WITHOUT_TASK_MAX:
+            found = self._markers.write_here(_marker(completion, epoch), sorted(completion.partitions))
+        self._completing.add(completion)
+        if isinstance(found, PendingReply):
+            found.then(partial(self._after_attempt, partition, completion, epoch))
+        else:
+            self._after_attempt(partition, completion, epoch, lambda: found)
+
+    def _after_attempt(self, partition: int, completion: PendingCompletion, epoch: int | None, get: Get) -> None:
+        results: Results | None = get()
+        if results is not None and {ErrorCode.NONE}.issuperset(results.values()):
+            self._finish_completion(partition, completion, is_written=True)
+        elif self._nursery is not None:
+            start_unless_stopped(self._nursery, self._complete, partition, completion, epoch, results)
+
+    async def _complete(
+        self, partition: int, completion: PendingCompletion, epoch: int | None, results: Results | None
+    ) -> None:
+        await self._throttle()
+        is_written = epoch is not None and await self._write_markers(partition, completion, epoch, results)
+        await self._throttle()
+        self._finish_completion(partition, completion, is_written=is_written)
+
+    def _finish_completion(self, partition: int, completion: PendingCompletion, *, is_written: bool) -> None:
+        self._completing.discard(completion)
         if is_written:
             self.runtime.command(partition, lambda machine, now: machine.complete(completion, now))
+            self.runtime.command(partition, lambda machine, now: machine.release(completion.transactional_id, now))
         else:
-            # This broker may have regained the shard, and skipped the transaction because this task was still running.
+            # This broker may have regained the shard, and skipped the transaction because it was still in progress.
             self.runtime.command(partition, lambda machine, now: machine.retry_completion(completion, now))
 
     async def _throttle(self) -> None:
@@ -241,33 +251,32 @@ class TransactionCoordinator:
             async with self._limiter:
                 pass
 
-    async def _write_markers(self, partition: int, completion: PendingCompletion, epoch: int) -> bool:
+    async def _write_markers(
+        self, partition: int, completion: PendingCompletion, epoch: int, results: Results | None
+    ) -> bool:
         """Write a transaction's markers, retrying until each partition has one or no longer needs one.
+
+        Args:
+            results: Those of the first attempt, if there was one.
 
         Returns:
             False if the coordinator epoch has ended. Another coordinator may have completed the transaction since, and
             a marker with a newer epoch would then end the producer's next transaction.
         """
         left = set(completion.partitions)
-        told: Mapping[TopicPartition, ErrorCode] = {}
+        told: Results = {}
         delays_ms = backoff(RETRY_MS_MIN, RETRY_MS_MAX)
         while left:
-            if self.topic.leader_epoch(partition) != epoch:
-                return False
-            results = await self._markers.write(
-                producer_id=completion.producer_id,
-                producer_epoch=completion.producer_epoch,
-                commit=completion.commit,
-                coordinator_epoch=epoch,
-                transaction_version=completion.transaction_version,
-                partitions=sorted(left),
-            )
+            if results is None:
+                if self.topic.leader_epoch(partition) != epoch:
+                    return False
+                results = await self._markers.write(_marker(completion, epoch), sorted(left))
             left = {at for at, error in results.items() if not self._is_settled(at, error, completion)}
             for at, error in results.items():
                 if error is not told.get(at, ErrorCode.NONE) and (at in left or error in _REJECTIONS):
                     about = {"transactional_id": completion.transactional_id, "topic": at[0], "partition": at[1]}
                     log.warning("marker_not_written", reason=error.name, is_open=at in left, **about)
-            told = results
+            told, results = results, None
             if left:
                 await trio.sleep(next(delays_ms) / 1000)
         return True
@@ -283,6 +292,11 @@ class TransactionCoordinator:
             # manually sent marker had a bogus coordinator epoch, and the transaction is still open.
             return not self._markers.is_open(at, completion.producer_id, completion.producer_epoch)
         return False
+
+
+def _marker(completion: PendingCompletion, coordinator_epoch: int) -> TransactionEnd:
+    producer = completion.producer_id, completion.producer_epoch
+    return TransactionEnd(*producer, completion.commit, coordinator_epoch, completion.transaction_version)
 
 
 def transaction_config(config: BrokerConfig, image: MetadataImage) -> TransactionConfig:

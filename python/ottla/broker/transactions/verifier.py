@@ -10,22 +10,26 @@ Source: Kafka's `ReplicaManager.handleProduceAppend` and `AddPartitionsToTxnMana
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 import trio
 
 from ottla.broker.clock import now_ms
 from ottla.broker.config import BrokerConfig
+from ottla.broker.network.pending_reply import Get, PendingReply, finished, raise_error
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.tasks import start_unless_stopped
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane, Unverified
+    from ottla.broker.transactions.runtime import TransactionCoordinator
 
 log = EventLog("transaction_verifier")
 
 TopicPartition: TypeAlias = tuple[str, int]
+Results: TypeAlias = Mapping[TopicPartition, ErrorCode]
 
 PRODUCE_ADDS_FROM: Final = 12
 """The first version of Produce that implicitly adds its partitions to the transaction."""
@@ -34,6 +38,8 @@ PRODUCE_ABORTABLE_FROM: Final = 11
 OFFSETS_ADD_FROM: Final = 5
 """Like `PRODUCE_ADDS_FROM`, for TxnOffsetCommit."""
 OFFSETS_ABORTABLE_FROM: Final = 4
+ADDED_BY_BROKERS: Final = 2
+"""The transaction.version at which a Produce request adds its partitions to the transaction (KIP-890)."""
 
 _TRANSIENT: Final = frozenset(
     {
@@ -47,7 +53,7 @@ _TRANSIENT: Final = frozenset(
 
 
 class AddPartitions(Protocol):
-    """The interface that verification needs from the transaction coordinator."""
+    """The interface that verification needs from a transaction coordinator on another broker."""
 
     async def __call__(
         self,
@@ -85,20 +91,29 @@ def produce_error(error: ErrorCode, *, version: int) -> tuple[ErrorCode, str | N
 
 
 class TransactionVerifier:
-    """Serves the data plane's verification requests, each in a separate task."""
+    """Verifies transactional writes. Only a request to another broker needs a task."""
 
     def __init__(
         self,
         plane: DataPlane,
-        add_partitions: AddPartitions,
+        local: TransactionCoordinator | None,
+        remote: AddPartitions,
         *,
         config: Callable[[], BrokerConfig],
     ) -> None:
-        """Initialize the verifier. `config` returns the current broker configuration."""
+        """Initialize the verifier.
+
+        Args:
+            local: This broker's coordinator. `remote` gets the transactional ids that it does not coordinate.
+            config: Returns the current broker configuration.
+        """
         self._plane = plane
-        self._add_partitions = add_partitions
+        self._local = local
+        self._remote = remote
         self._config = config
         self._nursery: trio.Nursery | None = None
+        self.is_enabled = True
+        """`transaction.partition.verification.enable`."""
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled."""
@@ -111,65 +126,93 @@ class TransactionVerifier:
     def configure(self, config: BrokerConfig) -> None:
         """Apply changed settings."""
         if self._nursery is not None:
-            self._plane.verify_transactions(verifies=config.boolean("transaction.partition.verification.enable"))
+            self.is_enabled = config.boolean("transaction.partition.verification.enable")
+            self._plane.verify_transactions(verifies=self.is_enabled)
 
     def start(self, unverified: Iterable[Unverified]) -> None:
-        """Start verifying the requests that the data plane holds back."""
-        assert self._nursery is not None, "nothing is held back before the verifier runs"
+        """Verify the requests that the data plane holds back, now or later."""
         for request in unverified:
-            start_unless_stopped(self._nursery, self._verify, request)
+            check = partial(self.add_or_verify, *request[3:], adds=request[2] >= PRODUCE_ADDS_FROM)
+            finished(check, partial(self._report, request))
 
-    async def _verify(self, request: Unverified) -> None:
-        session_id, request_id, version, transactional_id, producer_id, producer_epoch, partitions = request
-
+    def _report(self, request: Unverified, get: Get) -> None:
+        session_id, request_id, version, transactional_id, _, _, partitions = request
         try:
-            answers = await add_or_verify_partitions(
-                self._add_partitions,
-                transactional_id,
-                producer_id,
-                producer_epoch,
-                partitions,
-                adds=version >= PRODUCE_ADDS_FROM,
-                config=self._config(),
-            )
+            results: Results = get()
+        except KafkaError as error:
+            results = dict.fromkeys(partitions, error.code)
         except Exception as error:
             log.error("verification_failed", transactional_id=transactional_id, error=error)
-            answers = dict.fromkeys(partitions, ErrorCode.UNKNOWN_SERVER_ERROR)
-        refused = [
-            (*at, *produce_error(error, version=version))
-            for at, error in answers.items()
-            if error is not ErrorCode.NONE
-        ]
+            results = dict.fromkeys(partitions, ErrorCode.UNKNOWN_SERVER_ERROR)
+        refused = []
+        for at in partitions:
+            if results[at] is not ErrorCode.NONE:
+                refused.append((*at, *produce_error(results[at], version=version)))
         self._plane.verified(session_id, request_id, refused)
 
+    def add_or_verify(
+        self,
+        transactional_id: str,
+        producer_id: int,
+        producer_epoch: int,
+        partitions: Collection[TopicPartition],
+        *,
+        adds: bool,
+    ) -> Results | PendingReply:
+        """Add partitions to a transaction, or only verify them if `adds` is False. The result has each of them.
 
-async def add_or_verify_partitions(
-    add_partitions: AddPartitions,
-    transactional_id: str,
-    producer_id: int,
-    producer_epoch: int,
-    partitions: Collection[TopicPartition],
-    *,
-    adds: bool,
-    config: BrokerConfig,
-) -> Mapping[TopicPartition, ErrorCode]:
-    """Add partitions to a transaction, or only verify them if `adds` is False. Return the result of each.
+        Adding waits briefly while the previous transaction is still completing, which is cheaper than making the client
+        resend its records.
 
-    Adding retries briefly while the previous transaction is still completing, which is cheaper than making the client
-    resend its records.
-    """
-    timeout_ms = config.integer("add.partitions.to.txn.retry.backoff.max.ms")
-    backoff_ms = config.integer("add.partitions.to.txn.retry.backoff.ms")
-    started_ms = now_ms()
-    while True:
-        try:
-            found = await add_partitions(
-                transactional_id, producer_id, producer_epoch, partitions, verify_only=not adds
-            )
-            answers = {at: found.get(at, ErrorCode.INVALID_TXN_STATE) for at in partitions}
-        except KafkaError as error:
-            answers = dict.fromkeys(partitions, error.code)
-        is_concurrent = adds and ErrorCode.CONCURRENT_TRANSACTIONS in answers.values()
-        if not is_concurrent or now_ms() - started_ms >= timeout_ms:
-            return answers
-        await trio.sleep(backoff_ms / 1000)
+        Raises:
+            KafkaError: The coordinator is not available, here or from the pending reply.
+        """
+        asked = transactional_id, producer_id, producer_epoch, partitions
+        if self._local is not None:
+            try:
+                if not adds:
+                    return self._local.verify(*asked)
+                added = self._local.add(*asked, client_version=ADDED_BY_BROKERS)
+
+                def for_all(get: Get) -> Results:
+                    return dict.fromkeys(partitions, get())
+
+                return finished(lambda: added, for_all)
+            except KafkaError as error:
+                if error.code is not ErrorCode.NOT_COORDINATOR:
+                    raise
+        assert self._nursery is not None, "the verifier runs before requests are served"
+        cancelled = trio.Event()
+        pending = PendingReply(cancelled.set)
+
+        async def request() -> None:
+            get: Get
+            try:
+                get = partial(dict, await self._request(*asked, adds=adds))
+            except Exception as error:
+                get = partial(raise_error, error)
+            if not cancelled.is_set():
+                pending.complete(get)
+
+        start_unless_stopped(self._nursery, request)
+        return pending
+
+    async def _request(
+        self,
+        transactional_id: str,
+        producer_id: int,
+        producer_epoch: int,
+        partitions: Collection[TopicPartition],
+        *,
+        adds: bool,
+    ) -> Results:
+        started_ms = now_ms()
+        while True:
+            found = await self._remote(transactional_id, producer_id, producer_epoch, partitions, verify_only=not adds)
+            results = {at: found.get(at, ErrorCode.INVALID_TXN_STATE) for at in partitions}
+            if not adds or ErrorCode.CONCURRENT_TRANSACTIONS not in results.values():
+                return results
+            config = self._config()
+            if now_ms() - started_ms >= config.integer("add.partitions.to.txn.retry.backoff.max.ms"):
+                return results
+            await trio.sleep(config.integer("add.partitions.to.txn.retry.backoff.ms") / 1000)

@@ -8,6 +8,7 @@ import trio
 
 from ottla._native import DataPlane
 from ottla._protocol.versions import ApiKey
+from ottla.broker.batching import RequestBatch
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.image import MetadataImage
@@ -32,6 +33,7 @@ class Transactions:
         *,
         groups: GroupCoordinator,
         allocate_producer_ids: Callable[[], Awaitable[range]],
+        request_batch: RequestBatch,
         verify_with: AddPartitions | None = None,
     ) -> None:
         """Register the APIs. In tests, `verify_with` verifies transactional writes instead of the coordinator."""
@@ -51,9 +53,14 @@ class Transactions:
             create_topics=controller.handle,
             config=metadata.config,
             is_alone=lambda: controller.is_alone(metadata.image),
+            request_batch=request_batch,
         )
-        add = AddPartitionsRouter(coordinator.add_partitions, coordinator.topic, peers, node_id=metadata.node_id)
-        self.verifier = TransactionVerifier(plane, verify_with or add, config=lambda: metadata.broker_config)
+        self.verifier = TransactionVerifier(
+            plane,
+            None if verify_with else coordinator,
+            verify_with or AddPartitionsRouter(coordinator.topic, peers, node_id=metadata.node_id),
+            config=lambda: metadata.broker_config,
+        )
 
         @handlers.register(
             ApiKey.ADD_PARTITIONS_TO_TXN,
@@ -77,7 +84,7 @@ class Transactions:
         def txn_offset_api() -> object:
             from ottla.broker.transactions.offsets_api import TxnOffsetApi
 
-            return TxnOffsetApi(metadata, groups, add)
+            return TxnOffsetApi(metadata, groups, self.verifier)
 
         @handlers.register(ApiKey.INIT_PRODUCER_ID)
         def producer_id_api() -> object:
@@ -91,5 +98,6 @@ class Transactions:
         self.verifier.configure(published.config)
 
     async def start(self, services: trio.Nursery) -> None:
+        services.start_soon(self.markers.run)
         await services.start(self.coordinator.run)
         await services.start(self.verifier.run)

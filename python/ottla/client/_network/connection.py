@@ -86,6 +86,7 @@ class Connection(asyncio.BufferedProtocol):
         self._response_count = 0
         """Responses received since version negotiation."""
         self._must_flush = False
+        self._uses_sasl = False
         self._security: Security | None = None
         self._authenticating = asyncio.Lock()
         self._authenticate_again_s = math.inf
@@ -171,6 +172,7 @@ class Connection(asyncio.BufferedProtocol):
 
     async def authenticate(self, security: Security, timeout_ms: float) -> None:
         """Log in by SASL. Raises: KafkaError (AuthenticationError), ConnectionLost; the connection is closed then."""
+        self._uses_sasl = True
         try:
             lifetime_ms = await security.authenticate(self._name, partial(self._request, timeout_ms=timeout_ms))
         except BaseException:
@@ -284,7 +286,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         reason = "closed the connection" if exc is None else f"broke the connection: {exc}"
-        if self.versions and self._pending and not self._response_count and self._security is None:
+        if self.versions and self._pending and not self._response_count and not self._uses_sasl:
             reason += " at the first request: it may require SASL (security_protocol, sasl_mechanism)"
         self._fail(f"{self._name} {reason}")
 

@@ -171,8 +171,8 @@ impl Inventory {
     }
 
     /// Resets the checkpoints of a partition that is about to be created, so that after a crash it does not inherit
-    /// those of an earlier partition with the same name.
-    pub fn reset_checkpoints(&self, topic_partition: &TopicPartition) -> Result<()> {
+    /// those of an earlier partition with the same name. Only the given high watermark remains.
+    pub fn reset_checkpoints(&self, topic_partition: &TopicPartition, high_watermark: i64) -> Result<()> {
         let _replacing = lock(&self.replacing);
         let is_known = {
             let mut state = lock(&self.state);
@@ -181,6 +181,7 @@ impl Inventory {
             // `claim` may already have relied on an old checkpoint row with offset 0.
             let cell = CheckpointCell::default();
             cell.set_recovery_point(0);
+            cell.high_watermark.store(high_watermark, Ordering::Relaxed);
             state.cells.insert(topic_partition.clone(), Arc::new(cell));
             state
                 .checkpoints

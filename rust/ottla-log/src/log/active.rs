@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::index::{IndexMark, IndexTail};
+use crate::lazy_box::LazyBox;
 use crate::offset_index::OffsetEntry;
 use crate::segment::{MaxTimestamp, Segment};
 use crate::time_index::TimeEntry;
@@ -35,10 +36,10 @@ pub struct ClosedSegment {
 /// The in-memory indexes of a rolled segment whose last index entries may not be written yet.
 #[derive(Clone, Debug)]
 pub struct UnsettledIndexes {
-    pub(crate) offsets: IndexTail<OffsetEntry>,
-    pub(crate) times: IndexTail<TimeEntry>,
+    pub(crate) offsets: LazyBox<IndexTail<OffsetEntry>>,
+    pub(crate) times: LazyBox<IndexTail<TimeEntry>>,
     /// The transaction index.
-    pub aborted: IndexTail<AbortedTxnRow>,
+    pub aborted: LazyBox<IndexTail<AbortedTxnRow>>,
 }
 
 /// The segment that receives appends.
@@ -49,10 +50,10 @@ pub struct ActiveSegment {
     /// Size of its `.log` file, including queued appends.
     pub size_bytes: u32,
     /// The offset index.
-    pub offsets: IndexTail<OffsetEntry>,
-    pub(crate) times: IndexTail<TimeEntry>,
+    pub offsets: LazyBox<IndexTail<OffsetEntry>>,
+    pub(crate) times: LazyBox<IndexTail<TimeEntry>>,
     /// The transaction index.
-    pub aborted: IndexTail<AbortedTxnRow>,
+    pub aborted: LazyBox<IndexTail<AbortedTxnRow>>,
     /// The greatest timestamp so far, and its offset.
     pub max_timestamp: MaxTimestamp,
     /// The greatest timestamp of the first batch. The segment's age for `segment.ms` is measured from this time.
@@ -67,7 +68,7 @@ pub struct ActiveSegment {
     /// The index flush in progress: the log end offset when the flush was queued, then the entry counts of the offset,
     /// time and transaction indexes. Those entries are known to be in their files once records beyond that log end
     /// offset have been written.
-    pub(super) flush_in_flight: Option<(i64, usize, usize, usize)>,
+    pub(super) flush_in_flight: Option<Box<(i64, usize, usize, usize)>>,
 }
 
 impl ActiveSegment {
@@ -75,9 +76,9 @@ impl ActiveSegment {
         Self {
             segment,
             size_bytes: 0,
-            offsets: IndexTail::default(),
-            times: IndexTail::default(),
-            aborted: IndexTail::default(),
+            offsets: LazyBox::default(),
+            times: LazyBox::default(),
+            aborted: LazyBox::default(),
             max_timestamp: MaxTimestamp::NONE,
             first_timestamp: None,
             bytes_since_entry: 0,

@@ -22,7 +22,7 @@ impl Log {
     pub fn on_written(&mut self, next_offset: i64) -> bool {
         debug_assert!(next_offset <= self.next_offset);
         self.written_offset = self.written_offset.max(next_offset);
-        if let Some((offset, offsets, times, aborted)) = self.active.flush_in_flight
+        if let Some((offset, offsets, times, aborted)) = self.active.flush_in_flight.as_deref().copied()
             && self.written_offset > offset
         {
             let active = &mut self.active;
@@ -65,6 +65,13 @@ impl Log {
     pub fn on_synced(&mut self, next_offset: i64) -> bool {
         self.synced_offset = self.synced_offset.max(next_offset);
         self.on_written(next_offset)
+    }
+
+    /// Stops tracking the completed transactions below a new high watermark.
+    pub fn on_high_watermark(&mut self, high_watermark: i64) {
+        if let Some(producers) = self.producers.allocated() {
+            producers.on_high_watermark(high_watermark);
+        }
     }
 
     fn advance_visible(&mut self, limit: i64) -> bool {

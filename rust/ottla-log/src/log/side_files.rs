@@ -96,12 +96,12 @@ impl Log {
             AbortedTxnRow::SIZE_BYTES,
         );
         active.index_flushed_at = active.size_bytes;
-        active.flush_in_flight.get_or_insert((
+        active.flush_in_flight.get_or_insert(Box::new((
             self.next_offset,
             active.offsets.flushed_len(),
             active.times.flushed_len(),
             active.aborted.flushed_len(),
-        ));
+        )));
         for work in works {
             self.submit(work);
         }
@@ -116,7 +116,7 @@ impl Log {
         if !std::mem::take(&mut self.requeues_indexes) {
             return;
         }
-        for (segment, _) in &self.to_sync {
+        for (segment, _) in self.to_sync.iter() {
             let mut closed = self.closed.iter().rev();
             if let Some(closed) = closed.find(|closed| Arc::ptr_eq(&closed.segment, segment))
                 && let Some(unsettled) = &closed.unsettled

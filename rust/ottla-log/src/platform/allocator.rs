@@ -22,3 +22,13 @@ pub fn keep_freed_memory() -> bool {
     #[cfg(not(target_env = "gnu"))]
     false
 }
+
+/// Returns the free pages of all of glibc's heaps to the system, also those between allocations. It locks one heap at a
+/// time, for up to some milliseconds.
+pub fn release_freed_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call touches only free memory, under the allocator's own locks.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}

@@ -13,10 +13,17 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::OnceLock;
 
-pub use allocator::keep_freed_memory;
+pub use allocator::{keep_freed_memory, release_freed_memory};
 
 /// The environment variable that selects the portable fallbacks on Linux.
 pub const PLAIN_VARIABLE: &str = "PLAIN_SYSTEM_CALLS";
+
+/// The flag of `open(2)` that keeps reads from updating a file's access time, or 0. Even with `relatime`, the first read
+/// after each write updates it, and an I/O thread could then wait for the file system's journal.
+#[cfg(target_os = "linux")]
+pub(crate) const NO_ACCESS_TIME: i32 = libc::O_NOATIME;
+#[cfg(not(target_os = "linux"))]
+pub(crate) const NO_ACCESS_TIME: i32 = 0;
 
 /// Returns whether the portable fallbacks are used instead of Linux-specific calls.
 pub fn is_plain() -> bool {

@@ -51,7 +51,7 @@ impl Loader<'_> {
                 match batch_of_entry(&*file, size_bytes, base_offset, entry, check).map_err(reading)? {
                     Some(batch_offset) => {
                         (start, start_offset) = (entry.position, batch_offset);
-                        active.offsets = IndexTail::of_file(count, Some(entry));
+                        active.offsets = IndexTail::of_file(count, Some(entry)).into();
                     }
                     None => from_scratch = true,
                 }
@@ -62,7 +62,7 @@ impl Loader<'_> {
             None => from_scratch = times.is_some(),
         }
         if let Some((count, Some(entry))) = times.filter(|_| !from_scratch) {
-            active.times = IndexTail::of_file(count, Some(entry));
+            active.times = IndexTail::of_file(count, Some(entry)).into();
             active.max_timestamp = segment.max_timestamp_of(entry);
         }
         let mut builder = IndexBuilder::new(base_offset, config.index_interval_bytes);
@@ -93,8 +93,8 @@ impl Loader<'_> {
         if from_scratch {
             let indexes = builder.indexes;
             indexes.write(&*files.fs, &segment).map_err(reading)?;
-            active.offsets = IndexTail::of_file(indexes.offsets.len(), indexes.offsets.last());
-            active.times = IndexTail::of_file(indexes.times.len(), indexes.times.last());
+            active.offsets = IndexTail::of_file(indexes.offsets.len(), indexes.offsets.last()).into();
+            active.times = IndexTail::of_file(indexes.times.len(), indexes.times.last()).into();
         } else {
             builder
                 .indexes

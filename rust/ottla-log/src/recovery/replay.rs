@@ -101,7 +101,7 @@ impl Loader<'_> {
             active,
             next_offset,
             log_start_offset,
-            producers,
+            producers: producers.into(),
             epochs,
             last_snapshot,
         })
@@ -240,7 +240,7 @@ impl Loader<'_> {
             remove_if_there(&*files.fs, &path)?;
         }
         if let Some(active) = active {
-            active.aborted = IndexTail::of_file(rows.len(), rows.last());
+            active.aborted = IndexTail::of_file(rows.len(), rows.last()).into();
         }
         Ok(())
     }

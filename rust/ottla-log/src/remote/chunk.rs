@@ -5,13 +5,15 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 
+use bytes::Bytes;
+
 use crate::fs::LogFile;
 
 use super::upload::whole_batches;
 
 /// Whole batches whose checksum has been verified. A chunk can be read like a segment file.
 pub struct Chunk {
-    bytes: Vec<u8>,
+    bytes: Bytes,
     /// The last offset and the end position of each batch.
     ends: Vec<(i64, usize)>,
 }
@@ -29,7 +31,7 @@ impl Chunk {
     ///
     /// # Errors
     /// A message that describes the corruption.
-    pub fn parse(bytes: Vec<u8>, expected_crc: u32) -> Result<Self, String> {
+    pub fn parse(bytes: Bytes, expected_crc: u32) -> Result<Self, String> {
         let crc = crc32c::crc32c(&bytes);
         if crc != expected_crc {
             return Err(format!("its checksum is {crc:#010x}, not {expected_crc:#010x}"));
@@ -95,5 +97,9 @@ impl LogFile for Chunk {
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None
+    }
+
+    fn borrow_range(&self, position: u64, len: usize) -> Option<&[u8]> {
+        self.bytes.get(position as usize..)?.get(..len)
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use super::{BackgroundJob, Batch, WriteQueue, is_no_space};
@@ -65,22 +65,13 @@ impl WriteQueue {
                 // Check for free space on this thread, not in the writer. Coordinators keep writing to the reserved
                 // space of a full disk, so the writer may never be idle.
                 None if self.is_full() => {
-                    let waited = self
-                        .background_jobs_changed
-                        .wait_timeout(background_jobs, FULL_PROBE_INTERVAL);
-                    let (background_jobs, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-                    drop(background_jobs);
-                    if timeout.timed_out() {
+                    if background_jobs.wait_timeout(&self.background_jobs_changed, FULL_PROBE_INTERVAL) {
                         self.probe();
                     }
                     continue;
                 }
                 None => {
-                    drop(
-                        self.background_jobs_changed
-                            .wait(background_jobs)
-                            .unwrap_or_else(PoisonError::into_inner),
-                    );
+                    drop(background_jobs.wait(&self.background_jobs_changed));
                     continue;
                 }
             };
@@ -88,11 +79,7 @@ impl WriteQueue {
                 if background_jobs.stopping {
                     return;
                 }
-                drop(
-                    self.background_jobs_changed
-                        .wait_timeout(background_jobs, RETRY_INTERVAL)
-                        .unwrap_or_else(PoisonError::into_inner),
-                );
+                background_jobs.wait_timeout(&self.background_jobs_changed, RETRY_INTERVAL);
             }
         }
     }

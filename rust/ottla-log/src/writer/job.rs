@@ -180,10 +180,7 @@ impl Gate {
     pub(crate) fn wait(&self) {
         let mut open = lock(&self.open);
         while !*open {
-            open = self
-                .opened
-                .wait(open)
-                .unwrap_or_else(std::sync::PoisonError::into_inner);
+            open = open.wait(&self.opened);
         }
     }
 }

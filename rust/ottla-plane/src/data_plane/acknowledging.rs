@@ -1,4 +1,4 @@
-//! Completes Produce requests when their records are replicated, are lost, or time out.
+//! Completes Produce requests and offset commits when their records are replicated, are lost, or time out.
 
 use std::collections::VecDeque;
 
@@ -89,6 +89,11 @@ impl DataPlane {
             return;
         }
         let lacks_replicas = acks == Acks::All && partition.check_enough_after_append().is_err();
+        let is_watched = entry.attached.is_watched(partition, false);
+        if is_watched && settled.iter().any(|(.., state)| *state == AppendState::Committed) {
+            // The thread that has moved the high watermark may report that only after this response is sent.
+            self.moved.insert(id);
+        }
         for (appended, session_id, slot_id, state) in settled {
             let error = match state {
                 AppendState::Failed => Some((KAFKA_STORAGE_ERROR, "the write to the log failed")),
@@ -97,6 +102,7 @@ impl DataPlane {
                 _ => None,
             };
             self.settle(session_id, slot_id, id, &appended, error, now);
+            self.finish_commit(session_id, slot_id, state, now);
         }
     }
 
@@ -109,6 +115,7 @@ impl DataPlane {
         for (appended, session_id, slot_id) in waiting {
             let error = Some((NOT_LEADER_OR_FOLLOWER, NO_LONGER_LEADER));
             self.settle(session_id, slot_id, id, &appended, error, now);
+            self.finish_commit(session_id, slot_id, AppendState::Deposed, now);
         }
     }
 

@@ -90,6 +90,8 @@ impl DataPlane {
 
     /// Runs the timed work that is due: syncs for `flush.ms`, the expiration of producers, and ISR checks. Also takes the
     /// logs of unmounted disks offline. Call it about once per second. Returns whether a high watermark has moved.
+    ///
+    /// With several threads, call it on the first plane, after `collect_heartbeats` for each other one.
     pub fn tick(&mut self, now: Now) -> bool {
         for dir in &self.log_dirs {
             dir.queue_anchor_check();

@@ -8,10 +8,10 @@ use ottla_log::log_dir::PartitionId;
 use ottla_record::types::Isolation;
 use ottla_record::wire::Reader;
 
-use super::lookups::Cold;
+use super::lookups::{Cold, limit_lookups};
 use super::permissions::TOPIC_AUTHORIZATION_FAILED;
 use super::replication::follower_fetch;
-use super::{DataPlane, Now, REQUEST_ITEMS_MAX, SessionId};
+use super::{DataPlane, Now, REQUEST_ITEMS_MAX, SessionId, check_names};
 use crate::partition::ReadResult;
 use crate::partition_table::{TopicKey, UNKNOWN_TOPIC_ID};
 use crate::session::fetch::{
@@ -55,14 +55,32 @@ impl DataPlane {
                 return;
             }
         };
-        self.collect_changes(now);
+        if let Err(reason) = check_names(decoded.named_bytes()) {
+            session.close(reason);
+            return;
+        }
         let principal = self.principal(session_id);
+        let is_follower = decoded.replica_id >= 0 && self.may_follow(principal);
+        let session_request = SessionRequest {
+            session_id: decoded.session_id,
+            epoch: decoded.session_epoch,
+            uses_topic_ids: uses_topic_ids(version),
+            is_privileged: is_follower,
+            owner: principal,
+        };
+        if self.request_fetch_session(session_request, session_id) {
+            if let Some(session) = self.sessions.get_mut(&session_id) {
+                session.hold(request);
+            }
+            return;
+        }
+        self.collect_changes(now);
         let limits = FetchLimits {
             principal,
             ..self.limits(&decoded, version)
         };
         let view = self.view(limits);
-        if let Some(query) = self.query_for_fetch(session_id, &decoded, view) {
+        if let Some(query) = self.query_for_fetch(session_id, &decoded, session_request, view) {
             self.hold_for_permission(session_id, request, query);
             return;
         }
@@ -73,19 +91,12 @@ impl DataPlane {
             started_us: now.stopwatch_us,
             size_bytes: request.frame.len(),
         };
-        let is_follower = decoded.replica_id >= 0 && self.may_follow(principal);
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;
         };
         let slot_id = session.place(Slot::AwaitingPython, call.size_bytes);
-        let session_request = SessionRequest {
-            session_id: decoded.session_id,
-            epoch: decoded.session_epoch,
-            uses_topic_ids: uses_topic_ids(version),
-            is_privileged: is_follower,
-        };
         let (wanted, forgotten) = self.keys(&decoded);
-        self.fetch_sessions.set_view(decoded.session_id, view);
+        self.fetch_sessions.set_view(session_request, view);
         let begun = self
             .fetch_sessions
             .begin(session_request, wanted, &forgotten, now.now_ms);
@@ -186,7 +197,9 @@ impl DataPlane {
         fetch: Fetch,
         now: Now,
     ) {
-        let look = self.read_partitions(&fetch.wanted, limits, &mut HashMap::new(), now);
+        let files_max = self.files_max(session_id, limits);
+        let mut look = self.read_partitions(&fetch.wanted, limits, files_max, &mut HashMap::new(), now);
+        limit_lookups(&mut look.cold, files_max, slot_id);
         let is_cold = !look.cold.is_empty();
         let has_left = self.sessions.get(&session_id).is_none_or(Session::input_ended);
         let has_enough = look.is_urgent || look.bytes >= limits.min_bytes.max(u64::from(is_cold));
@@ -209,13 +222,14 @@ impl DataPlane {
     }
 
     /// Reads all partitions in order, within the limits. The first partition that has records returns at least one
-    /// whole batch, even if that exceeds the limits (KIP-74).
+    /// whole batch, even if that exceeds the limits (KIP-74). At most `files_max` partitions return records.
     ///
     /// `found` holds the results of disk lookups, keyed by index in `wanted`. Entries are removed as they are used.
     fn read_partitions(
         &self,
         wanted: &[(TopicKey, FetchPartition)],
         limits: FetchLimits,
+        mut files_max: usize,
         found: &mut HashMap<usize, LookedUp>,
         now: Now,
     ) -> FetchRead {
@@ -237,8 +251,8 @@ impl DataPlane {
             let min_one = look.bytes == 0;
             let response = match id {
                 Err(code) => PartitionResponse::error(partition.partition, code),
-                Ok(id) if self.is_throttled(id, limits.replica_id, now) => {
-                    // A throttled follower gets no records, but still receives errors and a diverging epoch.
+                Ok(id) if files_max == 0 || self.is_throttled(id, limits.replica_id, now) => {
+                    // The client gets no records, but still receives errors and a diverging epoch.
                     match self.read_one(id, partition, 0, false, limits, None) {
                         Some((response, _)) => response,
                         None => self.read_nothing(id, partition, limits.isolation),
@@ -262,6 +276,7 @@ impl DataPlane {
             };
             let bytes = response.records_bytes();
             left_bytes = left_bytes.saturating_sub(bytes);
+            files_max -= usize::from(bytes > 0);
             look.bytes += bytes as u64;
             look.is_urgent |=
                 response.error_code != 0 || response.diverging.is_some() || response.preferred_read_replica >= 0;
@@ -277,7 +292,7 @@ impl DataPlane {
         limits: FetchLimits,
         now: Now,
     ) -> PartitionResponse {
-        let mut look = self.read_partitions(std::slice::from_ref(wanted), limits, &mut HashMap::new(), now);
+        let mut look = self.read_partitions(std::slice::from_ref(wanted), limits, 1, &mut HashMap::new(), now);
         look.responses.remove(0)
     }
 
@@ -318,6 +333,7 @@ impl DataPlane {
             let response = PartitionResponse::error(wanted.partition, NOT_LEADER_OR_FOLLOWER);
             return Some((response, false));
         };
+        self.threads.expect_progress(&entry.partition);
         let is_follower = limits.replica_id >= 0;
         let refuse = |error_code: i16| {
             let knows_leader = matches!(error_code, NOT_LEADER_OR_FOLLOWER | FENCED_LEADER_EPOCH);

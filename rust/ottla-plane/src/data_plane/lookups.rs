@@ -10,15 +10,17 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
 use ottla_log::cache::lock;
+use ottla_log::directories::OPEN_FILES_MAX;
 use ottla_log::error::Error;
 use ottla_log::log_dir::PartitionId;
+use ottla_log::real_fs::{descriptors_max, open_file_count};
 use ottla_record::types::Isolation;
 
 use super::{DataPlane, Now, SessionId};
 use crate::partition::Partition;
 use crate::session::fetch::FetchPartition;
 use crate::session::pipeline::Slot;
-use crate::session::waiting::{LookedUp, ParkedFetch};
+use crate::session::waiting::{FetchLimits, LookedUp, ParkedFetch};
 
 const UNKNOWN_SERVER_ERROR: i16 = -1;
 const KAFKA_STORAGE_ERROR: i16 = 56;
@@ -35,6 +37,27 @@ pub(super) struct Cold {
 
 /// Maximum number of lookups in flight. At this limit, a fetch starts no lookup and waits until its deadline.
 const IN_FLIGHT_MAX: usize = 10_000;
+/// Maximum number of lookups of one fetch. Each may open a file, which stays open until the client has read the
+/// response, even if the cache of open files has evicted it.
+const PER_FETCH_MAX: usize = 256;
+
+/// This many files outside the caches are never too many, so that a fetch normally needs no system call for the limit.
+const HELD_FILES_MIN: usize = 64;
+
+/// Keeps at most `files_max` or `PER_FETCH_MAX` of a fetch's partitions, in order. The others stay active.
+///
+/// The choice moves with `slot_id`, so that no partition starves, even if the client always names them in one order.
+pub(super) fn limit_lookups(cold: &mut Vec<Cold>, files_max: usize, slot_id: u64) {
+    let count_max = files_max.min(PER_FETCH_MAX);
+    if cold.len() > count_max {
+        // Fibonacci hashing spreads the starts evenly, also if other requests take every other slot.
+        let fraction = slot_id.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+        let start = ((fraction * cold.len() as u64) >> 32) as usize;
+        cold.rotate_left(start);
+        cold.truncate(count_max);
+        cold.sort_unstable_by_key(|cold| cold.place);
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Lookup {
@@ -101,6 +124,22 @@ impl fmt::Debug for Lookups {
 }
 
 impl DataPlane {
+    /// Returns how many more files a connection's fetch may keep open.
+    ///
+    /// Once responses hold half of the descriptors that the caches leave, each consumer's connection may hold only one
+    /// file. Otherwise a few clients that do not read could leave none for logs and new connections.
+    pub(super) fn files_max(&mut self, session_id: SessionId, limits: FetchLimits) -> usize {
+        let cached = OPEN_FILES_MAX * self.log_dirs.len();
+        // Each lookup may open a file, and the other threads may have as many in flight.
+        let opening = self.lookups.in_flight.len() * self.thread_count();
+        let held = (open_file_count() + opening).saturating_sub(cached);
+        if limits.replica_id >= 0 || held <= HELD_FILES_MIN || held <= descriptors_max().saturating_sub(cached) / 2 {
+            return usize::MAX;
+        }
+        let session = self.sessions.get_mut(&session_id);
+        usize::from(session.is_some_and(|session| session.output().is_empty()))
+    }
+
     /// Starts disk lookups for `cold`, the partitions of a fetch whose data is not in memory.
     pub(super) fn look_up(&mut self, parked: &ParkedFetch, cold: &[Cold], (session_id, slot_id): (SessionId, u64)) {
         for cold in cold {
@@ -120,7 +159,7 @@ impl DataPlane {
                 Vacant(_) if count >= IN_FLIGHT_MAX => continue,
                 Vacant(place) => {
                     let (partition, done) = (Arc::clone(&entry.partition), Arc::clone(&self.lookups.done));
-                    let dir = Arc::clone(&self.log_dirs[entry.attached.log_dir]);
+                    let wake = Arc::clone(self.threads.waker());
                     let read = Box::new(move |has_failed| {
                         let found = if has_failed {
                             Err(KAFKA_STORAGE_ERROR)
@@ -128,7 +167,7 @@ impl DataPlane {
                             lookup.run(&partition)
                         };
                         lock(&done).push((lookup, found));
-                        dir.wake();
+                        wake();
                     });
                     let client_id = self.sessions.get(&session_id).map_or("", |session| &session.client_id);
                     entry.partition.read_later(lookup.wanted.fetch_offset, client_id, read);

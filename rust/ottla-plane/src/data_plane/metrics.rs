@@ -38,6 +38,17 @@ impl ApiMetrics {
         }
     }
 
+    fn add(&mut self, other: &Self) {
+        self.requests += other.requests;
+        add_counts(&mut self.errors, &other.errors);
+        self.request_bytes += other.request_bytes;
+        self.record_bytes += other.record_bytes;
+        self.latency_sum_us += other.latency_sum_us;
+        for (count, more) in self.latency_counts.iter_mut().zip(other.latency_counts) {
+            *count += more;
+        }
+    }
+
     /// Records one response.
     pub fn observe(&mut self, request_bytes: usize, latency_us: u64) {
         self.requests += 1;
@@ -70,6 +81,8 @@ pub struct Metrics {
     pub produce: ApiMetrics,
     /// Fetch counters.
     pub fetch: ApiMetrics,
+    /// Counters of the offset commits that were served without Python.
+    pub offset_commit: ApiMetrics,
     /// Traffic by topic. An entry is created with a topic's first record, and removed when the topic is deleted.
     pub topics: HashMap<Arc<str>, TopicMetrics>,
     /// Requests served from cached responses, by API key.
@@ -86,7 +99,47 @@ pub struct Metrics {
     pub refused_connections: u64,
 }
 
+fn add_counts(counts: &mut BTreeMap<i16, u64>, more: &BTreeMap<i16, u64>) {
+    for (key, count) in more {
+        *counts.entry(*key).or_default() += count;
+    }
+}
+
 impl Metrics {
+    /// Adds the counters of another thread.
+    pub fn add(&mut self, other: &Self) {
+        let Self {
+            produce,
+            fetch,
+            offset_commit,
+            topics,
+            answered,
+            fetches_parked,
+            fetch_partition_visits,
+            periodic_partition_visits,
+            stalls,
+            refused_connections,
+        } = other;
+        self.produce.add(produce);
+        self.fetch.add(fetch);
+        self.offset_commit.add(offset_commit);
+        for (topic, more) in topics {
+            self.count_topic(topic, |counters| {
+                counters.bytes_in += more.bytes_in;
+                counters.records_in += more.records_in;
+                counters.bytes_out += more.bytes_out;
+                counters.records_out += more.records_out;
+                counters.replication_bytes_out += more.replication_bytes_out;
+            });
+        }
+        add_counts(&mut self.answered, answered);
+        self.fetches_parked += fetches_parked;
+        self.fetch_partition_visits += fetch_partition_visits;
+        self.periodic_partition_visits += periodic_partition_visits;
+        self.stalls += stalls;
+        self.refused_connections += refused_connections;
+    }
+
     /// Updates the counters of a topic.
     pub(super) fn count_topic(&mut self, topic: &Arc<str>, update: impl FnOnce(&mut TopicMetrics)) {
         update(self.topics.entry(Arc::clone(topic)).or_default());

@@ -4,9 +4,12 @@
 //! requests, and sends `Session::output`. Appends first go to an in-memory write buffer, the log's "tail". `poll`
 //! processes the I/O completions from each log directory's writer thread, finishes the responses that waited for those
 //! completions, and returns the sessions that have output to send.
+//!
+//! A broker with several I/O threads has one `DataPlane` for each: see `threads`.
 
 mod acknowledging;
 mod agenda;
+mod commits;
 mod fetch;
 pub mod lookups;
 pub mod metrics;
@@ -18,6 +21,7 @@ mod quiet;
 pub mod quotas;
 mod replication;
 pub mod rules;
+mod threads;
 mod transactions;
 pub mod validation;
 
@@ -39,6 +43,8 @@ use self::permissions::Permissions;
 use self::quotas::Quotas;
 use self::replication::Replication;
 use self::rules::ProduceRules;
+use self::threads::Threads;
+pub use self::threads::Waker;
 pub use self::transactions::{RejectedPartition, Unverified};
 use self::validation::Validator;
 use crate::partition::{Appended, Changes, Partition};
@@ -76,6 +82,8 @@ pub struct ServedPartition {
     fetchers: HashMap<SessionId, usize>,
     /// Number of subscribers to changes of the high watermark.
     watchers: u32,
+    /// Whether the partition reports to `DataPlane::changes`. Only the first thread needs the changes of all partitions.
+    is_subscribed: bool,
 }
 
 impl ServedPartition {
@@ -88,12 +96,23 @@ impl ServedPartition {
     pub fn log_dir(&self) -> usize {
         self.log_dir
     }
+
+    /// Returns whether a subscriber needs to know of progress. The coordinator of a delegated partition is one of the
+    /// subscribers, but needs to know only of failures.
+    fn is_watched(&self, partition: &Partition, failed: bool) -> bool {
+        self.watchers > u32::from(!failed && partition.interest.is_delegated())
+    }
+
+    fn has_waiters(&self) -> bool {
+        !(self.fetchers.is_empty() && self.unacknowledged.is_empty() && self.unwritten.is_empty())
+    }
 }
 
 /// A broker's connections (sessions), partitions and pending requests.
 #[derive(Debug)]
 pub struct DataPlane {
     options: Options,
+    threads: Threads,
     sessions: HashMap<SessionId, Session>,
     next_session_id: SessionId,
     table: PartitionTable<ServedPartition>,
@@ -134,10 +153,23 @@ pub struct DataPlane {
 /// enough that one request does not stall other connections.
 const REQUEST_ITEMS_MAX: usize = 100_000;
 
+/// Limits a request's topic names, each counted once for each of its partitions, because that is how often it is hashed.
+/// Valid names cannot reach the limit.
+fn check_names(named_bytes: usize) -> std::result::Result<(), String> {
+    const BYTES_MAX: usize = 32 << 20;
+    if named_bytes > BYTES_MAX {
+        return Err(format!(
+            "a request's topic names times their partitions are {named_bytes} bytes; the limit is {BYTES_MAX}"
+        ));
+    }
+    Ok(())
+}
+
 impl DataPlane {
     /// Creates a data plane with no sessions or partitions.
     pub fn new(options: Options, log_dirs: Vec<Arc<LogDir>>, validator: Validator) -> Self {
         Self {
+            threads: Threads::new(&[validator.waker()]),
             fetch_sessions: FetchSessionCache::new(options.fetch_session_slots, options.seed),
             replication: Replication::new(options.broker_id, options.replica_lag_time_max_ms),
             options,
@@ -173,10 +205,15 @@ impl DataPlane {
     /// Creates the session for an accepted connection.
     pub fn open_session(&mut self) -> SessionId {
         let session_id = self.next_session_id;
-        self.next_session_id += 1;
+        self.open_session_as(session_id);
+        session_id
+    }
+
+    /// Like `open_session`, with an id that the caller has chosen.
+    pub fn open_session_as(&mut self, session_id: SessionId) {
+        self.next_session_id = self.next_session_id.max(session_id + 1);
         self.sessions
             .insert(session_id, Session::new(self.options.request_max_bytes));
-        session_id
     }
 
     /// Removes a session and cancels its pending requests. Returns the reason if the broker closed the connection.
@@ -185,6 +222,9 @@ impl DataPlane {
         for (slot_id, slot) in session.slots() {
             match slot {
                 Slot::Produce(pending) => {
+                    self.deadlines.remove(&(pending.deadline_ms, session_id, slot_id));
+                }
+                Slot::Commit(pending) => {
                     self.deadlines.remove(&(pending.deadline_ms, session_id, slot_id));
                 }
                 Slot::Fetch(parked) => {
@@ -301,6 +341,8 @@ impl DataPlane {
         now: Now,
         owed: &mut Vec<ControlRequest>,
     ) -> bool {
+        // The client may already have seen the effects of these messages on another connection.
+        self.collect_messages(now);
         self.complete_follower_fetch_early(session_id, now);
         for _ in 0..requests_max {
             let step = self
@@ -309,7 +351,7 @@ impl DataPlane {
                 .and_then(|session| session.next_step(now.now_ms));
             match step {
                 None => break,
-                Some(Step::AwaitingPython(request)) => owed.push(request),
+                Some(Step::AwaitingPython(request)) => owed.extend(self.try_commit(session_id, request, true, now)),
                 Some(Step::Answered { api_key }) => *self.metrics.answered.entry(api_key).or_default() += 1,
                 Some(Step::Native(request)) if request.api_key == PRODUCE => self.on_produce(session_id, request, now),
                 Some(Step::Native(request)) => {
@@ -334,12 +376,16 @@ impl DataPlane {
     pub fn serve(&mut self, partition: Arc<Partition>, log_dir: usize, rules: ProduceRules) {
         let (id, topic_partition) = (partition.id(), partition.topic_partition().clone());
         let topic_id = partition.topic_id();
-        partition.subscribe(&self.changes);
-        self.agenda.on_changed(id);
+        let is_subscribed = self.threads.is_first();
+        if is_subscribed {
+            partition.subscribe(&self.changes);
+            self.agenda.on_changed(id);
+        }
         self.partition_counts[log_dir] += 1;
         let attached = ServedPartition {
             rules,
             log_dir,
+            is_subscribed,
             ..ServedPartition::default()
         };
         self.table.insert(
@@ -395,6 +441,11 @@ impl DataPlane {
         entry.attached.log_dir = holder.unwrap_or(entry.attached.log_dir);
         self.partition_counts[entry.attached.log_dir] += 1;
         self.on_progress(id, true, now);
+    }
+
+    /// Returns a topic's name, in the allocation that its partitions share.
+    pub fn shared_name(&self, topic: &str) -> Arc<str> {
+        self.table.shared_name(topic)
     }
 
     /// Finds a partition by topic name and index.

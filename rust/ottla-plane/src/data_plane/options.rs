@@ -2,6 +2,8 @@
 
 use ottla_log::error::{Error, Result};
 
+use super::threads::THREADS_MAX;
+
 /// Limits of the data plane. Settings that Kafka also has use Kafka's defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
@@ -23,6 +25,8 @@ pub struct Options {
     pub replica_fetch_wait_max_ms: i64,
     /// `broker.session.timeout.ms`: a follower whose next fetch is overdue by this time is considered unreachable.
     pub broker_session_timeout_ms: i64,
+    /// `num.network.threads`: the number of I/O threads.
+    pub network_threads: usize,
     /// Seed for fetch session ids.
     pub seed: u64,
 }
@@ -39,6 +43,7 @@ impl Default for Options {
             replica_lag_time_max_ms: 30_000,
             replica_fetch_wait_max_ms: 500,
             broker_session_timeout_ms: 9_000,
+            network_threads: 1,
             seed: 0,
         }
     }
@@ -63,6 +68,7 @@ impl Options {
         match key {
             "socket.request.max.bytes" => self.request_max_bytes = number(1)?,
             "sasl.server.max.receive.size" => self.sasl_max_bytes = number(1)?,
+            "num.network.threads" => self.network_threads = number(1)?.min(THREADS_MAX),
             "fetch.max.bytes" => self.fetch_max_bytes = number(1024)?,
             "max.incremental.fetch.session.cache.slots" => self.fetch_session_slots = number(0)?,
             "replica.lag.time.max.ms" => self.replica_lag_time_max_ms = number(1)? as i64,

@@ -13,7 +13,7 @@ use super::{DataPlane, Now, SessionId};
 use crate::partition_table::TopicKey;
 use crate::session::admission::{Admission, PrincipalId};
 use crate::session::fetch::FetchRequest;
-use crate::session::fetch_session::View;
+use crate::session::fetch_session::{SessionRequest, View};
 use crate::session::header::{FETCH, PRODUCE};
 use crate::session::pipeline::{ControlRequest, NativeRequest, Session};
 use crate::session::produce::ProduceRequest;
@@ -168,9 +168,11 @@ impl DataPlane {
         self.permissions.decided = HashMap::new();
     }
 
-    /// Evicts the decisions of a principal that has no connections left.
-    pub fn remove_principal(&mut self, principal: PrincipalId) {
+    /// Evicts the decisions and the fetch sessions of a principal that has no connections left.
+    pub fn remove_principal(&mut self, principal: PrincipalId, now: Now) {
         self.permissions.decided.remove(&principal);
+        self.fetch_sessions.close_all_of(principal);
+        self.apply_activations(now);
     }
 
     /// Caches Python's authorization decisions and resumes the request that was waiting for them.
@@ -275,6 +277,7 @@ impl DataPlane {
         &self,
         session_id: SessionId,
         request: &FetchRequest<'_>,
+        session_request: SessionRequest,
         view: View,
     ) -> Option<BytesMut> {
         let mut query = self.query_for_client(session_id);
@@ -286,7 +289,7 @@ impl DataPlane {
             return query.finish();
         }
         let mut last: Option<&TopicKey> = None;
-        for topic in self.fetch_sessions.topics(request.session_id, view) {
+        for topic in self.fetch_sessions.topics(session_request, view) {
             if last.replace(topic) != Some(topic)
                 && let Some(name) = self.table.name(topic)
             {

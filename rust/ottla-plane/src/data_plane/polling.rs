@@ -4,12 +4,16 @@ use ottla_log::log_dir::{Outcome, PartitionId};
 use ottla_record::types::TopicPartition;
 
 use super::{DataPlane, Now, SessionId};
+use crate::partition::AppendState;
 use crate::session::pipeline::{Session, Slot};
 
 impl DataPlane {
     /// Processes completions and expired deadlines. Returns the sessions to `advance` and to send output for.
     pub fn poll(&mut self, now: Now) -> Vec<SessionId> {
-        self.collect_completions(now);
+        if self.threads.is_first() {
+            self.collect_completions(now);
+        }
+        self.collect_messages(now);
         self.collect_changes(now);
         for index in 0..self.log_dirs.len() {
             self.resume_stalled(index, now);
@@ -27,8 +31,8 @@ impl DataPlane {
         self.take_touched()
     }
 
-    /// Like `poll`, but processes only I/O completions. Safe to call at any time. Returns the sessions that have output
-    /// to send.
+    /// Like `poll`, but processes only I/O completions. Safe to call at any time, on the first thread's plane. Returns
+    /// the sessions that have output to send.
     pub fn process_completions(&mut self, now: Now) -> Vec<SessionId> {
         self.collect_completions(now);
         self.take_touched()
@@ -36,6 +40,7 @@ impl DataPlane {
 
     fn collect_completions(&mut self, now: Now) {
         let completions: Vec<_> = self.log_dirs.iter().flat_map(|dir| dir.drain_completions()).collect();
+        self.threads.announce_free_space();
         for completion in completions {
             let id = completion.partition;
             let Some(entry) = self.table.get(id) else { continue };
@@ -50,6 +55,7 @@ impl DataPlane {
                 self.on_progress(id, progress.appends_failed || progress.went_offline, now);
             } else if progress.written_moved {
                 // The high watermark cannot advance until the followers have fetched these records.
+                self.threads.announce_progress(&entry.partition, false);
                 self.acknowledge(id, false, now);
                 self.wake_fetchers(id, false, now);
             }
@@ -69,6 +75,11 @@ impl DataPlane {
     /// Returns whether `poll` has work even without a completion or an expired deadline.
     pub fn has_touched(&self) -> bool {
         !self.touched.is_empty() || !self.moved.is_empty() || self.stalled.iter().any(|stalled| !stalled.is_empty())
+    }
+
+    /// Returns whether `take_moved` has partitions.
+    pub fn has_moved(&self) -> bool {
+        !self.moved.is_empty()
     }
 
     /// Returns the time at which `poll` must be called next.
@@ -111,6 +122,7 @@ impl DataPlane {
             .and_then(|session| session.slot(slot_id))
         {
             Some(Slot::Produce(_)) => self.on_produce_timeout(session_id, slot_id, now),
+            Some(Slot::Commit(_)) => self.finish_commit(session_id, slot_id, AppendState::Pending, now),
             Some(Slot::Fetch(_)) => self.complete_fetch(session_id, slot_id, now),
             _ => {}
         }
@@ -118,15 +130,23 @@ impl DataPlane {
 
     /// Wakes the requests that wait for a partition after its high watermark moved or, if `failed`, appends were lost.
     pub(super) fn on_progress(&mut self, id: PartitionId, failed: bool, now: Now) {
+        if let Some(entry) = self.table.get(id) {
+            self.threads.announce_progress(&entry.partition, failed);
+        }
         self.acknowledge(id, failed, now);
         self.wake_fetchers(id, failed, now);
-        if self.table.get(id).is_some_and(|entry| entry.attached.watchers > 0) {
+        let entry = self.table.get(id);
+        if entry.is_some_and(|entry| entry.attached.is_watched(&entry.partition, failed)) {
             self.moved.insert(id);
         }
     }
 
     fn resume_stalled(&mut self, log_dir: usize, now: Now) {
-        if self.stalled[log_dir].is_empty() || self.log_dirs[log_dir].tail_bytes() * 2 > self.options.tail_max_bytes {
+        if self.stalled[log_dir].is_empty() {
+            return;
+        }
+        self.threads.expect_free_space();
+        if self.log_dirs[log_dir].tail_bytes() * 2 > self.options.tail_max_bytes {
             return;
         }
         for session_id in std::mem::take(&mut self.stalled[log_dir]) {

@@ -17,7 +17,7 @@ use ottla_record::wire::Reader;
 use super::acknowledging::Acks;
 use super::permissions::{Action, TOPIC_AUTHORIZATION_FAILED};
 use super::validation::{Check, Checks as RecordChecks, Done, Effort, Job};
-use super::{DataPlane, Now, REQUEST_ITEMS_MAX, ServedPartition, SessionId};
+use super::{DataPlane, Now, REQUEST_ITEMS_MAX, ServedPartition, SessionId, check_names};
 use crate::partition::Appended;
 use crate::partition_table::{Entry, TopicKey, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::session::admission::PrincipalId;
@@ -78,6 +78,11 @@ impl DataPlane {
                 return;
             }
         };
+        let named = decoded.topics.iter();
+        if let Err(reason) = check_names(named.map(|topic| topic.name.len() * topic.partitions.len()).sum()) {
+            session.close(reason);
+            return;
+        }
         if let Some(query) = self.query_for_produce(session_id, &decoded, version) {
             self.hold_for_permission(session_id, request, query);
             return;
@@ -85,6 +90,9 @@ impl DataPlane {
         if let Some(log_dir) = self.full_log_dir(&decoded, version) {
             self.metrics.stalls += 1;
             self.stalled[log_dir].push(session_id);
+            if !self.threads.is_first() {
+                (self.threads.waker())(); // `poll` asks the first thread to report free space
+            }
             if let Some(session) = self.sessions.get_mut(&session_id) {
                 session.hold(request);
             }
@@ -364,6 +372,9 @@ impl DataPlane {
                 continue;
             };
             let size_bytes = checked.as_ref().map_or(0, ValidatedBatch::size_bytes);
+            if acks != 0 {
+                self.threads.expect_progress(&entry.partition);
+            }
             let appended = append(entry, checked, waits_for, verified, now, response);
             if let Some(appended) = appended.filter(|appended| !appended.duplicate) {
                 self.metrics.count_topic(&entry.topic_partition.topic, |counters| {
@@ -371,17 +382,12 @@ impl DataPlane {
                     counters.records_in += appended.last_offset.abs_diff(appended.base_offset) + 1;
                 });
             }
-            match appended {
-                Some(appended) if acks != 0 => {
-                    unacknowledged.push(Unacknowledged {
-                        topic,
-                        partition,
-                        partition_id,
-                        appended,
-                    });
-                }
-                _ => {}
-            }
+            unacknowledged.extend(appended.filter(|_| acks != 0).map(|appended| Unacknowledged {
+                topic,
+                partition,
+                partition_id,
+                appended,
+            }));
         }
         let responses = topics.iter().flat_map(|topic| &topic.partitions);
         self.metrics.produce.count_errors(responses.map(|one| one.error_code));

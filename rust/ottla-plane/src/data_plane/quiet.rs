@@ -11,6 +11,7 @@
 use ottla_log::log_dir::PartitionId;
 
 use super::replication::follower_fetch;
+use super::threads::Message;
 use super::{DataPlane, Now, SessionId};
 use crate::partition::{Changes, Follower};
 use crate::partition_table::TopicKey;
@@ -31,7 +32,9 @@ impl DataPlane {
     pub(super) fn collect_changes(&mut self, now: Now) {
         for id in self.changes.take().into_keys() {
             if self.table.get(id).is_some() {
-                self.agenda.on_changed(id);
+                if self.threads.is_first() {
+                    self.agenda.on_changed(id);
+                }
                 self.activate(id, now);
             }
         }
@@ -45,6 +48,9 @@ impl DataPlane {
 
     /// Credits followers with the fetches that skipped a partition, and adds the partition to the fetches that wait.
     pub(super) fn apply_activations(&mut self, now: Now) {
+        while let Some((thread, id)) = self.fetch_sessions.next_evicted() {
+            self.threads.send(thread, Message::Evicted(id));
+        }
         while let Some(activated) = self.fetch_sessions.next_activated() {
             let Some(entry) = self.table.get(activated.partition_id) else {
                 continue;
@@ -132,7 +138,9 @@ impl DataPlane {
         } = &fetch.kind
         {
             for ((wanted, response), position) in fetch.wanted.iter().zip(&read).zip(positions) {
-                if let Some(id) = self.id_if_quiet(wanted, response, limits) {
+                if let Some(id) = self.id_if_quiet(wanted, response, limits)
+                    && self.subscribe(id)
+                {
                     self.fetch_sessions.mark_quiet((*session_id, *epoch), *position, id);
                 }
             }
@@ -140,6 +148,19 @@ impl DataPlane {
         let response = self.fetch_sessions.finish(fetch, read, now.now_ms);
         self.apply_activations(now); // of a session that was evicted
         response
+    }
+
+    /// Subscribes to a partition's changes. Returns `false` if the subscription is new, and so may have missed a change
+    /// since the last read.
+    fn subscribe(&mut self, id: PartitionId) -> bool {
+        let Some(entry) = self.table.get_mut(id) else {
+            return false;
+        };
+        let was_subscribed = std::mem::replace(&mut entry.attached.is_subscribed, true);
+        if !was_subscribed {
+            entry.partition.subscribe(&self.changes);
+        }
+        was_subscribed
     }
 
     /// Returns the partition's id if the same fetch has the same empty result until the partition changes.
@@ -168,6 +189,8 @@ impl DataPlane {
     /// # Errors
     /// A description of the first missed wake-up.
     pub fn audit(&self, now: Now) -> Result<(), String> {
+        let mut awaited = self.table.iter().filter(|(_, entry)| entry.attached.has_waiters());
+        awaited.try_for_each(|(id, _)| self.audit_interest(id))?;
         for (session_id, view, parked_at) in self.fetch_sessions.views() {
             // With another view, the next fetch activates all partitions.
             if self.view(view.limits) == view {
@@ -181,11 +204,26 @@ impl DataPlane {
                 return Err(format!("the fetch of session {session_id} misses an active partition"));
             }
         }
-        self.audit_agenda()
+        if self.threads.is_first() {
+            self.audit_agenda()
+        } else {
+            Ok(())
+        }
+    }
+
+    fn audit_interest(&self, id: PartitionId) -> Result<(), String> {
+        match self.table.get(id) {
+            Some(entry) if !self.threads.will_learn_of_progress(&entry.partition) => Err(format!(
+                "{:?} would miss the progress of {}",
+                self.threads, entry.topic_partition
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn audit_quiet(&self, session_id: i32, limits: FetchLimits, now: Now) -> Result<(), String> {
         for (id, wanted, sent) in self.fetch_sessions.quiet_partitions(session_id) {
+            self.audit_interest(id)?;
             let response = self.read_for_audit(&wanted, limits, now);
             let offsets = (
                 response.high_watermark,

@@ -7,6 +7,9 @@
 //! requests that Python handles.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::{Arc, Mutex};
+
+use ottla_log::cache::lock;
 
 use super::{DataPlane, Now, SessionId};
 use crate::session::quota::{Charged, QuotaId};
@@ -22,12 +25,12 @@ struct Meter {
     total: f64,
 }
 
-/// The meters of all active quotas.
-#[derive(Debug)]
+/// The meters of all active quotas. A clone shares the meters.
+#[derive(Debug, Clone)]
 pub struct Quotas {
     /// Increases with each change of the quota configuration; 0 if quotas are disabled.
     generation: u64,
-    meters: HashMap<QuotaId, Meter>,
+    meters: Arc<Mutex<HashMap<QuotaId, Meter>>>,
     windows_max: usize,
     window_ms: i64,
 }
@@ -36,7 +39,7 @@ impl Default for Quotas {
     fn default() -> Self {
         Self {
             generation: 0,
-            meters: HashMap::new(),
+            meters: Arc::default(),
             windows_max: 11,
             window_ms: 1000,
         }
@@ -45,8 +48,12 @@ impl Default for Quotas {
 
 impl Quotas {
     /// Records `bytes` and returns the throttle time in ms.
-    fn count(&mut self, id: QuotaId, bytes: usize, now_ms: i64) -> i64 {
-        let Some(meter) = self.meters.get_mut(&id) else {
+    fn count(&self, id: QuotaId, bytes: usize, now_ms: i64) -> i64 {
+        if id == 0 {
+            return 0;
+        }
+        let mut meters = lock(&self.meters);
+        let Some(meter) = meters.get_mut(&id) else {
             return 0;
         };
         let all_ms = self.window_ms * self.windows_max as i64;
@@ -83,8 +90,7 @@ impl DataPlane {
     ///
     /// Rates are measured over `windows_max` windows of `window_ms` (`quota.window.num`, `quota.window.size.seconds`).
     pub fn set_quotas(&mut self, quotas: &[(QuotaId, f64)], is_on: bool, windows_max: usize, window_ms: i64) {
-        let before = std::mem::take(&mut self.quotas);
-        let mut meters = before.meters;
+        let mut meters = lock(&self.quotas.meters);
         let kept: HashSet<QuotaId> = quotas.iter().map(|(id, _)| *id).collect();
         meters.retain(|id, _| kept.contains(id));
         for (id, bytes_per_second) in quotas {
@@ -95,9 +101,10 @@ impl DataPlane {
             });
             meter.bytes_per_second = *bytes_per_second;
         }
+        drop(meters);
         self.quotas = Quotas {
             generation: if is_on { self.quota_generations + 1 } else { 0 },
-            meters,
+            meters: Arc::clone(&self.quotas.meters),
             windows_max: windows_max.max(2),
             window_ms: window_ms.max(1),
         };
@@ -106,7 +113,7 @@ impl DataPlane {
 
     /// Creates the meter for a quota, unless the meter already exists.
     pub fn add_quota(&mut self, id: QuotaId, bytes_per_second: f64) {
-        self.quotas.meters.entry(id).or_insert_with(|| Meter {
+        lock(&self.quotas.meters).entry(id).or_insert_with(|| Meter {
             bytes_per_second,
             windows: VecDeque::new(),
             total: 0.0,

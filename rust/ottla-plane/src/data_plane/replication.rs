@@ -8,7 +8,7 @@ use ottla_log::error::Result;
 use ottla_log::log_dir::PartitionId;
 use ottla_record::types::TopicPartition;
 
-use super::{DataPlane, Now};
+use super::{DataPlane, Now, Waker};
 use crate::partition::{BrokerEpochs, FollowerFetch, FollowerRole, IsrChange, LeaderContext, LeaderRole, Silence};
 use crate::replication::Throttle;
 use crate::session::fetch::{FetchPartition, PartitionResponse};
@@ -17,9 +17,6 @@ use crate::session::waiting::FetchLimits;
 
 /// The lowest throughput at which a follower stays in sync with Kafka's defaults: a 10 MiB response in 30 seconds.
 const SLOW_LINK_BYTES_PER_MS: usize = 350;
-
-/// Called when `take_isr_changes` has changes to return.
-type Waker = Arc<dyn Fn() + Send + Sync>;
 
 /// The data plane's state for replicated partitions that this broker leads.
 pub(super) struct Replication {
@@ -30,13 +27,14 @@ pub(super) struct Replication {
     changing: BTreeSet<PartitionId>,
     /// When each registered broker last fetched as a follower, in monotonic ms: see `Silence`.
     last_fetch_ms: BTreeMap<i32, i64>,
+    /// Called when `take_isr_changes` has changes to return.
     waker: Option<Waker>,
     /// Brokers by rack, for redirecting consumers to the nearest replica.
     racks: Vec<(String, Vec<i32>)>,
     /// The number of changes of `racks`.
     pub racks_version: u64,
     /// `leader.replication.throttled.rate`.
-    throttle: Throttle,
+    throttle: Arc<Throttle>,
 }
 
 impl fmt::Debug for Replication {
@@ -62,7 +60,16 @@ impl Replication {
             waker: None,
             racks: Vec::new(),
             racks_version: 0,
-            throttle: Throttle::default(),
+            throttle: Arc::default(),
+        }
+    }
+
+    /// Creates the state of another thread.
+    pub fn share(&self) -> Self {
+        Self {
+            context: self.context.clone(),
+            throttle: Arc::clone(&self.throttle),
+            ..Self::new(self.context.node_id, self.context.lag_time_max_ms)
         }
     }
 
@@ -177,6 +184,16 @@ impl DataPlane {
             Some((entry.topic_partition.clone(), entry.partition.take_isr_change()?))
         });
         changes.collect()
+    }
+
+    /// Credits followers with the fetches that another thread has served, for `check_in_sync`. Apply no completion
+    /// between the two calls: a follower would seem to lag since the last fetch that read the partition.
+    pub fn collect_heartbeats(&mut self, other: &mut Self, now: Now) {
+        other.collect_changes(now);
+        for (node_id, at_ms) in &other.replication.last_fetch_ms {
+            let known_ms = self.replication.last_fetch_ms.entry(*node_id).or_insert(*at_ms);
+            *known_ms = (*known_ms).max(*at_ms);
+        }
     }
 
     /// Checks for followers that have lagged too long or stopped fetching. Call it about once per second.

@@ -7,16 +7,17 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 
 use bytes::BytesMut;
+use ottla_log::cache::lock;
 use ottla_record::batch::BatchHeader;
 use ottla_record::clock_shift::ClockShift;
 use ottla_record::compression::Codec;
 use ottla_record::validate::{ProduceRejection, ValidateContext, validate_produce};
 
-use super::SessionId;
+use super::{SessionId, Waker};
 use crate::session::waiting::Checked;
 
 /// Compressed payloads of at least this size are validated on a worker thread. For smaller payloads, switching threads
@@ -201,28 +202,27 @@ pub struct Done {
 }
 
 #[derive(Default)]
-struct Queues {
-    jobs: VecDeque<Job>,
-    done: Vec<Done>,
+struct Queue {
+    jobs: VecDeque<(Job, Arc<Results>)>,
     stopped: bool,
 }
 
+#[derive(Default)]
 struct Shared {
-    queues: Mutex<Queues>,
+    queue: Mutex<Queue>,
     work: Condvar,
-    waker: Arc<dyn Fn() + Send + Sync>,
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Queues> {
-        // A panic cannot happen while the lock is held: nothing but queue operations runs under it.
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// The finished jobs of one I/O thread.
+struct Results {
+    done: Mutex<Vec<Done>>,
+    waker: Waker,
 }
 
 /// A pool of threads that validate batches. Without threads, the caller runs the queued jobs with `step`.
 pub struct Validator {
     shared: Arc<Shared>,
+    results: Arc<Results>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -236,12 +236,8 @@ impl fmt::Debug for Validator {
 
 impl Validator {
     /// Starts `threads` workers; with 0, the caller runs `step`. A worker calls `waker` when results are ready.
-    pub fn new(threads: usize, waker: Arc<dyn Fn() + Send + Sync>) -> std::io::Result<Self> {
-        let shared = Arc::new(Shared {
-            queues: Mutex::default(),
-            work: Condvar::new(),
-            waker,
-        });
+    pub fn new(threads: usize, waker: Waker) -> std::io::Result<Self> {
+        let shared = Arc::new(Shared::default());
         let threads = (0..threads)
             .map(|i| {
                 let shared = Arc::clone(&shared);
@@ -250,33 +246,53 @@ impl Validator {
                     .spawn(move || work(&shared))
             })
             .collect::<Result<_, _>>()?;
-        Ok(Self { shared, threads })
+        Ok(Self::of(shared, threads, waker))
+    }
+
+    fn of(shared: Arc<Shared>, threads: Vec<JoinHandle<()>>, waker: Waker) -> Self {
+        let done = Mutex::default();
+        Self {
+            shared,
+            results: Arc::new(Results { done, waker }),
+            threads,
+        }
+    }
+
+    /// Returns a handle to the same workers for another I/O thread. They stop when any handle is dropped.
+    #[must_use]
+    pub fn share(&self, waker: Waker) -> Self {
+        Self::of(Arc::clone(&self.shared), Vec::new(), waker)
+    }
+
+    pub(super) fn waker(&self) -> Waker {
+        Arc::clone(&self.results.waker)
     }
 
     /// Queues a job.
     pub fn submit(&self, job: Job) {
-        self.shared.lock().jobs.push_back(job);
+        let results = Arc::clone(&self.results);
+        lock(&self.shared.queue).jobs.push_back((job, results));
         self.shared.work.notify_one();
     }
 
-    /// Returns the jobs completed since the last call.
+    /// Returns the jobs of this handle that were completed since the last call.
     pub fn drain(&self) -> Vec<Done> {
-        std::mem::take(&mut self.shared.lock().done)
+        std::mem::take(&mut lock(&self.results.done))
     }
 
     /// Runs one check, for use without threads. Returns `false` if the queue is empty.
     pub fn step(&self) -> bool {
-        let Some(job) = self.shared.lock().jobs.pop_front() else {
+        let Some((job, results)) = lock(&self.shared.queue).jobs.pop_front() else {
             return false;
         };
-        step(&self.shared, job);
+        step(&self.shared, job, results);
         true
     }
 }
 
 impl Drop for Validator {
     fn drop(&mut self) {
-        self.shared.lock().stopped = true;
+        lock(&self.shared.queue).stopped = true;
         self.shared.work.notify_all();
         for thread in self.threads.drain(..) {
             // A worker that panicked has already printed its message, and `drop` cannot propagate the panic.
@@ -285,38 +301,39 @@ impl Drop for Validator {
     }
 }
 
-/// Runs one check of a job, and requeues the job if it has more checks. Returns whether the event loop must be woken,
-/// which is the case if the job finished and no other result was queued.
-fn step(shared: &Shared, mut job: Job) -> bool {
-    let has_more = job.checks.step();
-    let mut queues = shared.lock();
-    if has_more {
-        queues.jobs.push_back(job);
-        return false;
+/// Runs one check of a job, and requeues the job if it has more checks. Otherwise wakes the job's I/O thread, unless an
+/// earlier result has done that.
+fn step(shared: &Shared, mut job: Job, results: Arc<Results>) {
+    if job.checks.step() {
+        lock(&shared.queue).jobs.push_back((job, results));
+        return;
     }
-    queues.done.push(Done {
+    let mut done = lock(&results.done);
+    done.push(Done {
         session_id: job.session_id,
         slot_id: job.slot_id,
         checked: job.checks.into_checked(),
     });
-    queues.done.len() == 1
+    let is_first = done.len() == 1;
+    drop(done);
+    if is_first {
+        (results.waker)();
+    }
 }
 
 fn work(shared: &Shared) {
     loop {
-        let mut queues = shared.lock();
-        let job = loop {
-            if queues.stopped {
+        let mut queue = lock(&shared.queue);
+        let (job, results) = loop {
+            if queue.stopped {
                 return;
             }
-            if let Some(job) = queues.jobs.pop_front() {
+            if let Some(job) = queue.jobs.pop_front() {
                 break job;
             }
-            queues = shared.work.wait(queues).unwrap_or_else(PoisonError::into_inner);
+            queue = queue.wait(&shared.work);
         };
-        drop(queues);
-        if step(shared, job) {
-            (shared.waker)();
-        }
+        drop(queue);
+        step(shared, job, results);
     }
 }

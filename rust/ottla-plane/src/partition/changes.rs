@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use ottla_log::cache;
+use ottla_log::locking::{Guard, lock_partition};
 use ottla_log::log_dir::PartitionId;
 use ottla_record::types::TopicId;
 
@@ -67,7 +68,7 @@ impl Summary {
         Self {
             is_online: state.status == Status::Online,
             leader: state.leader,
-            followers: state.followers.as_ref().map_or(0, Followers::digest),
+            followers: state.followers.as_deref().map_or(0, Followers::digest),
             generation: log.generation,
             log_start_offset: state.log_start_offset(),
             local_start_offset: log.log_start_offset,
@@ -125,7 +126,7 @@ impl StateLock {
 
 /// Access to a partition's state. Changes are reported before the lock is released.
 pub(super) struct StateGuard<'a> {
-    tracked: MutexGuard<'a, Tracked>,
+    tracked: Guard<'a, Tracked>,
     /// Taken at the first mutable access.
     before: Option<Summary>,
 }
@@ -170,10 +171,10 @@ pub(super) trait Lock<'a> {
 }
 
 impl<'a, T> Lock<'a> for &'a Mutex<T> {
-    type Guard = MutexGuard<'a, T>;
+    type Guard = Guard<'a, T>;
 
     fn acquire(self) -> Self::Guard {
-        cache::lock(self)
+        lock_partition(self)
     }
 }
 
@@ -182,7 +183,7 @@ impl<'a> Lock<'a> for &'a StateLock {
 
     fn acquire(self) -> Self::Guard {
         StateGuard {
-            tracked: cache::lock(&self.0),
+            tracked: lock_partition(&self.0),
             before: None,
         }
     }
@@ -196,15 +197,16 @@ pub(super) fn lock<'a, L: Lock<'a>>(mutex: L) -> L::Guard {
 impl Partition {
     /// Reports the partition's later changes to `changes`. Subscribing again has no effect. Non-blocking.
     pub fn subscribe(&self, changes: &Arc<Changes>) {
-        let subscribers = &mut cache::lock(&self.state.0).subscribers;
+        let subscribers = &mut lock_partition(&self.state.0).subscribers;
         if !subscribers.iter().any(|known| Arc::ptr_eq(known, changes)) {
+            subscribers.reserve_exact(1);
             subscribers.push(Arc::clone(changes));
         }
     }
 
     /// Ends a subscription. Non-blocking.
     pub fn unsubscribe(&self, changes: &Arc<Changes>) {
-        let subscribers = &mut cache::lock(&self.state.0).subscribers;
+        let subscribers = &mut lock_partition(&self.state.0).subscribers;
         subscribers.retain(|known| !Arc::ptr_eq(known, changes));
     }
 }

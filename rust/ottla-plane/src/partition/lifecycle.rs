@@ -14,9 +14,10 @@ use ottla_log::repair;
 use ottla_log::segment::find_offset;
 use ottla_log::walk::Reach;
 use ottla_log::writer::LogIo;
-use ottla_record::types::TopicId;
+use ottla_record::types::{TopicId, TopicPartition};
 
 use super::changes::{StateLock, lock};
+use super::interest::Interest;
 use super::remote::Remote;
 use super::{Leadership, Partition, PartitionOptions, Replaceable, State, Status};
 
@@ -48,7 +49,8 @@ impl Partition {
         let path: Arc<Path> = dir.path().join(topic_partition.to_string()).into();
         let is_new = !dir.contains(&topic_partition);
         if is_new || config.remote.is_diskless {
-            dir.inventory.reset_checkpoints(&topic_partition)?;
+            let is_known = !is_new && stored_topic_id(dir, &path) == Some(topic_id);
+            reset_checkpoints(dir, &topic_partition, is_known)?;
         }
         let cell = dir.inventory.cell(&topic_partition);
         let is_internal = topic_partition.topic.starts_with("__");
@@ -102,7 +104,7 @@ impl Partition {
         }
         let high_watermark =
             find_high_watermark(dir, &log).map_err(Error::storage("looking for the high watermark"))?;
-        log.producers.on_high_watermark(high_watermark.offset);
+        log.on_high_watermark(high_watermark.offset);
         let state = State {
             leader: Leadership {
                 is_leader: false,
@@ -127,7 +129,7 @@ impl Partition {
             unsynced_since_ms: None,
             reported_corruption: None,
             producers_checked_ms: None,
-            report,
+            report: unless_empty(report),
         };
         Ok(Arc::new(Self {
             id,
@@ -137,6 +139,7 @@ impl Partition {
             dir: Replaceable::new(Arc::clone(dir)),
             path: Replaceable::new(path),
             is_internal,
+            interest: Interest::default(),
             maintenance: Mutex::default(),
             unfinished_swap: Mutex::default(),
         }))
@@ -375,7 +378,7 @@ impl Partition {
         }
         state.unreported_failure = true;
         state.record_lost_tail(true);
-        state.report = report;
+        state.report = unless_empty(report);
         state.hold_reloaded();
         let visible = state.log.visible;
         if state.high_watermark.offset >= visible.offset || state.high_watermark.offset < state.log.log_start_offset {
@@ -384,7 +387,7 @@ impl Partition {
         }
         state.reported_visible = state.reported_visible.min(visible.offset);
         let high_watermark = state.high_watermark.offset;
-        state.log.producers.on_high_watermark(high_watermark);
+        state.log.on_high_watermark(high_watermark);
         state.leader.epoch_start_offset = state.leader.epoch_start_offset.min(state.log.next_offset);
         let leader_epoch = state.leader.epoch;
         if state.leader.is_leader {
@@ -444,6 +447,21 @@ impl Partition {
         self.dir.wait_written(&io);
         self.dir.discard(&self.topic_partition)
     }
+}
+
+/// A diskless partition's high watermark outlives its files, because it shows whether the bucket has lost records.
+fn reset_checkpoints(dir: &LogDir, topic_partition: &TopicPartition, keeps_high_watermark: bool) -> Result<()> {
+    let kept = keeps_high_watermark.then(|| dir.inventory.cell(topic_partition));
+    let high_watermark = kept.map_or(0, |cell| cell.high_watermark.load(Ordering::Relaxed));
+    dir.inventory.reset_checkpoints(topic_partition, high_watermark)
+}
+
+fn stored_topic_id(dir: &LogDir, path: &Path) -> Option<TopicId> {
+    meta::decode_partition(&dir.files.fs.read(&path.join(PARTITION_METADATA)).ok()?)
+}
+
+fn unless_empty(report: RecoveryReport) -> Option<Box<RecoveryReport>> {
+    (report != RecoveryReport::default()).then(|| Box::new(report))
 }
 
 /// Records that a log failed to open. After a storage error, a sync may have failed, so the log is also marked to be
@@ -553,7 +571,7 @@ fn prepare(dir: &LogDir, path: &Path, topic_id: TopicId, is_new: bool) -> Result
     if is_new {
         fs.create_dir_all(path)
             .map_err(Error::storage("creating a partition's directory"))?;
-    } else if let Some(found) = fs.read(&file).ok().and_then(|content| meta::decode_partition(&content)) {
+    } else if let Some(found) = stored_topic_id(dir, path) {
         if topic_id.is_zero() || found == topic_id {
             return Ok(found);
         }

@@ -102,7 +102,7 @@ impl Partition {
     pub fn delete_old_segments(&self, wall_ms: i64) -> Result<usize> {
         let _maintenance = lock(&self.maintenance);
         self.finish_swap()?;
-        let (closed, (mut active, active_segment), (config, log_start_offset), high_watermark) = {
+        let (closed, (mut active, active_segment), (config, log_start_offset), total_ms, high_watermark) = {
             let state = lock(&self.state);
             self.check_online(&state)?;
             let log = &state.log;
@@ -115,11 +115,18 @@ impl Partition {
                 Closed::of(&state),
                 (active, Arc::clone(&log.active.segment)),
                 state.local_retention(self.dir.is_full()),
+                log.config.retention_ms,
                 state.high_watermark.offset,
             )
         };
         let config = &*config;
+        let is_copy = config.remote.is_enabled() && config.retention_ms != total_ms;
         let expires = config.cleanup_policy.delete && config.retention_ms >= 0;
+        // A record from the future must not pin a segment that the bucket retains (KAFKA-20609).
+        let anchored = |segment: &Segment, newest_ms: Option<i64>| match newest_ms {
+            Some(future_ms) if is_copy && future_ms > wall_ms => self.modified_ms(segment),
+            known => known,
+        };
         // Finding a segment's age may read a file, so stop at the first segment that has not expired.
         let mut may_be_over = expires;
         let mut segments = Vec::with_capacity(closed.segments.len() + 1);
@@ -131,7 +138,7 @@ impl Partition {
         ) in &closed.segments
         {
             let newest_ms = if may_be_over {
-                self.newest_ms(segment, *size_bytes, config)?
+                anchored(segment, self.newest_ms(segment, *size_bytes, config)?)
             } else {
                 None
             };
@@ -142,8 +149,9 @@ impl Partition {
                 newest_ms,
             });
         }
-        if may_be_over && active.newest_ms.is_none() {
-            active.newest_ms = self.modified_ms(&active_segment);
+        if may_be_over {
+            active.newest_ms =
+                anchored(&active_segment, active.newest_ms).or_else(|| self.modified_ms(&active_segment));
         }
         segments.push(active);
         let count = count_deletable(&segments, config, log_start_offset, high_watermark, wall_ms);
@@ -445,7 +453,7 @@ impl Partition {
             group.undo(files).map_err(failed)?;
             return Ok(false);
         }
-        *lock(&self.unfinished_swap) = Some(UnfinishedSwap { group, new });
+        *lock(&self.unfinished_swap) = Some(Box::new(UnfinishedSwap { group, new }));
         self.finish_swap()?;
         Ok(true)
     }

@@ -17,7 +17,7 @@ impl Partition {
     pub fn is_followed_to_end(&self, fetch: FollowerFetch) -> bool {
         let state = lock(&self.state);
         let is_recorded = |followers: &Followers| followers.is_recorded_in_sync(fetch);
-        fetch.fetch_offset == state.log.visible.offset && state.followers.as_ref().is_some_and(is_recorded)
+        fetch.fetch_offset == state.log.visible.offset && state.followers.as_deref().is_some_and(is_recorded)
     }
 
     /// Records that a follower for which `is_followed_to_end` held at `offset` last fetched at `at_ms`. Non-blocking.

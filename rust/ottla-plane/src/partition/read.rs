@@ -427,9 +427,12 @@ impl Partition {
         let mut len = end - start;
         if len > max_bytes as u64 {
             let trim = match plan.trim {
-                None if plan.in_file.is_none() => index()?
-                    .floor_position((start + max_bytes as u64) as u32)
-                    .map(u64::from),
+                None if plan.in_file.is_none() || plan.start == Place::InIndex => {
+                    let (index, cut) = (index()?, (start + max_bytes as u64) as u32);
+                    // The file of an active segment's index lacks the last entries.
+                    let is_covered = plan.in_file.is_none() || index.last().is_some_and(|last| last.position >= cut);
+                    index.floor_position(cut).filter(|_| is_covered).map(u64::from)
+                }
                 trim => trim,
             };
             len = match trim {

@@ -19,6 +19,7 @@ use ottla_log::producer_state::ProducerState;
 use ottla_log::{remote, repair};
 use ottla_record::types::Isolation;
 pub use reading::{CachedChunk, Waiter, Want, find_time_in};
+pub use storing::Staged;
 
 use super::changes::lock;
 use super::{FollowerFetch, Partition, State, Status};
@@ -54,6 +55,8 @@ pub struct RemoteStatus {
     pub expired_offset: i64,
     /// The high watermark.
     pub high_watermark: i64,
+    /// In a diskless partition, the highest high watermark that this broker knows of, also from before its startup.
+    pub acknowledged_offset: i64,
     /// An estimate of the local bytes that no manifest covers.
     pub pending_bytes: u64,
     /// An estimate of the bytes of a diskless partition that no write-ahead object has yet.
@@ -323,6 +326,7 @@ impl Partition {
             closed_offset: state.high_watermark.segment,
             expired_offset: remote.expired_offset.min(state.high_watermark.offset),
             high_watermark: state.high_watermark.offset,
+            acknowledged_offset: log.io.cell.high_watermark.load(Ordering::Relaxed),
             pending_bytes: bytes_from(remote.end_offset()),
             unstaged_bytes: if is_staging {
                 bytes_from(remote.staged_offset)
@@ -424,6 +428,9 @@ impl Partition {
         let mut term = 0;
         self.dir.wait_written(&io);
         self.change_files(|| {
+            if config.remote.is_diskless && io.cell.high_watermark.swap(offset, Ordering::Relaxed) > offset {
+                self.dir.write_checkpoints()?; // the control plane has accepted a loss
+            }
             if !is_fresh {
                 io.on_truncate();
                 let was_checkpointed = io.cell.log_start_offset.swap(0, Ordering::Relaxed) > 0;
@@ -439,7 +446,7 @@ impl Partition {
             }
             let mut state = lock(&self.state);
             state.truncating_at = None;
-            state.log.producers = producers;
+            state.log.producers = producers.into();
             state.high_watermark = state.log.visible;
             state.leader.epoch_start_offset = offset;
             if state.is_diskless() {

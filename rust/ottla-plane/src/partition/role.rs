@@ -108,7 +108,7 @@ impl Partition {
         } else {
             let was_leader = state.leader.is_leader;
             let known = state.followers.take().filter(|_| was_leader);
-            let mut followers = known.unwrap_or_else(|| Followers::new(context.clone()));
+            let mut followers = known.unwrap_or_else(|| Box::new(Followers::new(context.clone())));
             followers.update(role.replicas, role.isr, is_new_epoch, now_ms);
             state.followers = Some(followers);
             state.remember_ends();
@@ -196,7 +196,7 @@ impl Partition {
     /// Returns the lowest log start offset of the live replicas, or -1 until all of them have fetched. Non-blocking.
     pub fn low_watermark(&self) -> i64 {
         let state = lock(&self.state);
-        let followers = state.followers.iter().flat_map(Followers::alive);
+        let followers = state.followers.as_deref().into_iter().flat_map(Followers::alive);
         let starts = followers.map(|follower| follower.log_start_offset);
         starts.fold(state.durable_start_offset(), i64::min)
     }

@@ -35,6 +35,11 @@ impl CacheUse {
         (before > WITHDRAWN).then_some(before)
     }
 
+    /// Records a use. Returns `false` if the response was invalidated.
+    pub(crate) fn renew(&self, now_ms: i64) -> bool {
+        self.update(now_ms).is_some()
+    }
+
     /// Stores `state` and returns the previous value. If the response was invalidated, changes nothing and returns `None`.
     fn update(&self, state: i64) -> Option<i64> {
         let keep = |before| (before != WITHDRAWN).then_some(state);

@@ -102,6 +102,17 @@ pub struct FetchRequest<'a> {
 }
 
 impl<'a> FetchRequest<'a> {
+    /// Returns the length of the topic names, each counted once for each of its partitions.
+    pub fn named_bytes(&self) -> usize {
+        let wanted = self.topics.iter().map(|(name, partitions)| (name, partitions.len()));
+        let forgotten = self.forgotten.iter().map(|(name, partitions)| (name, partitions.len()));
+        let bytes = wanted.chain(forgotten).map(|(name, count)| match name {
+            TopicName::Name(name) => name.len() * count,
+            TopicName::Id(_) => 0,
+        });
+        bytes.sum()
+    }
+
     /// Decodes a request body. `reader` must be positioned after the header.
     pub fn read(reader: &mut Reader<'a>, version: i16) -> Result<Self, WireError> {
         let flexible = version >= FLEXIBLE_FROM;

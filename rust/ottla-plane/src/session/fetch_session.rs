@@ -2,15 +2,22 @@
 //!
 //! The rules follow Kafka's `FetchSession`. Instead of a context object, `FetchSessionCache::begin` returns the
 //! resolved request, and `finish` builds the response from the read results. Unlike in Kafka, an incremental
-//! fetch reads only the session's active partitions: see `quiet`.
+//! fetch reads only the session's active partitions (see `quiet`), and a session exists only for its `Owner`.
+//!
+//! Each I/O thread has a cache with the sessions that its connections use. The caches share their `Slots`.
 
 mod quiet;
+mod slots;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::{Arc, Mutex};
 
+use ottla_log::cache::lock;
 use ottla_log::log_dir::PartitionId;
 
 pub use self::quiet::{Activated, ParkedAt, View};
+use self::slots::{Rank, Slots};
+use super::admission::PrincipalId;
 use super::fetch::{FetchPartition, FetchResponse, PartitionResponse};
 use crate::partition_table::TopicKey;
 
@@ -28,11 +35,19 @@ const INITIAL_EPOCH: i32 = 0;
 
 /// A session that is idle for this long may be evicted (Kafka: `MIN_INCREMENTAL_FETCH_SESSION_EVICTION_MS`).
 const EVICTION_MS: i64 = 120_000;
+/// A session reports its use to the shared `Slots` at most this often, unless its size changes.
+const RANK_INTERVAL_MS: i64 = 1000;
 /// A request for more partitions than this is served without a session, so that the cache's memory is bounded.
 const SESSION_PARTITIONS_MAX: usize = 100_000;
 
 /// Maximum number of partitions across all sessions. Above it, requests are served without a session.
 const CACHED_PARTITIONS_MAX: usize = 500_000;
+
+/// Maximum length of a topic's name. A request with a longer name gets no session, which would keep it in memory.
+const TOPIC_NAME_BYTES_MAX: usize = 249;
+
+/// Who created a session. `None` stands for all super users, or for all clients if there is no authorizer.
+pub type Owner = Option<PrincipalId>;
 
 /// The key of a partition in a session.
 pub type SessionKey = (TopicKey, i32);
@@ -87,11 +102,9 @@ impl Cached {
 /// under a tight size limit.
 #[derive(Debug)]
 struct FetchSession {
+    owner: Owner,
     epoch: i32,
     uses_topic_ids: bool,
-    /// Whether a follower created the session.
-    is_privileged: bool,
-    created_ms: i64,
     last_used_ms: i64,
     partitions: BTreeMap<u64, Cached>,
     positions: HashMap<SessionKey, u64>,
@@ -101,9 +114,13 @@ struct FetchSession {
     /// The view of the latest incremental fetch.
     view: Option<View>,
     parked_at: Option<ParkedAt>,
-    /// The partition count under which this session is stored in `FetchSessionCache::by_size`.
-    ranked_size: usize,
+    /// When the session's use was last reported to the `Slots`.
+    ranked_ms: i64,
 }
+
+/// A session on its way to another thread's cache.
+#[derive(Debug)]
+pub struct MovingSession(i32, Box<FetchSession>);
 
 impl FetchSession {
     fn put(&mut self, cached: Cached) {
@@ -158,12 +175,7 @@ pub enum Kind {
     /// A full response without a session.
     Sessionless,
     /// A full response, with a new session if the cache has capacity.
-    Full {
-        /// Whether topics are named by id.
-        uses_topic_ids: bool,
-        /// See `SessionRequest::is_privileged`.
-        is_privileged: bool,
-    },
+    Full(SessionRequest),
     /// Only the changes since the session's last response.
     Incremental {
         /// The session id.
@@ -202,61 +214,126 @@ pub struct SessionRequest {
     pub uses_topic_ids: bool,
     /// The request is from a follower. Its session may evict any consumer's, and is evicted only when it is idle.
     pub is_privileged: bool,
+    /// Who sent the request.
+    pub owner: Owner,
 }
 
-/// All sessions of a broker.
+impl SessionRequest {
+    fn is_incremental(self) -> bool {
+        !matches!(self.epoch, FINAL_EPOCH | INITIAL_EPOCH)
+    }
+}
+
+/// The sessions of one I/O thread.
 #[derive(Debug)]
 pub struct FetchSessionCache {
-    slots_max: usize,
+    thread: usize,
+    slots: Arc<Mutex<Slots>>,
     sessions: HashMap<i32, FetchSession>,
-    /// (time of last use, session id). The least recently used session is evicted first, once it has been idle for
-    /// `EVICTION_MS`.
-    by_use: BTreeSet<(i64, i32)>,
-    /// (partition count, id) of sessions older than `EVICTION_MS`. A larger session may evict a smaller one.
-    by_size: BTreeSet<(usize, i32)>,
     /// (partition, session id, position) of every quiet partition.
     quiet: BTreeSet<(PartitionId, i32, u64)>,
     activated: VecDeque<Activated>,
-    id_state: u64,
-    evictions: u64,
-    partition_count: usize,
+    /// (thread, session id) of other threads' sessions that have lost their slots to requests of this thread.
+    evicted: Vec<(usize, i32)>,
 }
 
 impl FetchSessionCache {
     /// Creates a cache of up to `slots_max` sessions (`max.incremental.fetch.session.cache.slots`). `seed` determines
     /// the session ids.
     pub fn new(slots_max: usize, seed: u64) -> Self {
+        Self::with_slots(Arc::new(Mutex::new(Slots::new(slots_max, seed))), 0)
+    }
+
+    /// Creates the cache of another thread.
+    #[must_use]
+    pub fn share(&self, thread: usize) -> Self {
+        Self::with_slots(Arc::clone(&self.slots), thread)
+    }
+
+    fn with_slots(slots: Arc<Mutex<Slots>>, thread: usize) -> Self {
         Self {
-            slots_max,
+            thread,
+            slots,
             sessions: HashMap::new(),
-            by_use: BTreeSet::new(),
-            by_size: BTreeSet::new(),
             quiet: BTreeSet::new(),
             activated: VecDeque::new(),
-            id_state: seed,
-            evictions: 0,
-            partition_count: 0,
+            evicted: Vec::new(),
         }
     }
 
-    /// Returns the number of sessions.
+    /// Returns the number of the broker's sessions.
     pub fn len(&self) -> usize {
-        self.sessions.len()
+        lock(&self.slots).ranks.len()
     }
 
-    /// Returns whether there are no sessions.
+    /// Returns whether the broker has no sessions.
     pub fn is_empty(&self) -> bool {
-        self.sessions.is_empty()
+        self.len() == 0
     }
 
-    /// Returns the number of partitions across all sessions.
+    /// Returns the number of partitions across all of the broker's sessions.
     pub fn partition_count(&self) -> usize {
-        self.partition_count
+        lock(&self.slots).partition_count
     }
 
-    /// Returns the number of sessions evicted so far.
+    /// Returns the number of sessions that the broker has evicted so far.
     pub fn evictions(&self) -> u64 {
-        self.evictions
+        lock(&self.slots).evictions
+    }
+
+    /// If a request continues a session that another thread has, returns that thread.
+    pub fn other_thread(&self, request: SessionRequest) -> Option<usize> {
+        if !request.is_incremental() || self.sessions.contains_key(&request.session_id) {
+            return None;
+        }
+        self.thread_of(request).filter(|thread| *thread != self.thread)
+    }
+
+    /// Returns the thread that has a request's session, if the sender owns that session.
+    fn thread_of(&self, request: SessionRequest) -> Option<usize> {
+        let rank = *lock(&self.slots).ranks.get(&request.session_id)?;
+        (rank.owner == request.owner).then_some(rank.thread)
+    }
+
+    /// Returns the session that a request continues, or the error code for an incremental request. A request with an
+    /// error must neither change the session nor cost time for each of its partitions.
+    fn continued(&self, request: SessionRequest) -> Result<&FetchSession, i16> {
+        let session = self.sessions.get(&request.session_id);
+        match session.filter(|session| session.owner == request.owner) {
+            None => Err(ID_NOT_FOUND),
+            Some(session) if session.epoch != request.epoch => Err(INVALID_EPOCH),
+            Some(session) if session.uses_topic_ids != request.uses_topic_ids => Err(TOPIC_ID_ERROR),
+            Some(session) => Ok(session),
+        }
+    }
+
+    /// Closes the consumer sessions of a principal whose id is no longer in use, in all threads.
+    pub fn close_all_of(&mut self, principal: PrincipalId) {
+        let session_ids: Vec<_> = lock(&self.slots).of_consumer(Some(principal)).collect();
+        for session_id in session_ids {
+            self.remove(session_id);
+        }
+    }
+
+    /// Removes a session from this thread's cache, with all its partitions active. Does not free its slot.
+    pub fn take_out(&mut self, session_id: i32) -> Option<MovingSession> {
+        self.activate_all(session_id);
+        let mut session = self.sessions.remove(&session_id)?;
+        (session.view, session.parked_at) = (None, None);
+        Some(MovingSession(session_id, Box::new(session)))
+    }
+
+    /// Adds a session from another thread's cache, unless it has lost its slot on the way.
+    pub fn adopt(&mut self, MovingSession(session_id, session): MovingSession) {
+        if let Some(rank) = lock(&self.slots).ranks.get_mut(&session_id) {
+            rank.thread = self.thread;
+            self.sessions.insert(session_id, *session);
+        }
+    }
+
+    /// Returns the thread and id of a session that this thread has closed or evicted. That thread must `take_out` it.
+    pub fn next_evicted(&mut self) -> Option<(usize, i32)> {
+        self.evicted.pop()
     }
 
     /// Resolves a request's session.
@@ -270,17 +347,16 @@ impl FetchSessionCache {
         forgotten: &[SessionKey],
         now_ms: i64,
     ) -> Result<Fetch, FetchResponse> {
-        if request.epoch == FINAL_EPOCH || request.epoch == INITIAL_EPOCH {
-            if request.session_id != 0 {
+        let is_too_long = |topic: &TopicKey| matches!(topic, TopicKey::Name(name) if name.len() > TOPIC_NAME_BYTES_MAX);
+        let has_long_name = wanted.iter().any(|(topic, _)| is_too_long(topic));
+        if !request.is_incremental() {
+            if request.session_id != 0 && self.thread_of(request).is_some() {
                 self.remove(request.session_id);
             }
-            let kind = if request.epoch == FINAL_EPOCH {
+            let kind = if request.epoch == FINAL_EPOCH || has_long_name {
                 Kind::Sessionless
             } else {
-                Kind::Full {
-                    uses_topic_ids: request.uses_topic_ids,
-                    is_privileged: request.is_privileged,
-                }
+                Kind::Full(request)
             };
             return Ok(Fetch {
                 kind,
@@ -288,22 +364,13 @@ impl FetchSessionCache {
             });
         }
         let session_id = request.session_id;
-        let Some(session) = self.sessions.get_mut(&session_id) else {
-            return Err(FetchResponse::error(ID_NOT_FOUND, 0));
-        };
-        if session.epoch != request.epoch {
-            return Err(FetchResponse::error(INVALID_EPOCH, 0));
-        }
-        if session.uses_topic_ids != request.uses_topic_ids {
-            return Err(FetchResponse::error(TOPIC_ID_ERROR, 0));
-        }
+        let session = self.continued(request).map_err(|code| FetchResponse::error(code, 0))?;
         let before = session.partitions.len();
-        if before + wanted.len() > SESSION_PARTITIONS_MAX + forgotten.len()
-            || self.partition_count + wanted.len() > CACHED_PARTITIONS_MAX + forgotten.len()
-        {
+        let fits = !has_long_name && before + wanted.len() <= SESSION_PARTITIONS_MAX + forgotten.len();
+        let Some(session) = self.sessions.get_mut(&session_id).filter(|_| fits) else {
             self.remove(session_id);
             return Err(FetchResponse::error(ID_NOT_FOUND, 0));
-        }
+        };
         session.parked_at = None;
         let updated = wanted.iter().map(|(topic, wanted)| (topic.clone(), wanted.partition));
         let named = updated.chain(forgotten.iter().cloned());
@@ -315,7 +382,6 @@ impl FetchSessionCache {
             return Err(FetchResponse::error(ID_NOT_FOUND, 0));
         };
         session.update(wanted, forgotten);
-        self.partition_count = self.partition_count - before + session.partitions.len();
         if session.partitions.is_empty() {
             self.remove(session_id);
             return Ok(Fetch {
@@ -323,12 +389,20 @@ impl FetchSessionCache {
                 wanted: Vec::new(),
             });
         }
+        session.last_used_ms = now_ms;
+        let size = session.partitions.len();
+        if size != before || now_ms - session.ranked_ms >= RANK_INTERVAL_MS {
+            session.ranked_ms = now_ms;
+            if !lock(&self.slots).touch(session_id, size, now_ms) {
+                self.take_out(session_id);
+                return Err(FetchResponse::error(ID_NOT_FOUND, 0));
+            }
+        }
         let positions = session.active.iter().copied().collect();
         let active = session.active.iter().map(|position| &session.partitions[position]);
         let wanted = active.map(|cached| (cached.topic.clone(), cached.request)).collect();
         session.epoch = next_epoch(session.epoch);
         let epoch = session.epoch;
-        self.touch(session_id, now_ms);
         Ok(Fetch {
             kind: Kind::Incremental {
                 session_id,
@@ -344,11 +418,8 @@ impl FetchSessionCache {
         debug_assert_eq!(fetch.wanted.len(), read.len());
         match fetch.kind {
             Kind::Sessionless => respond(0, fetch.wanted, read),
-            Kind::Full {
-                uses_topic_ids,
-                is_privileged,
-            } => {
-                let session_id = self.create(uses_topic_ids, is_privileged, &fetch.wanted, &read, now_ms);
+            Kind::Full(request) => {
+                let session_id = self.create(request, &fetch.wanted, &read, now_ms);
                 respond(session_id, fetch.wanted, read)
             }
             Kind::Incremental {
@@ -357,6 +428,10 @@ impl FetchSessionCache {
                 positions,
             } => {
                 let Some(session) = self.sessions.get_mut(&session_id) else {
+                    if lock(&self.slots).ranks.contains_key(&session_id) {
+                        // A later request has continued the session on another thread.
+                        return FetchResponse::error(INVALID_EPOCH, session_id);
+                    }
                     // The session was evicted while this request waited. The client's next request gets the error.
                     return respond(session_id, fetch.wanted, read);
                 };
@@ -381,28 +456,30 @@ impl FetchSessionCache {
     /// Creates a session and returns its id, or 0 if the cache is full.
     fn create(
         &mut self,
-        uses_topic_ids: bool,
-        is_privileged: bool,
+        request: SessionRequest,
         wanted: &[(TopicKey, FetchPartition)],
         read: &[PartitionResponse],
         now_ms: i64,
     ) -> i32 {
         let size = wanted.len();
-        while self.partition_count + size > CACHED_PARTITIONS_MAX && self.evict(size, is_privileged, now_ms) {}
-        if self.partition_count + size > CACHED_PARTITIONS_MAX {
-            return 0;
-        }
-        if size > SESSION_PARTITIONS_MAX
-            || !(self.sessions.len() < self.slots_max || self.evict(size, is_privileged, now_ms))
-        {
-            return 0;
-        }
-        let session_id = self.new_id();
-        let mut session = FetchSession {
-            epoch: next_epoch(INITIAL_EPOCH),
-            uses_topic_ids,
-            is_privileged,
+        let rank = Rank {
+            thread: self.thread,
+            owner: request.owner,
+            is_privileged: request.is_privileged,
             created_ms: now_ms,
+            last_used_ms: now_ms,
+            size,
+        };
+        let mut evicted = Vec::new();
+        let allocated = lock(&self.slots).allocate(rank, &mut evicted);
+        for (thread, session_id) in evicted {
+            self.discard(thread, session_id);
+        }
+        let Some(session_id) = allocated else { return 0 };
+        let mut session = FetchSession {
+            owner: request.owner,
+            epoch: next_epoch(INITIAL_EPOCH),
+            uses_topic_ids: request.uses_topic_ids,
             last_used_ms: now_ms,
             partitions: BTreeMap::new(),
             positions: HashMap::with_capacity(size),
@@ -410,77 +487,28 @@ impl FetchSessionCache {
             active: BTreeSet::new(),
             view: None,
             parked_at: None,
-            ranked_size: size,
+            ranked_ms: now_ms,
         };
         for ((topic, request), response) in wanted.iter().zip(read) {
             let mut cached = Cached::new(topic.clone(), *request);
             cached.must_respond(response);
             session.put(cached);
         }
-        self.partition_count += session.partitions.len();
         self.sessions.insert(session_id, session);
-        self.by_use.insert((now_ms, session_id));
         session_id
     }
 
-    /// Evicts a session in favor of one with `size` partitions. Returns `false` if none can be evicted.
-    fn evict(&mut self, size: usize, is_privileged: bool, now_ms: i64) -> bool {
-        let stale = self
-            .by_use
-            .first()
-            .filter(|(last_used_ms, _)| now_ms - last_used_ms > EVICTION_MS);
-        let smaller = || {
-            self.by_size
-                .first()
-                .filter(|(smallest, _)| *smallest <= size)
-                .map(|(_, id)| *id)
-        };
-        let of_consumer = || {
-            let mut ids = self.by_use.iter().map(|(_, id)| *id);
-            is_privileged.then(|| ids.find(|id| !self.sessions[id].is_privileged))?
-        };
-        let Some(session_id) = stale.map(|(_, id)| *id).or_else(smaller).or_else(of_consumer) else {
-            return false;
-        };
-        self.remove(session_id);
-        self.evictions += 1;
-        true
-    }
-
-    fn touch(&mut self, session_id: i32, now_ms: i64) {
-        let Some(session) = self.sessions.get_mut(&session_id) else {
-            return;
-        };
-        self.by_use.remove(&(session.last_used_ms, session_id));
-        self.by_size.remove(&(session.ranked_size, session_id));
-        session.last_used_ms = now_ms;
-        session.ranked_size = session.partitions.len();
-        self.by_use.insert((now_ms, session_id));
-        if now_ms - session.created_ms > EVICTION_MS && !session.is_privileged {
-            self.by_size.insert((session.ranked_size, session_id));
-        }
-    }
-
     fn remove(&mut self, session_id: i32) {
-        self.activate_all(session_id);
-        if let Some(session) = self.sessions.remove(&session_id) {
-            self.partition_count -= session.partitions.len();
-            self.by_use.remove(&(session.last_used_ms, session_id));
-            self.by_size.remove(&(session.ranked_size, session_id));
-        }
+        let rank = lock(&self.slots).remove(session_id);
+        self.discard(rank.map_or(self.thread, |rank| rank.thread), session_id);
     }
 
-    /// Returns an unused positive id. Ids come from `SplitMix64`, so that they are not sequential and easy to guess.
-    fn new_id(&mut self) -> i32 {
-        loop {
-            self.id_state = self.id_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mut mixed = self.id_state;
-            mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            let id = ((mixed ^ (mixed >> 31)) & 0x7fff_ffff) as i32;
-            if id != 0 && !self.sessions.contains_key(&id) {
-                return id;
-            }
+    /// Drops a session that has lost its slot.
+    fn discard(&mut self, thread: usize, session_id: i32) {
+        if thread == self.thread {
+            self.take_out(session_id);
+        } else {
+            self.evicted.push((thread, session_id));
         }
     }
 }

@@ -11,6 +11,8 @@ use ottla_record::wire::{Reader, WireError};
 pub const PRODUCE: i16 = 0;
 /// `ApiKeys.FETCH`.
 pub const FETCH: i16 = 1;
+/// `ApiKeys.OFFSET_COMMIT`.
+pub const OFFSET_COMMIT: i16 = 8;
 /// `ApiKeys.JOIN_GROUP`, `SYNC_GROUP` and `SHARE_FETCH`: requests whose response depends on other clients and may take
 /// minutes.
 pub const WAITING_FOR_OTHERS: [i16; 3] = [11, 14, 78];

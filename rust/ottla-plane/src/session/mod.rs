@@ -7,6 +7,7 @@ pub mod fetch;
 pub mod fetch_session;
 pub mod frame;
 pub mod header;
+pub mod offset_commit;
 pub mod output;
 pub mod pipeline;
 pub mod produce;

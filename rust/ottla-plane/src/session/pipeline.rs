@@ -17,9 +17,10 @@ use super::admission::{Admission, PrincipalId};
 use super::cached_response::CachedResponse;
 use super::frame::FrameReader;
 use super::header::{FETCH, PRODUCE, RequestHeader, WAITING_FOR_OTHERS};
+use super::offset_commit::CommitGrant;
 use super::output::{Chunk, Output};
 use super::quota::Charged;
-use super::waiting::{ParkedFetch, PendingProduce, PreparedProduce, VerifyingProduce};
+use super::waiting::{ParkedFetch, PendingCommit, PendingProduce, PreparedProduce, VerifyingProduce};
 
 /// Maximum number of unacknowledged Produce requests per connection.
 const IN_FLIGHT_MAX: usize = 256;
@@ -67,7 +68,7 @@ pub struct NativeRequest {
 /// The next thing to do for a connection.
 #[derive(Debug)]
 pub enum Step {
-    /// Pass this request to Python.
+    /// Pass this request to Python, unless the connection's `CommitGrant` covers it.
     AwaitingPython(ControlRequest),
     /// Serve this request in the data plane.
     Native(NativeRequest),
@@ -96,6 +97,8 @@ pub enum Slot {
     Produce(Box<PendingProduce>),
     /// A Fetch request that waits for more data.
     Fetch(Box<ParkedFetch>),
+    /// An `OffsetCommit` request that waits for its records to be committed.
+    Commit(Box<PendingCommit>),
 }
 
 impl Slot {
@@ -103,7 +106,7 @@ impl Slot {
     fn blocks(&self) -> bool {
         matches!(
             self,
-            Self::AwaitingPython | Self::Validating(_) | Self::Verifying(_) | Self::Fetch(_)
+            Self::AwaitingPython | Self::Validating(_) | Self::Verifying(_) | Self::Fetch(_) | Self::Commit(_)
         )
     }
 }
@@ -126,7 +129,8 @@ pub struct Session {
     in_flight_bytes: usize,
     /// A suspended request, which waits for authorization or for free space in a log directory's write buffer.
     held: Option<NativeRequest>,
-    /// The query that Python must resolve before the suspended request (`held`) is served.
+    /// The query that Python must resolve before the suspended request (`held`) is served, or a commit that
+    /// has waited for its coordinator in vain.
     pub(crate) query: Option<ControlRequest>,
     /// The client id of the last Produce or Fetch request.
     pub(crate) client_id: String,
@@ -141,6 +145,8 @@ pub struct Session {
     pub(crate) principal: Option<PrincipalId>,
     /// The response that is repeated without involving Python.
     cached_response: Option<Box<CachedResponse>>,
+    /// The offset commits that are served without involving Python.
+    pub(crate) commit_grant: Option<Box<CommitGrant>>,
     /// The last request was Produce or Fetch.
     is_served_here: bool,
     /// The request that Python is handling is one of `WAITING_FOR_OTHERS`: its response depends on other clients.
@@ -168,6 +174,7 @@ impl Session {
             admission: Admission::default(),
             principal: None,
             cached_response: None,
+            commit_grant: None,
             is_served_here: false,
             waits_for_others: false,
             close_reason: None,
@@ -243,7 +250,7 @@ impl Session {
             let is_needed = |placed: &Placed| match placed.slot {
                 Slot::Validating(_) | Slot::Verifying(_) => true,
                 Slot::AwaitingPython => is_listening && !self.waits_for_others,
-                Slot::Produce(_) | Slot::Fetch(_) => is_listening,
+                Slot::Produce(_) | Slot::Fetch(_) | Slot::Commit(_) => is_listening,
                 Slot::Ready(_) => false,
             };
             return !self.slots.iter().any(is_needed)
@@ -368,6 +375,11 @@ impl Session {
     /// Caches a response for identical requests, until it is invalidated or replaced.
     pub fn cache_response(&mut self, cached_response: CachedResponse) {
         self.cached_response = Some(Box::new(cached_response));
+    }
+
+    /// Serves the offset commits that `grant` covers, until it is withdrawn or replaced.
+    pub fn grant_commits(&mut self, grant: Box<CommitGrant>) {
+        self.commit_grant = Some(grant);
     }
 
     /// Suspends a request until there is free space for its records, or until it is authorized.

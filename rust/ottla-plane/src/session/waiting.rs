@@ -1,6 +1,7 @@
 //! The state of requests whose responses are pending.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use ottla_log::log_dir::PartitionId;
 use ottla_log::verification::Verified;
@@ -9,8 +10,9 @@ use ottla_record::validate::{ProduceRejection, ValidatedBatch};
 
 use super::admission::PrincipalId;
 use super::fetch_session::{Fetch, Kind};
+use super::offset_commit::CommitResponse;
 use super::produce::{PartitionResponse, TopicResponse};
-use crate::partition::{Appended, ReadResult};
+use crate::partition::{Appended, CommitGate, ReadResult};
 
 /// The result of validating a produced batch.
 pub type Checked = Result<ValidatedBatch, ProduceRejection>;
@@ -115,6 +117,23 @@ pub struct PendingProduce {
     pub topics: Vec<TopicResponse>,
     /// The appends that are still unacknowledged.
     pub unacknowledged: Vec<Unacknowledged>,
+}
+
+/// An `OffsetCommit` request whose records are appended but not committed yet.
+#[derive(Debug)]
+pub struct PendingCommit {
+    /// The gate that has appended the records.
+    pub gate: Arc<CommitGate>,
+    /// The result of the append.
+    pub appended: Appended,
+    /// The response, without its error code.
+    pub response: CommitResponse,
+    /// When the request times out.
+    pub deadline_ms: i64,
+    /// When handling of the request started, as `Now::stopwatch_us`.
+    pub started_us: u64,
+    /// Size of the request's body in bytes.
+    pub size_bytes: usize,
 }
 
 /// Minimum wait for disk lookups if a fetch has no other data, regardless of its `max_wait_ms`. Kafka waits for the

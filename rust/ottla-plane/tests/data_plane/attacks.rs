@@ -3,8 +3,11 @@
 use ottla_log::config::LogConfig;
 use ottla_plane::data_plane::rules::ProduceRules;
 use ottla_record::compression::{Codec, Compression};
+use ottla_record::wire::Writer;
 
-use super::support::{Fetch, World, control_request_frame, one_record, produce, produce_results, produce_to, records};
+use super::support::{
+    Fetch, World, control_request_frame, framed, one_record, produce, produce_results, produce_to, records,
+};
 
 /// A payload of a few KiB at most that expands to 8 MiB.
 fn bomb() -> Vec<u8> {
@@ -169,4 +172,26 @@ fn a_client_is_idle_with_unread_responses_but_not_with_pending_ones() {
         assert!(session.reply(request.request_id, Some(&[0; 100])));
     }
     assert!(world.plane.session(client).expect("open").is_idle(), "we wait for it");
+}
+
+#[test]
+fn a_long_topic_name_with_many_partitions_closes_the_connection() {
+    let mut world = World::new();
+    let (name, count) = ("x".repeat(30_000), 1200);
+    let partitions: Vec<(i32, &[u8])> = (0..count).map(|partition| (partition, &[][..])).collect();
+    let mut forgetting = Writer::default();
+    forgetting.raw(&[0; 25]); // the fields before the topics
+    forgetting.array_len(false, 0);
+    forgetting.array_len(false, 1);
+    forgetting.string(false, &name);
+    forgetting.array_len(false, count as usize);
+    (0..count).for_each(|partition| forgetting.i32(partition));
+    for request in [
+        produce_to(1, 1, 0, &[(&name, &partitions)]),
+        framed(1, 7, 1, forgetting),
+    ] {
+        let client = world.connect();
+        world.send(client, &request);
+        assert!(world.close_reason(client).contains("36000000 bytes"));
+    }
 }

@@ -11,4 +11,5 @@ mod producing;
 mod quiet;
 mod storms;
 mod support;
+mod threads;
 mod transactions;

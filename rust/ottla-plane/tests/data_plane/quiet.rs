@@ -217,6 +217,22 @@ fn a_fetch_is_still_woken_after_its_session_was_closed() {
 }
 
 #[test]
+fn a_request_with_a_wrong_epoch_leaves_the_partitions_quiet() {
+    let mut consumer = Consumer::new(None);
+    let stale = Fetch {
+        session: (consumer.session.0, 99),
+        committed: true,
+        ..Fetch::default()
+    };
+    consumer.world.send(consumer.client, &stale.request(1));
+    assert_eq!(consumer.at_once().error_code, 71);
+    assert_eq!(
+        consumer.world.plane.fetch_sessions().active_count(consumer.session.0),
+        0
+    );
+}
+
+#[test]
 fn the_audit_finds_a_lost_change() {
     let consumer = Consumer::new(None);
     consumer.world.partition(consumer.ids[5]).take_offline("unplugged");

@@ -5,7 +5,7 @@ use std::path::Path;
 use ottla_log::config::{CleanupPolicy, LogConfig};
 use ottla_log::error::Error;
 use ottla_log::fs::LogFs;
-use ottla_log::sim_fs::{Crash, SimFs};
+use ottla_log::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
 use ottla_plane::partition::{
     AppendState, EARLIEST_TIMESTAMP, EpochEndOffset, FollowerRole, LATEST_TIERED_TIMESTAMP, LATEST_TIMESTAMP, LogEnd,
     MAX_TIMESTAMP, Partition,
@@ -283,6 +283,24 @@ fn evicted_index_entries_are_read_from_their_files() {
             .unwrap();
         assert_eq!(found.offset, offset.min(count / 2));
     }
+    let batch_bytes = batch(&[b"x"], WALL_MS, None).size_bytes();
+    let batches_read = |offset| {
+        let result = partition.read(offset, 2000 * batch_bytes + 1, Isolation::ReadUncommitted, true, -1, -1);
+        result.unwrap().size_bytes() / batch_bytes
+    };
+    for offset in (0..count).step_by(997) {
+        assert_eq!(batches_read(offset) as i64, (count - offset).min(2000));
+    }
+    // The index shows where a read ends, so only the first batch's header is read.
+    fs.inject(Fault {
+        path_suffix: ".log".to_owned(),
+        operation: Operation::Read,
+        effect: Effect::Fails(libc::EIO),
+        after: 1,
+        times: 1,
+    });
+    assert_eq!(batches_read(5), 2000);
+    fs.heal();
     let found = partition
         .list_offset(MAX_TIMESTAMP, Some(Isolation::ReadUncommitted), -1)
         .unwrap();

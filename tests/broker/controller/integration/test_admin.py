@@ -190,6 +190,14 @@ def chatty() -> Iterator[str]:
     logging.getLogger(name).setLevel(before)
 
 
+@pytest.mark.parametrize("broker_id", ["1", ""])
+def test_a_dynamic_number_of_network_threads_is_rejected(wire: Wire, broker_id: str) -> None:
+    before = described(wire, BROKER, "1")["num.network.threads"]
+    assert change(wire, BROKER, broker_id, "num.network.threads", "7") is not ErrorCode.NONE
+    assert described(wire, BROKER, "1")["num.network.threads"] == before
+    assert change(wire, BROKER, broker_id, "num.network.threads", None, DELETE) is ErrorCode.NONE
+
+
 def test_log_levels_are_changed_while_the_broker_runs(wire: Wire, chatty: str) -> None:
     assert change(wire, LOGGER, "1", chatty, "ERROR") is ErrorCode.NONE
     assert described(wire, LOGGER, "1")[chatty] == "ERROR"

@@ -6,24 +6,16 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from ottla._protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
 from ottla._protocol.messages.delete_groups import DeleteGroupsRequest
 from ottla._protocol.messages.end_txn import EndTxnRequest
-from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla._protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from ottla._protocol.messages.offset_commit import (
-    OffsetCommitRequest,
-    OffsetCommitRequestPartition,
-    OffsetCommitRequestTopic,
-)
 from ottla._protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
-    OffsetFetchRequestTopics,
 )
 from ottla._protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
@@ -33,12 +25,22 @@ from ottla._protocol.messages.txn_offset_commit import (
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
-from tests.kit.groups.wire_members import SESSION_MS, SETTINGS, Classic, Consumer, state_of
+from tests.kit.groups.wire_members import (
+    COMMIT_VERSION,
+    SESSION_MS,
+    SETTINGS,
+    Classic,
+    Consumer,
+    commit,
+    commit_request,
+    fetch,
+    prepare,
+    state_of,
+)
 from tests.kit.transactional import TransactionalProducer
 from tests.kit.waiting import wait_until
 from tests.kit.wire import ClosedByBroker, Wire
 
-VERSION = 9
 PATIENCE_S = 20
 
 
@@ -47,41 +49,6 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     with EmbeddedBroker(tmp_path_factory.mktemp("commits"), settings=SETTINGS) as broker:
         prepare(broker.port)
         yield broker.port
-
-
-def prepare(port: int) -> None:
-    with Wire(port) as wire:
-        wire.create("topic")
-        wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
-
-
-def commit_request(
-    group: str, offset: int, *, topic: str = "topic", member_id: str = "", generation_id: int = -1
-) -> OffsetCommitRequest:
-    partition = OffsetCommitRequestPartition(partition_index=0, committed_offset=offset, committed_metadata="")
-    return OffsetCommitRequest(
-        group_id=group,
-        member_id=member_id,
-        generation_id_or_member_epoch=generation_id,
-        topics=(OffsetCommitRequestTopic(name=topic, partitions=(partition,)),),
-    )
-
-
-def commit(wire: Wire, group: str, offset: int, **options: Any) -> ErrorCode:
-    answer = wire.ask(ApiKey.OFFSET_COMMIT, VERSION, commit_request(group, offset, **options))
-    code: ErrorCode = answer.topics[0].partitions[0].error_code
-    return code
-
-
-def fetch(wire: Wire, group: str, *, topic: str = "topic", stable: bool = False) -> int | ErrorCode:
-    wanted = OffsetFetchRequestGroup(
-        group_id=group, topics=(OffsetFetchRequestTopics(name=topic, partition_indexes=(0,)),)
-    )
-    answer = wire.ask(ApiKey.OFFSET_FETCH, 8, OffsetFetchRequest(groups=(wanted,), require_stable=stable))
-    found = answer.groups[0].topics[0].partitions[0]
-    error: ErrorCode = found.error_code
-    offset: int = found.committed_offset
-    return offset if error is ErrorCode.NONE else error
 
 
 def test_acknowledged_commits_can_be_fetched(port: int) -> None:
@@ -96,10 +63,10 @@ def test_pipelined_commits_get_responses_in_order(port: int) -> None:
         for offset in range(3):
             commit(wire, "together", offset)
         for offset in range(3, 103):
-            wire.send(ApiKey.OFFSET_COMMIT, VERSION, commit_request("together", offset))
+            wire.send(ApiKey.OFFSET_COMMIT, COMMIT_VERSION, commit_request("together", offset))
         wire.send(ApiKey.OFFSET_FETCH, 8, OffsetFetchRequest(groups=(OffsetFetchRequestGroup(group_id="together"),)))
         for _ in range(100):
-            answer = wire.receive(ApiKey.OFFSET_COMMIT, VERSION)
+            answer = wire.receive(ApiKey.OFFSET_COMMIT, COMMIT_VERSION)
             assert answer.topics[0].partitions[0].error_code is ErrorCode.NONE
         fetched = wire.receive(ApiKey.OFFSET_FETCH, 8)
         assert fetched.groups[0].topics == ()

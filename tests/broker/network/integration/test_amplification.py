@@ -32,7 +32,6 @@ from ottla._protocol.messages.share_group_describe import ShareGroupDescribeRequ
 from ottla._protocol.messages.streams_group_describe import StreamsGroupDescribeRequest
 from ottla._protocol.versions import ApiKey
 from ottla.broker.network.amplification import KEY_BYTES_MAX, REPEATS_MAX
-from ottla.broker.observability.error_codes import visit_errors
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.kit.wire import Wire
@@ -46,9 +45,7 @@ def wire(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Wire]:
 
 
 def is_rejected(response: Any) -> bool:
-    codes: list[ErrorCode] = []
-    visit_errors(response, codes.append)
-    return ErrorCode.INVALID_REQUEST in codes
+    return repr(ErrorCode.INVALID_REQUEST) in repr(response)
 
 
 def repeating(count: int) -> Iterator[tuple[ApiKey, int, Any]]:

@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+import ottla
 from ottla._native import build_batch, decode_batches
 from ottla._protocol.codec import decode_response, encode_request
 from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
@@ -129,6 +130,23 @@ def test_a_large_response_is_sent_in_pieces_through_a_small_buffer(lab: NativeLa
     response = decode_response(ApiKey.FETCH, 11, results[0][4:])
     (partition,) = response.responses[0].partitions
     assert [b.base_offset for b in decode_batches(partition.records or b"")] == list(range(40))
+
+
+def test_a_delayed_fetch_continues_after_each_pause_in_its_large_response() -> None:
+    with ottla.embedded() as broker:
+        broker.create_topic("t", configs={"max.message.bytes": str(64 * MIB)})
+        host, _, port = broker.bootstrap_servers.rpartition(":")
+        with (
+            socket.create_connection((host, int(port))) as reader,
+            socket.create_connection((host, int(port))) as writer,
+        ):
+            for offset in range(3):
+                reader.sendall(fetch(offset, max_wait_ms=600_000))
+                writer.sendall(produce(batch(3 * MIB // 2)))
+                response = decode_response(ApiKey.FETCH, 11, receive_frame(reader)[4:])
+                (found,) = decode_batches(response.responses[0].partitions[0].records or b"")
+                assert found.base_offset == offset
+                receive_frame(writer)
 
 
 def test_partitions_in_one_response_keep_their_bytes_separate(tmp_path: Path) -> None:
@@ -363,8 +381,8 @@ def connected(lab: NativeLab, stack: ExitStack, count: int) -> list[tuple[int, s
     return found
 
 
-def test_requests_are_served_in_arrival_order(lab: NativeLab) -> None:
-    with ExitStack() as stack:
+def test_a_thread_serves_requests_in_arrival_order(tmp_path: Path) -> None:
+    with NativeLab(tmp_path / "data", {}, **{"num.network.threads": "1"}) as lab, ExitStack() as stack:
         clients = connected(lab, stack, 8)
         for _, client in clients:
             client.sendall(METADATA)

@@ -15,6 +15,7 @@ import trio
 import ottla
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.node import Server
+from ottla.broker.remote import wal
 from ottla.broker.remote.core.manifest import Manifest
 from ottla.broker.remote.folder import Folder
 from ottla.client import LATEST, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
@@ -45,6 +46,19 @@ ORDERS = TopicPartition("orders", 0)
 COORDINATED = "__consumer_offsets", "__transaction_state"
 
 
+def test_batches_beyond_the_size_of_an_object_are_stored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(wal, "OBJECT_BYTES_MAX", 1000)
+    values = [bytes([number]) * size_bytes for number, size_bytes in enumerate((10, 5000, 600, 600, 900, 10) * 3)]
+    with ottla.embedded(settings=bucket_settings(tmp_path)) as broker:
+        broker.admin.topics.create([NewTopic(name="orders", partitions=3, configs=DISKLESS)])
+        with Producer(broker.bootstrap_servers, batch_size=1) as producer:
+            for value in values:
+                for partition in range(3):
+                    producer.send("orders", value, partition=partition)
+        stored = ottla.scan(f"file://{tmp_path}/orders").to_arrow()
+    assert sorted(stored["value"].to_pylist()) == sorted(3 * values)
+
+
 def test_a_partition_moves_and_survives_its_broker(tmp_path: Path) -> None:
     with ottla.embedded(brokers=3, settings=bucket_settings(tmp_path)) as cluster:
         admin, servers = cluster.admin, cluster.bootstrap_servers
@@ -61,6 +75,58 @@ def test_a_partition_moves_and_survives_its_broker(tmp_path: Path) -> None:
         cluster.leader("orders").kill()
         produce(servers, "orders", numbered(5, 10))
         assert consume(servers, "orders", 15) == numbered(15)
+
+
+def test_a_new_topic_accepts_records_without_acknowledgements(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write = Folder.write
+
+    async def write_slowly(folder: Folder, manifest: Manifest) -> Manifest:
+        await trio.sleep(0.2)
+        return await write(folder, manifest)
+
+    monkeypatch.setattr(Folder, "write", write_slowly)
+    with ottla.embedded(settings=bucket_settings(tmp_path)) as cluster:
+        cluster.create_topic("orders", configs=DISKLESS)
+        with Producer(cluster.bootstrap_servers, acks=0, enable_idempotence=False) as producer:
+            producer.send("orders", b"unacknowledged")
+        assert consume(cluster.bootstrap_servers, "orders", 1) == [b"unacknowledged"]
+
+
+def test_a_broker_with_diskless_partitions_may_stop_unless_it_is_the_last(tmp_path: Path, command: Ottla) -> None:  # noqa: F811
+    with ottla.embedded(brokers=3, settings=bucket_settings(tmp_path)) as cluster:
+        cluster.admin.topics.create([NewTopic(name="orders", partitions=3, configs=DISKLESS)])
+        ok_to_stop = "cluster", "ok-to-stop", "--json", "-b", cluster.bootstrap_servers
+        assert command(*ok_to_stop, "--wait", "30", "1").json["reasons"] == []
+        assert "no other broker could take over" in command(*ok_to_stop, "1", "2", "3").json["reasons"][-1]
+
+
+def test_set_replicas_plans_no_second_replica(tmp_path: Path, command: Ottla) -> None:  # noqa: F811
+    with ottla.embedded(brokers=2, settings=bucket_settings(tmp_path)) as cluster:
+        cluster.admin.topics.create([NewTopic(name="orders", configs=DISKLESS)])
+        set_replicas = "topics", "set-replicas", "orders", "-b", cluster.bootstrap_servers
+        for options in (("-r", "2"), ("--replicas", "1,2", "--execute")):
+            result = command(*set_replicas, *options)
+            assert (result.out, "orders is diskless" in result.err) == (b"", True)
+        assert not command(*set_replicas, "--replicas", "1").err
+
+
+def test_a_scan_of_any_source_rejects_a_partition_that_does_not_exist(tmp_path: Path) -> None:
+    with ottla.embedded(tmp_path / "data", settings=bucket_settings(tmp_path / "bucket")) as broker:
+        produce(broker.bootstrap_servers, broker.create_topic("orders", partitions=2, configs=DISKLESS), numbered(1))
+        wait_until(lambda: "orders" in newest_snapshot(tmp_path / "bucket").topic_ids)
+        for source in ("orders", f"{tmp_path}/data/orders", f"file://{tmp_path}/bucket/orders"):
+            assert ottla.scan(source, servers=broker.bootstrap_servers, partitions=[0]).to_arrow().num_rows == 1
+            with pytest.raises(ValueError, match="has no partition 99"):
+                ottla.scan(source, servers=broker.bootstrap_servers, partitions=[0, 99]).to_arrow()
+
+
+def test_only_a_topic_that_asks_to_be_diskless_may_name_more_replicas_than_brokers(tmp_path: Path) -> None:
+    with ottla.embedded(settings=bucket_settings(tmp_path, ottla_topic_storage_default="diskless")) as cluster:
+        topics = cluster.admin.topics
+        with pytest.raises(KafkaError, match="needs as many brokers"):
+            topics.create([NewTopic(name="orders", replication_factor=3)])
+        topics.create([NewTopic(name="orders", replication_factor=3, configs=DISKLESS)])
+        assert len(topics.describe("orders")[0].partitions[0].replicas) == 1
 
 
 def test_a_cluster_is_restored_from_the_bucket_alone(tmp_path: Path, command: Ottla) -> None:  # noqa: F811

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 import ottla
+from ottla._objects.buffers import BUFFER_BYTES
 from ottla._objects.directory import DirectoryStore
 from ottla._objects.store import Fetched, StoreError
 from ottla.broker.config import InvalidConfig
-from ottla.broker.remote import replica
+from ottla.broker.remote import folder, replica
 from ottla.client import EARLIEST, LATEST, MAX_TIMESTAMP, NewTopic, ResourceType, TopicPartition
 from ottla.client.sync import Consumer, Producer, ShareConsumer
 from ottla.errors import ErrorCode, KafkaError
@@ -64,6 +66,28 @@ def test_deleted_segments_are_read_from_the_bucket(broker: EmbeddedBroker, comma
     explained = command("why", "topic", topic, "--watch", "0", "-b", broker.bootstrap_servers).lines
     assert f"{topic} is tiered".encode() in explained[0]
     assert any(b"historian" in line for line in explained)
+
+
+@pytest.mark.parametrize("buffer_bytes", [0, BUFFER_BYTES], ids=["no space for the footer", "usual"])
+def test_a_long_read_downloads_each_byte_once_and_in_runs(
+    broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch, buffer_bytes: int
+) -> None:
+    get, spans, values = DirectoryStore.get, list[tuple[str, int, int]](), [os.urandom(900_000) for _ in range(30)]
+
+    def recording_get(store: DirectoryStore, key: str, span: tuple[int, int] | None = None) -> Fetched:
+        if span is not None and span[1] - span[0] > len(values[0]):
+            spans.append((key, *span))
+        return get(store, key, span)
+
+    monkeypatch.setattr(folder, "BUFFER_BYTES", buffer_bytes)
+    monkeypatch.setattr(DirectoryStore, "get", recording_get)
+    topic = broker.create_topic(configs=TIERED | {"internal.segment.bytes": str(14_000_000)})
+    produce(broker.bootstrap_servers, topic, [*values, values[0]])
+    wait_offloaded(broker.admin, topic, 30)
+    assert consume(broker.bootstrap_servers, topic, 31)[:30] == values
+    assert sum(end - start for _, start, end in spans) // len(values[0]) == 30
+    assert spans[0][1:] < (0, 3 << 20), "a miss needs only one chunk"
+    assert len(spans) <= 6, "there are ten chunks"
 
 
 def test_list_offsets_responds_as_kafka(broker: EmbeddedBroker) -> None:
@@ -185,6 +209,8 @@ def test_a_reader_gets_an_error_while_the_manifest_is_unavailable(
 
 def test_turning_tiering_off_deletes_the_objects(broker: EmbeddedBroker, bucket: Path) -> None:
     topic = offloaded(broker)
+    uploaded = objects(broker, bucket, topic)[0]
+    uploaded.with_stem(f"{uploaded.stem}0").touch()  # as from an upload that is in no manifest yet
     with pytest.raises(KafkaError, match=r"remote\.log\.delete\.on\.disable"):
         broker.admin.configs.alter(ResourceType.TOPIC, topic, {"remote.storage.enable": None})
     off = {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}

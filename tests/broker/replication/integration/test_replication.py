@@ -49,11 +49,12 @@ KINDS = {
 class Broker:
     """A data plane behind a listener, served by a thread."""
 
-    def __init__(self, node_id: int, directory: Path, kind: str) -> None:
+    def __init__(self, node_id: int, directory: Path, kind: str, threads: int) -> None:
         self._is_quiet = kind == "quiet"
         self.node_id, self.broker_epoch = node_id, 10 + node_id
         open_data_dirs([str(directory)], node_id=node_id)
-        self.plane = DataPlane(broker_id=node_id, log_dirs=[str(directory)], options=OPTIONS | KINDS[kind])
+        options = OPTIONS | KINDS[kind] | {"num.network.threads": str(threads)}
+        self.plane = DataPlane(broker_id=node_id, log_dirs=[str(directory)], options=options)
         config = {"min.insync.replicas": "2"}
         self.partition = self.plane.create_partition(
             TOPIC, 0, topic_id=TOPIC_ID.bytes, config=config, wall_ms=wall_ms()
@@ -86,12 +87,14 @@ class Broker:
     def lead(self, epoch: int, isr: Sequence[int], *, partition_epoch: int) -> None:
         clocks = {"now_ms": now_ms(), "wall_ms": wall_ms()}
         self.plane.lead(
-            TOPIC, 0, leader_epoch=epoch, partition_epoch=partition_epoch, replicas=[1, 2, 3], isr=isr, **clocks
+            TOPIC, [0], leader_epoch=epoch, partition_epoch=partition_epoch, replicas=[1, 2, 3], isr=isr, **clocks
         )
 
     def follow(self, leader_id: int, epoch: int, *, partition_epoch: int) -> None:
         clocks = {"now_ms": now_ms(), "wall_ms": wall_ms()}
-        self.plane.follow(TOPIC, 0, leader_id=leader_id, leader_epoch=epoch, partition_epoch=partition_epoch, **clocks)
+        self.plane.follow(
+            TOPIC, [0], leader_id=leader_id, leader_epoch=epoch, partition_epoch=partition_epoch, **clocks
+        )
 
     def isr_change(self) -> list[int]:
         """Return the next ISR that this leader proposes."""
@@ -142,13 +145,18 @@ class Broker:
             values += [record[3] or b"" for batch in batches for record in batch.records]
 
 
+@pytest.fixture(params=[1, 4], ids=["1 thread", "4 threads"])
+def threads(request: pytest.FixtureRequest) -> int:
+    return int(request.param)
+
+
 @pytest.fixture
-def brokers(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[dict[int, Broker]]:
+def brokers(tmp_path: Path, threads: int, request: pytest.FixtureRequest) -> Iterator[dict[int, Broker]]:
     kind = getattr(request, "param", "")
     with ExitStack() as stack:
         brokers = {}
         for node_id in (1, 2, 3):
-            brokers[node_id] = Broker(node_id, tmp_path / str(node_id), kind)
+            brokers[node_id] = Broker(node_id, tmp_path / str(node_id), kind, threads)
             stack.callback(brokers[node_id].close)
         for broker in brokers.values():
             broker.plane.set_peers({b.node_id: ("127.0.0.1", b.port, b.broker_epoch) for b in brokers.values()})

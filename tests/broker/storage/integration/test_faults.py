@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
@@ -153,6 +154,54 @@ def test_connections_do_not_exhaust_the_descriptors_that_logs_need(tmp_path: Pat
             assert wire.produce("beside", b"x").error_code is ErrorCode.NONE
             assert wire.values("before") == VALUES
     assert 'limit="open files"' in broker.output_path.read_text()
+
+
+def test_a_fetch_of_more_partitions_than_descriptors_reads_them_all_without_an_error(tmp_path: Path) -> None:
+    count = 1000
+    with BrokerProcess(tmp_path / "data") as broker, Wire(broker.port) as wire:
+        wire.socket.settimeout(120)
+        wire.create_with("wide", partitions=count)
+        for partition in range(count):
+            assert wire.produce("wide", b"x", partition=partition).error_code is ErrorCode.NONE
+        resource.prlimit(broker.pid, resource.RLIMIT_NOFILE, (900, 900))
+        # The offsets do not advance, so the partitions that come first always have records.
+        wanted = tuple(FetchPartition(partition=p, fetch_offset=0, partition_max_bytes=1000) for p in range(count))
+        request = FetchRequest(max_wait_ms=500, min_bytes=1, topics=(FetchTopic(topic="wide", partitions=wanted),))
+        unread = set(range(count))
+        for _ in range(200):
+            (topic,) = wire.ask(ApiKey.FETCH, 12, request).responses
+            assert {partition.error_code for partition in topic.partitions} == {ErrorCode.NONE}
+            read = {partition.partition_index for partition in topic.partitions if partition.records}
+            assert len(read) <= 2 * 256, "the cached files, and those that this fetch may open"
+            unread -= read
+            if not unread:
+                break
+        assert not unread
+
+
+def test_consumers_that_do_not_read_their_responses_leave_descriptors_for_the_others(tmp_path: Path) -> None:
+    count, limit = 600, 2400
+    with BrokerProcess(tmp_path / "data") as broker, Wire(broker.port) as wire, contextlib.ExitStack() as stalled:
+        wire.socket.settimeout(120)
+        wire.create_with("wide", partitions=count)
+        for partition in range(count):
+            assert wire.produce("wide", b"x" * 50_000, partition=partition).error_code is ErrorCode.NONE
+        resource.prlimit(broker.pid, resource.RLIMIT_NOFILE, (limit, limit))
+        for number in range(24):
+            first = number % 3 * 200  # each fetch evicts the files that an earlier one holds
+            wanted = (FetchPartition(partition=first + p, partition_max_bytes=60_000) for p in range(200))
+            topic = FetchTopic(topic="wide", partitions=tuple(wanted))
+            consumer = stalled.enter_context(Wire(broker.port))
+            consumer.socket.settimeout(120)
+            consumer.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            consumer.send(ApiKey.FETCH, 12, FetchRequest(max_wait_ms=500, min_bytes=1, topics=(topic,)))
+            assert consumer.socket.recv(1, socket.MSG_PEEK)
+        assert len(list(Path(f"/proc/{broker.pid}/fd").iterdir())) < limit * 3 // 4
+        for partition in (0, 300):
+            assert wire.produce("wide", b"x", partition=partition).error_code is ErrorCode.NONE
+            only = FetchTopic(topic="wide", partitions=(FetchPartition(partition=partition, partition_max_bytes=1),))
+            request = FetchRequest(max_wait_ms=30_000, min_bytes=1, topics=(only,))
+            assert wire.ask(ApiKey.FETCH, 12, request).responses[0].partitions[0].records
 
 
 @pytest.fixture(scope="module")

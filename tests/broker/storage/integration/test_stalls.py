@@ -390,8 +390,8 @@ def is_over(pid: int) -> bool:
 
 
 def waits_for_disk(pid: int) -> bool:
-    """Return whether a thread of the process is in disk sleep (`proc_pid_stat(5)`)."""
-    stats = [path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/stat")]
+    """Return whether a worker thread is in disk sleep (`proc_pid_stat(5)`). The main one may be during its imports."""
+    stats = [path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/stat") if path.parent.name != str(pid)]
     return any(stat.rsplit(")", 1)[1].split()[0] == "D" for stat in stats)
 
 

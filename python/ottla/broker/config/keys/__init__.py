@@ -65,6 +65,11 @@ DEVIATIONS: Final = (
         reason="Programs and tests that start a lone consumer would wait three seconds needlessly. Raise it if "
         "many members start at once, so that the first rebalance sees them all.",
     ),
+    Deviation(
+        name="num.network.threads",
+        kafka="3",
+        reason="One thread needs the least CPU per request. Raise it if that thread uses most of a core.",
+    ),
     Deviation(name="node.id", kafka=None, reason="A single broker runs without a configuration file."),
     Deviation(name="process.roles", kafka=None, reason="A single broker runs without a configuration file."),
     Deviation(

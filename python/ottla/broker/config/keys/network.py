@@ -149,12 +149,13 @@ NETWORK_KEYS: Final[tuple[ConfigKey, ...]] = (
         valid=at_least(1),
         mode=CLUSTER_WIDE,
     ),
-    unused(
+    key(
         "num.network.threads",
         INT,
-        "3",
+        "1",
         HIGH,
-        "Number of threads that read requests from the network and write responses.",
+        "Number of threads that serve the connections of all listeners, including Produce and Fetch requests. At most "
+        "64 are started. The broker reads it from its static configuration at startup, and rejects a dynamic value.",
         valid=at_least(1),
         mode=CLUSTER_WIDE,
     ),

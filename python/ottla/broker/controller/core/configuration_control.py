@@ -54,8 +54,8 @@ CLUSTER_BROKERS: Final = ConfigResource(ResourceType.BROKER, "")
 """The resource that holds the cluster-wide broker defaults."""
 _STORE_PREFIXES: Final = ("ssl.key.", "ssl.keystore.", "ssl.truststore.")
 """Prefixes of the key store and trust store settings (Kafka's `SslConfigs.RECONFIGURABLE_CONFIGS`)."""
-_STARTUP_ONLY: Final = ("listeners",)
-"""Settings that are dynamic in Kafka but not here, where listeners are opened only at startup."""
+_STARTUP_ONLY: Final = ("listeners", "num.network.threads")
+"""Settings that are dynamic in Kafka, but read only at startup here. A value that Kafka stored can be deleted."""
 
 
 MIN_ISR: Final = "min.insync.replicas"
@@ -330,7 +330,7 @@ class ConfigurationControl:
                 if name in configs:
                     _check_listener_setting(name, configs[name], for_all=not resource.name)
                 continue
-            if key.mode is UpdateMode.READ_ONLY or name in _STARTUP_ONLY:
+            if key.mode is UpdateMode.READ_ONLY or (name in _STARTUP_ONLY and name in configs):
                 raise InvalidConfig(f"{name} is read only at startup and cannot be changed while the broker runs.")
             if key.name.startswith(_STORE_PREFIXES) and name in configs:
                 raise InvalidConfig(f"{name} is changed per listener, under the prefix listener.name. and its name.")

@@ -304,7 +304,8 @@ class Controller:
     def on_broker_lost(self, broker_id: int) -> Sequence[MetadataRecord]:
         """Fence a broker that is known to be down, without waiting for its session to expire.
 
-        The caller replays and proposes the records as one batch. A new broker with this id may register at once.
+        The first record fences the broker, and the others change its partitions. A new broker with this id may
+        register at once.
         """
         self.release_broker_id(broker_id)
         broker = self.metadata.brokers.get(broker_id)
@@ -317,8 +318,7 @@ class Controller:
     def on_tick(self, now_ms: int) -> Sequence[MetadataRecord]:
         """Fence one broker whose session has expired.
 
-        The caller replays and proposes the records as one batch. While `next_deadline_ms` is in the past, there are
-        more such brokers.
+        The records are as in `on_broker_lost`. While `next_deadline_ms` is in the past, there are more such brokers.
         """
         stale = next(self.cluster.sessions.stale(self.metadata.brokers.values(), now_ms=now_ms), None)
         return () if stale is None else self._enter(stale, BrokerState.FENCED)

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ottla._common.topics import METADATA_TOPIC, check_topic_name, collision_key
+from ottla._common.topics import METADATA_TOPIC, check_topic_name, collision_key, is_internal
 from ottla._protocol.messages.create_partitions import (
     CreatePartitionsRequest,
     CreatePartitionsResponse,
@@ -32,7 +32,7 @@ from ottla._protocol.messages.delete_topics import (
     DeleteTopicState,
 )
 from ottla.broker.config import BrokerConfig
-from ottla.broker.config.bucket import is_diskless
+from ottla.broker.config.bucket import DISKLESS, is_diskless
 from ottla.broker.controller.core.cluster_control import ClusterControl
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
 from ottla.broker.controller.core.placement import check_replicas, place_replicas
@@ -123,6 +123,10 @@ class ReplicationControl:
         if is_diskless(configs):
             if any(len(entry.broker_ids) > 1 for entry in topic.assignments):
                 raise Rejected(ErrorCode.INVALID_REPLICA_ASSIGNMENT, "A diskless partition has exactly one replica.")
+            is_chosen = is_internal(topic.name) or any(config.name == DISKLESS for config in topic.configs)
+            if topic.replication_factor > 1 and not is_chosen:
+                # The client expects an ordinary topic, so it gets Kafka's error if there are too few brokers.
+                self._assignment(replace(topic, num_partitions=1))
             if topic.replication_factor > 1 or (topic.replication_factor == -1 and not topic.assignments):
                 topic = replace(topic, replication_factor=1)  # the bucket gives the durability that was asked for
         assignment = self._assignment(topic)

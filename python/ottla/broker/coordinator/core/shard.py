@@ -37,10 +37,10 @@ BYTES_PER_BATCH_MAX: Final = 1 << 18
 """Maximum size of the keys and values of a batch, far below `message.max.bytes`. One write may exceed it."""
 BYTES_TO_WAIT_MAX: Final = 1 << 14
 """A batch above this size is appended without waiting for more writes, because it might be rejected as too large."""
-_TOO_LARGE: Final = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE)
+TOO_LARGE: Final = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE)
 
 
-class CoordinatorRecord(NamedTuple):
+class CoordinatorRecord(Struct, frozen=True, gc=False):
     """A record of an internal topic. The value of a tombstone is None."""
 
     key: bytes
@@ -49,7 +49,7 @@ class CoordinatorRecord(NamedTuple):
     """The decoded form, if the writer has it, so that replay can skip decoding."""
 
 
-class LoadedRecord(NamedTuple):
+class LoadedRecord(Struct, frozen=True, gc=False):
     """A record with its log offset and, if it is transactional, the producer id of its batch."""
 
     offset: int
@@ -88,7 +88,7 @@ class Producer(NamedTuple):
     """The verification guard from `ottla._native.Partition.begin_verification`."""
 
 
-class Reply(NamedTuple):
+class Reply(Struct, frozen=True):
     """The result of the request identified by `token`: a response, or an error from which the caller builds one."""
 
     token: int
@@ -115,6 +115,10 @@ class Write(Struct):
     """The decoded form of all records together. If set, it is replayed once, at the offset of the first record."""
 
 
+class _Divisible(list[CoordinatorRecord]):
+    """The records of a write that need not be atomic. They are split if the log rejects them as too large."""
+
+
 class Outcome(Struct):
     """The decision of a state machine."""
 
@@ -138,13 +142,13 @@ class Outcome(Struct):
 
     def write_each(self, records: Sequence[CoordinatorRecord], *replies: Reply) -> Outcome:
         """Like `write`, but split records that need not be atomic into writes of bounded size."""
-        batch: list[CoordinatorRecord] = []
+        batch = _Divisible()
         size_bytes = 0
         for record in records:
             record_bytes = len(record.key) + len(record.value or b"")
             if batch and (len(batch) == RECORDS_PER_BATCH_MAX or size_bytes + record_bytes > BYTES_PER_BATCH_MAX):
                 self.write(batch)
-                batch, size_bytes = [], 0
+                batch, size_bytes = _Divisible(), 0
             batch.append(record)
             size_bytes += record_bytes
         return self.write(batch, *replies)
@@ -205,7 +209,7 @@ class Batch(Struct):
     size_bytes: int = 0
     """The size of the keys and values."""
     writes: list[Sequence[CoordinatorRecord]] = field(default_factory=list)
-    """The records of each write; a write is never split."""
+    """The records of each write. Only those of `Outcome.write_each` may be split."""
 
     @property
     def records(self) -> Sequence[CoordinatorRecord]:
@@ -268,6 +272,24 @@ class Shard(Generic[M]):
         self.loaded = True
         return self.submit(self.machine.on_loaded(now), now)
 
+    def catch_up(self, records: Iterable[LoadedRecord], *, end_offset: int, high_watermark: int) -> None:
+        """Replay records that the data plane has appended for this shard, and update the committed view.
+
+        Parked writes still wait for `on_high_watermark`.
+        """
+        assert not self._batches
+        self.machine.commit(high_watermark)
+        for record in records:
+            self.machine.replay(record)
+        self._end_offset = end_offset
+        if not self._parked:
+            self._high_watermark = max(self._high_watermark, high_watermark)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a reply or an event waits for the high watermark."""
+        return bool(self._parked)
+
     # Writing
 
     def submit(self, outcome: Outcome, now: Instant) -> list[Reply]:
@@ -329,11 +351,11 @@ class Shard(Generic[M]):
     def on_append_failed(self, error: ErrorCode, now: Instant) -> list[Reply]:
         """Handle the rejection of the batch from `next_batch`. All later writes depend on it and fail with it."""
         batch = self._batches[0]
-        if error in _TOO_LARGE and len(batch.writes) > 1:
-            # Retry the writes separately: each may fit on its own, and an oversized one then fails by itself.
+        if error in TOO_LARGE and len(parts := _parts_of(batch)) > 1:
+            # Retry the parts separately: each may fit on its own, and an oversized one then fails by itself.
             self._batches.popleft()
-            offset = batch.base_offset + sum(map(len, batch.writes))
-            for records in reversed(batch.writes):
+            offset = batch.base_offset + sum(map(len, parts))
+            for records in reversed(parts):
                 offset -= len(records)
                 self._batches.appendleft(Batch(offset, batch.wall_ms, writes=[records]))
             return []
@@ -396,6 +418,14 @@ class Shard(Generic[M]):
         if write.then is not None:
             replies += self.submit(self.machine.on_failed(write.then, error, now), now)
         return replies
+
+
+def _parts_of(batch: Batch) -> Sequence[Sequence[CoordinatorRecord]]:
+    """Split a batch into its writes, or into the halves of its only write if that need not be atomic."""
+    if len(batch.writes) == 1 and isinstance(records := batch.writes[0], _Divisible) and len(records) > 1:
+        half = len(records) // 2
+        return [_Divisible(records[:half]), _Divisible(records[half:])]
+    return batch.writes
 
 
 def _is_exclusive(batch: Batch) -> bool:

@@ -10,12 +10,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
-
-_ABSENT: Final[Any] = object()
 
 
 class Timeline:
@@ -39,6 +37,9 @@ class Timeline:
             return
         self._high_watermark = high_watermark
         changes = self._changes
+        if changes and changes[-1][0] < high_watermark:  # the usual case needs no work per key
+            while changes:
+                changes.pop()[1]._before.clear()
         while changes and changes[0][0] < high_watermark:
             _, owner, keys = changes.popleft()
             owner._commit_oldest(keys)
@@ -69,7 +70,7 @@ class TimelineDict(Generic[K, V]):
     def __init__(self, timeline: Timeline) -> None:
         self._timeline = timeline
         self._latest: dict[K, V] = {}
-        self._before: dict[K, list[Any]] = {}  # values overwritten by uncommitted records, oldest first
+        self._before: dict[K, list[V | None]] = {}  # values overwritten by uncommitted records, oldest first
 
     def __len__(self) -> int:
         return len(self._latest)
@@ -86,7 +87,7 @@ class TimelineDict(Generic[K, V]):
     def put(self, key: K, value: V, *, offset: int) -> None:
         """Set `key` on behalf of the record at `offset`."""
         if self._timeline._record(offset, self, (key,)):
-            self._before.setdefault(key, []).append(self._latest.get(key, _ABSENT))
+            self._before.setdefault(key, []).append(self._latest.get(key))
         self._latest[key] = value
 
     def put_all(self, values: Mapping[K, V], *, offset: int) -> None:
@@ -94,7 +95,7 @@ class TimelineDict(Generic[K, V]):
         if self._timeline._record(offset, self, values):
             before, latest = self._before, self._latest
             for key in values:
-                before.setdefault(key, []).append(latest.get(key, _ABSENT))
+                before.setdefault(key, []).append(latest.get(key))
         self._latest.update(values)
 
     def remove(self, key: K, *, offset: int) -> None:
@@ -115,7 +116,7 @@ class TimelineDict(Generic[K, V]):
         before = self._before.get(key)
         if before is None:
             return self._latest.get(key)
-        return None if before[0] is _ABSENT else before[0]
+        return before[0]
 
     def committed_items(self) -> Iterator[tuple[K, V]]:
         if not self._before:
@@ -126,7 +127,7 @@ class TimelineDict(Generic[K, V]):
             if before is None:
                 yield key, value
         for key, before in self._before.items():
-            if before[0] is not _ABSENT:
+            if before[0] is not None:
                 yield key, before[0]
 
     @property
@@ -149,7 +150,7 @@ class TimelineDict(Generic[K, V]):
     def _undo_newest(self, key: K) -> None:
         before = self._before[key]
         value = before.pop()
-        if value is _ABSENT:
+        if value is None:
             self._latest.pop(key, None)
         else:
             self._latest[key] = value

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+
+from msgspec import Struct
 
 
-class Caller(NamedTuple):
+class Caller(Struct, frozen=True):
     """Identifies the client of a request, and the reply that it waits for."""
 
     token: int

@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from msgspec.structs import replace
+
 from ottla._protocol.messages.join_group import JoinGroupResponse
 from ottla._protocol.messages.sync_group import SyncGroupResponse
 from ottla.broker.coordinator.core.record_schema import MalformedRecord, RecordContent
@@ -109,7 +111,7 @@ class GroupTable:
             self.offsets.remove(key, offset=record.offset)
             return
         if value.record_offset < 0:
-            value = OffsetCommitValue(*value[:-1], record.offset)
+            value = replace(value, record_offset=record.offset)
         self.offsets.put(key, value, producer_id=record.producer_id, offset=record.offset)
         self._on_offset_committed(key.group, value.commit_timestamp_ms)
 
@@ -128,7 +130,7 @@ class GroupTable:
             self._drop(group_id)
 
     def note_change(self, group_id: str) -> None:
-        """Mark a group as changed in a way that may affect the responses to its heartbeats."""
+        """Mark a group as changed in a way that may affect the responses to its heartbeats or offset commits."""
         if self.is_live:
             self._changed.add(group_id)
 
@@ -159,7 +161,7 @@ class GroupTable:
         self._note_all()
 
     def _note_all(self) -> None:
-        self._changed.update(self.groups, (group.group_id for group in self.consumers))
+        self._changed.update(self.groups, (group.group_id for groups in self.modern for group in groups))
 
     def rebuild_missing(self) -> None:
         for group_id, value in self.metadata.items():

@@ -10,7 +10,8 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, repeat
+from operator import attrgetter
 
 from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
@@ -46,6 +47,7 @@ from ottla.errors import ErrorCode
 
 GROUP_ID_NOT_FOUND_VERSION_MIN = 9
 _TIMESTAMP_MS_MAX = 2**63 - 1
+_INDEX = attrgetter("partition_index")
 
 
 class Offsets:
@@ -77,8 +79,7 @@ class Offsets:
         if group is not None and group.state in (GroupState.STABLE, GroupState.PREPARING_REBALANCE):
             self._rebalancing.renew_session(group.members[request.member_id], now)
         metadata_max = self._rebalancing.config.offset_metadata_max_bytes
-        texts = [p.committed_metadata for topic in requested for p in topic.partitions if p.committed_metadata]
-        if request.retention_time_ms == -1 and all(utf16_length(text) <= metadata_max for text in texts):
+        if request.retention_time_ms == -1 and _metadata_fits(requested, metadata_max):
             commits = records.OffsetCommits(request.group_id, requested, now.wall_ms)
             reply = Reply(caller.token, commit_error(requested, ErrorCode.NONE))
             return Outcome([], [Write(commits.records(), (reply,), content=commits)])
@@ -104,6 +105,24 @@ class Offsets:
             responses.append(OffsetCommitResponseTopic(name=name, topic_id=topic_id, partitions=tuple(partitions)))
         reply = Reply(caller.token, OffsetCommitResponse(topics=tuple(responses)))
         return Outcome([], [Write(written, (reply,))])
+
+    def is_settled(self, request: OffsetCommitRequest, caller: Caller) -> bool:
+        """Whether this member's commits in this generation are accepted for all partitions until the group changes."""
+        if self._check_commit(request, (), caller) is not ErrorCode.NONE:
+            return False
+        if (consumers := self._table.consumers.get(request.group_id)) is not None:
+            member = consumers.members.get(request.member_id)
+            # An older epoch is accepted only for some partitions.
+            return member is None or member.member_epoch == request.generation_id_or_member_epoch
+        group = self._table.groups.get(request.group_id)
+        if group is None:
+            return self._table.streams.get(request.group_id) is not None
+        return group.state in (GroupState.STABLE, GroupState.EMPTY)
+
+    @property
+    def metadata_bytes_max(self) -> int:
+        """`offset.metadata.max.bytes`."""
+        return self._rebalancing.config.offset_metadata_max_bytes
 
     def _check_commit(
         self, request: OffsetCommitRequest, topics: Sequence[OffsetCommitRequestTopic], caller: Caller
@@ -316,6 +335,14 @@ class Offsets:
         return is_all_gone
 
 
+def _metadata_fits(topics: Iterable[OffsetCommitRequestTopic], length_max: int) -> bool:
+    for topic in topics:
+        for p in topic.partitions:
+            if p.committed_metadata and utf16_length(p.committed_metadata) > length_max:
+                return False
+    return True
+
+
 @lru_cache(maxsize=10_000)
 def _partition_response(partition: int, error: ErrorCode) -> OffsetCommitResponsePartition:
     return OffsetCommitResponsePartition(partition_index=partition, error_code=error)
@@ -323,16 +350,11 @@ def _partition_response(partition: int, error: ErrorCode) -> OffsetCommitRespons
 
 def commit_error(topics: Iterable[OffsetCommitRequestTopic], error: ErrorCode) -> OffsetCommitResponse:
     """Build a response with the same error for every partition, because there is no top-level error field."""
-    return OffsetCommitResponse(
-        topics=tuple(
-            OffsetCommitResponseTopic(
-                name=t.name,
-                topic_id=t.topic_id,
-                partitions=tuple([_partition_response(p.partition_index, error) for p in t.partitions]),
-            )
-            for t in topics
-        )
-    )
+    found = []
+    for topic in topics:
+        partitions = tuple(map(_partition_response, map(_INDEX, topic.partitions), repeat(error)))
+        found.append(OffsetCommitResponseTopic(name=topic.name, topic_id=topic.topic_id, partitions=partitions))
+    return OffsetCommitResponse(topics=tuple(found))
 
 
 def _fetched(

@@ -8,13 +8,13 @@ Source: Apache Kafka's `OffsetCommitKey/Value` and `GroupMetadataKey/Value` sche
 """
 
 import functools
-import itertools
 import struct
 import uuid
 from collections.abc import Sequence
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ottla._protocol.messages.offset_commit import OffsetCommitRequestTopic
 from ottla._protocol.schema import Int32, Int64, Wire
@@ -45,8 +45,8 @@ class _OffsetCommitValue(Struct, frozen=True, kw_only=True):
     topic_id: Annotated[uuid.UUID | None, Wire(tag=0, since=4)] = None
 
 
-class OffsetCommitValue(NamedTuple):
-    """A committed offset in memory. It is a tuple because a coordinator may hold a million of them."""
+class OffsetCommitValue(Struct, frozen=True, gc=False):
+    """A committed offset in memory. A coordinator may hold a million of them."""
 
     offset: int
     leader_epoch: int = -1
@@ -70,41 +70,33 @@ class OffsetCommits(Struct, gc=False):
     def records(self) -> list[CoordinatorRecord]:
         """Return the records that `offset_commit` builds for each partition, without their decoded form."""
         found: list[CoordinatorRecord] = []
+        pack_partition, pack_head = _PARTITION.pack, _VALUE_HEAD.pack
         for topic in self.topics:
             # Within a topic, keys differ only in their last field. Values without metadata differ only in their head.
-            plain = OffsetCommitValue(0, 0, "", self.wall_ms, -1, topic.topic_id)
             key = _offset_commit_key(self.group_id, topic.name, 0)[1][: -_PARTITION.size]
-            tail = _write_offset_v4(plain, b"\0\4")[_VALUE_HEAD.size :]
-            found += [
-                CoordinatorRecord(
-                    key + _PARTITION.pack(p.partition_index),
-                    _VALUE_HEAD.pack(4, p.committed_offset, p.committed_leader_epoch)
-                    + (_tail(plain, p.committed_metadata) if p.committed_metadata else tail),
-                )
-                for p in topic.partitions
-            ]
+            tail = self._tail(topic, "")
+            for p in topic.partitions:
+                value = pack_head(4, p.committed_offset, p.committed_leader_epoch)
+                value += self._tail(topic, p.committed_metadata) if p.committed_metadata else tail
+                found.append(CoordinatorRecord(key + pack_partition(p.partition_index), value))
         return found
 
-    def values(self, base_offset: int) -> dict[tuple[str, int], OffsetCommitValue]:
-        """Return the offsets by topic and partition, for records that start at `base_offset`."""
-        wall_ms, record_offsets = self.wall_ms, itertools.count(base_offset)
-        return {
-            (topic.name, p.partition_index): OffsetCommitValue(
-                p.committed_offset,
-                p.committed_leader_epoch,
-                p.committed_metadata or "",
-                wall_ms,
-                -1,
-                topic.topic_id,
-                at,
-            )
-            for topic in self.topics
-            for p, at in zip(topic.partitions, record_offsets, strict=False)
-        }
+    def _tail(self, topic: OffsetCommitRequestTopic, metadata: str) -> bytes:
+        value = OffsetCommitValue(0, 0, metadata, self.wall_ms, -1, topic.topic_id)
+        return _write_offset_v4(value, b"\0\4")[_VALUE_HEAD.size :]
 
-
-def _tail(plain: OffsetCommitValue, metadata: str) -> bytes:
-    return _write_offset_v4(plain._replace(metadata=metadata), b"\0\4")[_VALUE_HEAD.size :]
+    def values(self, record_offset: int) -> dict[tuple[str, int], OffsetCommitValue]:
+        """Return the offsets by topic and partition, for records that start at `record_offset`."""
+        found, wall_ms = {}, self.wall_ms
+        for topic in self.topics:
+            name, topic_id = topic.name, topic.topic_id
+            for p in topic.partitions:
+                metadata = p.committed_metadata or ""
+                found[name, p.partition_index] = OffsetCommitValue(
+                    p.committed_offset, p.committed_leader_epoch, metadata, wall_ms, -1, topic_id, record_offset
+                )
+                record_offset += 1
+        return found
 
 
 class GroupMetadataKey(GroupKey, frozen=True, kw_only=True):
@@ -186,11 +178,11 @@ def decode_offset_commit_value(value: bytes, *, record_offset: int = -1) -> Offs
 
 def offset_commit(group_id: str, topic: str, partition: int, value: OffsetCommitValue) -> CoordinatorRecord:
     """Build the record of a committed offset: version 4, or version 1 if it has a custom expiry time, as in Kafka."""
-    # The tuple has the field names of the schema, so it is encoded without a conversion.
+    # The value has the field names of the schema, so it is encoded without a conversion.
     key, encoded_key = _offset_commit_key(group_id, topic, partition)
     if value.expire_timestamp_ms == -1:
         return CoordinatorRecord(encoded_key, _write_offset_v4(value, b"\0\4"), RecordContent(key, value))
-    value = value._replace(leader_epoch=-1, topic_id=None)  # version 1 lacks these fields
+    value = replace(value, leader_epoch=-1, topic_id=None)  # version 1 lacks these fields
     return CoordinatorRecord(encoded_key, _write_offset_v1(value, b"\0\1"), RecordContent(key, value))
 
 

@@ -160,7 +160,7 @@ class ShareGroups:
         moved = cast(
             "AlteredOffsets",
             await self._groups.runtime.write(
-                partition, lambda machine, token, _: machine.share_states.alter(request, caller._replace(token=token))
+                partition, lambda machine, token, _: machine.share_states.alter(request, replace(caller, token=token))
             ),
         )
         if not moved.topics:
@@ -186,7 +186,7 @@ class ShareGroups:
             await self._groups.runtime.write(
                 partition,
                 lambda machine, token, _: machine.share_states.begin_offset_deletion(
-                    group_id, names, caller._replace(token=token)
+                    group_id, names, replace(caller, token=token)
                 ),
             ),
         )
@@ -197,7 +197,7 @@ class ShareGroups:
         await self._groups.runtime.write(
             partition,
             lambda machine, token, _: machine.share_states.end_offset_deletion(
-                group_id, found.topics.keys() - by_topic.keys(), caller._replace(token=token)
+                group_id, found.topics.keys() - by_topic.keys(), replace(caller, token=token)
             ),
         )
         answers = [
@@ -217,7 +217,7 @@ class ShareGroups:
             "StateDeletion",
             await self._groups.runtime.write(
                 self._groups.partition_for(group_id),
-                lambda machine, token, _: machine.share_states.begin_deletion(group_id, caller._replace(token=token)),
+                lambda machine, token, _: machine.share_states.begin_deletion(group_id, replace(caller, token=token)),
             ),
         )
         if found.error is not ErrorCode.NONE or not found.topics:

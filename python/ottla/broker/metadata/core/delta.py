@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 from ottla.broker.metadata.core.held_records import (
     AccessControlEntryRecord,
@@ -62,6 +62,8 @@ V = TypeVar("V")
 
 TOPIC_RESOURCE: Final = 2
 
+_ChangedTopic: TypeAlias = tuple[uuid.UUID, dict[int, PartitionRegistration], set[int]]
+
 
 class InconsistentMetadata(Exception):
     """A record contradicts the metadata that precedes it."""
@@ -110,6 +112,8 @@ class MetadataDelta:
         self._topic_ids = _CopyOnWrite(base.topic_ids)
         self._partitions: dict[uuid.UUID, dict[int, PartitionRegistration]] = {}
         """Partitions of the modified topics. Each topic's image exposes them through a read-only view."""
+        self._current: _ChangedTopic | None = None
+        """The last changed topic's id, partitions and changed indexes. It saves hashing the id for each record."""
         self._brokers = _CopyOnWrite(base.brokers)
         self._controllers = _CopyOnWrite(base.controllers)
         self._configs = _CopyOnWrite(base.configs)
@@ -219,7 +223,9 @@ class MetadataDelta:
         self._topic_ids.own()[record.name] = record.topic_id
         self.changed_partitions[record.topic_id] = set()
 
-    def _own_partitions(self, topic_id: uuid.UUID) -> dict[int, PartitionRegistration]:
+    def _own_partitions(self, topic_id: uuid.UUID) -> _ChangedTopic:
+        if self._current is not None and self._current[0] is topic_id:
+            return self._current
         partitions = self._partitions.get(topic_id)
         if partitions is None:
             topic = self._topics.now.get(topic_id)
@@ -231,20 +237,21 @@ class MetadataDelta:
                 name=topic.name, topic_id=topic_id, partitions=read_only(partitions)
             )
             self.changed_partitions[topic_id] = set()
-        return partitions
+        self._current = topic_id, partitions, self.changed_partitions[topic_id]
+        return self._current
 
     def _replay_partition(self, record: PartitionRecord) -> None:
-        partitions = self._own_partitions(record.topic_id)
+        _, partitions, changed = self._own_partitions(record.topic_id)
         partitions[record.partition_id] = PartitionRegistration.of(record)
-        self.changed_partitions[record.topic_id].add(record.partition_id)
+        changed.add(record.partition_id)
 
     def _replay_partition_change(self, record: PartitionChangeRecord) -> None:
-        partitions = self._own_partitions(record.topic_id)
+        _, partitions, changed = self._own_partitions(record.topic_id)
         partition = partitions.get(record.partition_id)
         if partition is None:
             raise InconsistentMetadata(f"partition {record.partition_id} of topic {record.topic_id} does not exist")
         partitions[record.partition_id] = partition.merge(record)
-        self.changed_partitions[record.topic_id].add(record.partition_id)
+        changed.add(record.partition_id)
 
     def _replay_clear_elr(self, record: ClearElrRecord) -> None:
         for topic in list(self._topics.now.values()):
@@ -266,6 +273,7 @@ class MetadataDelta:
             raise InconsistentMetadata(f"topic {record.topic_id} is removed but does not exist")
         del self._topics.own()[record.topic_id]
         del self._topic_ids.own()[topic.name]
+        self._current = None
         self._partitions.pop(record.topic_id, None)
         self.changed_partitions.pop(record.topic_id, None)
         if record.topic_id in self.base.topics:

@@ -12,10 +12,12 @@ schemas of Apache Kafka 4.4.0. See KIP-631 for their meaning.
 
 import uuid
 from collections.abc import Mapping
+from functools import cache
 from typing import Annotated, ClassVar, Final
 
 from msgspec import Struct
 
+from ottla._native import MessageCodec
 from ottla._protocol.codec import record_codec
 from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.schema import Int8, Int16, Int32, Int64, UInt16, Wire
@@ -319,11 +321,15 @@ The values were obtained from MetadataVersion of Apache Kafka 4.4.0.
 """
 
 
+@cache
+def _highest_version(cls: type[MetadataRecord], metadata_version: int) -> int:
+    return next((version for level, version in _VERSIONS.get(cls, ()) if metadata_version >= level), 0)
+
+
 def versionof(record: MetadataRecord, metadata_version: int = METADATA_VERSION) -> int:
     """Return the version to write a record in. Fields that are unknown at this metadata.version are omitted."""
-    levels = _VERSIONS.get(type(record), ())
-    version = next((version for level, version in levels if metadata_version >= level), 0)
-    if not isinstance(record, BrokerRegistrationChangeRecord):
+    version = _highest_version(type(record), metadata_version)
+    if type(record) is not BrokerRegistrationChangeRecord:
         return version
     # Use the lowest version that can represent the record.
     needed = (
@@ -338,8 +344,13 @@ def versionof(record: MetadataRecord, metadata_version: int = METADATA_VERSION) 
 
 def encode_record(record: MetadataRecord, metadata_version: int = METADATA_VERSION) -> bytes:
     """Encode a record as a log value for a cluster at this metadata.version."""
-    cls, version = type(record), versionof(record, metadata_version)
-    return record_codec(cls, version, True).encode(record, bytes((_FRAME_VERSION, cls.__api_key__, version)))
+    codec, frame = _writer(type(record), versionof(record, metadata_version))
+    return codec.encode(record, frame)
+
+
+@cache
+def _writer(cls: type[MetadataRecord], version: int) -> tuple[MessageCodec, bytes]:
+    return record_codec(cls, version, True), bytes((_FRAME_VERSION, cls.__api_key__, version))
 
 
 def decode_record(value: bytes) -> MetadataRecord:
@@ -348,18 +359,25 @@ def decode_record(value: bytes) -> MetadataRecord:
     Raises:
         MalformedRecord: The value is invalid, or has an unknown record type or version.
     """
-    if len(value) < 3 or value[0] != _FRAME_VERSION or max(value[1], value[2]) > 0x7F:
-        raise MalformedRecord(f"not a metadata record: frame {value[:3].hex()!r}, expected version {_FRAME_VERSION}")
-    cls = RECORD_TYPES.get(value[1])
-    if cls is None:
-        raise MalformedRecord(f"metadata record of unknown kind {value[1]}: a later version of Kafka wrote it")
-    if value[2] > cls.__highest__:
-        raise MalformedRecord(f"{cls.__name__} version {value[2]} is above {cls.__highest__}")
+    codec, what = _reader(value[:3])
     record: MetadataRecord
     try:
-        record, size = record_codec(cls, value[2], True).decode_at(value, 3)
+        record, size = codec.decode_at(value, 3)
     except MalformedMessage as error:
-        raise MalformedRecord(f"{cls.__name__} version {value[2]}: {error}") from error
+        raise MalformedRecord(f"{what}: {error}") from error
     if size != len(value) - 3:
-        raise MalformedRecord(f"{cls.__name__} version {value[2]} takes {size} of {len(value) - 3} bytes")
+        raise MalformedRecord(f"{what} takes {size} of {len(value) - 3} bytes")
     return record
+
+
+@cache
+def _reader(frame: bytes) -> tuple[MessageCodec, str]:
+    """Return the codec and the name of the record that starts with these three bytes, or raise `MalformedRecord`."""
+    if len(frame) < 3 or frame[0] != _FRAME_VERSION or max(frame[1], frame[2]) > 0x7F:
+        raise MalformedRecord(f"not a metadata record: frame {frame.hex()!r}, expected version {_FRAME_VERSION}")
+    cls = RECORD_TYPES.get(frame[1])
+    if cls is None:
+        raise MalformedRecord(f"metadata record of unknown kind {frame[1]}: a later version of Kafka wrote it")
+    if frame[2] > cls.__highest__:
+        raise MalformedRecord(f"{cls.__name__} version {frame[2]} is above {cls.__highest__}")
+    return record_codec(cls, frame[2], True), f"{cls.__name__} version {frame[2]}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
+from itertools import groupby
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
@@ -34,6 +35,20 @@ class Footer(Struct, frozen=True):
     def span(self, number: int) -> tuple[int, int]:
         """Return the byte range of a chunk."""
         return self.chunks[number - 1].end_position if number else 0, self.chunks[number].end_position
+
+    def runs(self, offset: int, bytes_max: int, run_bytes: int) -> list[range]:
+        """Return the numbers of about `bytes_max` of chunks from `offset` on, in runs of about `run_bytes`.
+
+        A run ends at the same chunk whatever `offset` is, so a reader that advances adds whole runs.
+        """
+        runs: list[range] = []
+        later = range(bisect_right(self.chunks, offset, key=lambda chunk: chunk.end_offset), len(self.chunks))
+        for _, group in groupby(later, lambda number: self.span(number)[0] // run_bytes):
+            numbers = list(group)
+            if self.span(numbers[0])[0] - self.span(later[0])[0] >= bytes_max:
+                break
+            runs.append(range(numbers[0], numbers[-1] + 1))
+        return runs
 
 
 class Row(Struct, frozen=True, array_like=True, kw_only=True):

@@ -44,9 +44,15 @@ class MissingRecords(OSError):
     """A write-ahead log lacks records that were acknowledged."""
 
 
-def encode_object(pieces: Sequence[Piece[bytes]]) -> bytes:
-    directory = seal([piece.entry for piece in pieces])
-    return b"".join((len(directory).to_bytes(_SIZE_BYTES), directory, *(piece.content for piece in pieces)))
+def encode_directory(entries: Sequence[Entry]) -> bytes:
+    """Return the start of an object, up to the batches."""
+    directory = seal(entries)
+    return len(directory).to_bytes(_SIZE_BYTES) + directory
+
+
+def directory_bytes_max(count: int) -> int:
+    """Return an upper bound for the length of `encode_directory` with this many entries."""
+    return 256 * (count + 1)
 
 
 def directory_end(head: memoryview) -> int:
@@ -59,8 +65,10 @@ def decode_directory(head: memoryview) -> list[Entry]:
     return unseal(list[Entry], head[_SIZE_BYTES : directory_end(head)])
 
 
-def continuation(pieces: Iterable[Piece[T]], offset: int, where: str) -> list[T]:
-    """Return the contents that continue a log at `offset`, up to the first gap. What follows was never acknowledged.
+def continuation(pieces: Iterable[Piece[T]], offset: int, where: str) -> tuple[list[T], int]:
+    """Return the contents that continue a log at `offset` up to the first gap, and their end offset.
+
+    What follows the gap was never acknowledged.
 
     Raises:
         MissingRecords: The gap is below an offset that was acknowledged.
@@ -76,4 +84,4 @@ def continuation(pieces: Iterable[Piece[T]], offset: int, where: str) -> list[T]
             f"{where} lacks an object with the acknowledged records from offset {offset} on: restore that object, or "
             "accept the loss by deleting all later objects of that folder"
         )
-    return found
+    return found, offset

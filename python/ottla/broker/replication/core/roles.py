@@ -14,7 +14,7 @@ from ottla.broker.metadata.core.image import PartitionRegistration
 from ottla.broker.metadata.core.records import NO_LEADER
 
 
-class Leader(Struct, frozen=True, kw_only=True):
+class Leader(Struct, frozen=True, kw_only=True, cache_hash=True):
     """The leader role: the broker accepts writes and proposes ISR changes.
 
     `adding_replicas` fetch but do not count towards the replication factor yet. `is_recovering` means that the leader
@@ -29,7 +29,7 @@ class Leader(Struct, frozen=True, kw_only=True):
     is_recovering: bool = False
 
 
-class Follower(Struct, frozen=True, kw_only=True):
+class Follower(Struct, frozen=True, kw_only=True, cache_hash=True):
     """The follower role: the broker replicates from `leader_id`. If that is -1, it keeps its log and waits."""
 
     leader_id: int

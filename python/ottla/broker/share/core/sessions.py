@@ -6,7 +6,8 @@ See Kafka's `SharePartitionManager` (newContext, acknowledgeSessionUpdate) and `
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from msgspec import Struct, field
@@ -16,6 +17,8 @@ from ottla.errors import ErrorCode, KafkaError
 INITIAL_EPOCH: Final = 0
 FINAL_EPOCH: Final = -1
 EPOCH_MAX: Final = 2**31 - 1
+PARTITIONS_MAX: Final = 1_000_000
+"""The maximum number of partitions in all sessions together."""
 TOO_MANY: Final = "There are more partitions in the session than in the cluster."
 
 TopicPartition = tuple[uuid.UUID | None, int]
@@ -40,6 +43,8 @@ class ShareSession(Struct):
 
     connection_id: int
     """The connection whose closing ends the session."""
+    owner: str = ""
+    """The principal that opened the session."""
     epoch: int = 1
     """The epoch expected in the next request."""
     partitions: dict[TopicPartition, int] = field(default_factory=dict)
@@ -71,10 +76,18 @@ class ShareSession(Struct):
 
 
 class ShareSessions:
-    """All share sessions of a broker."""
+    """All share sessions of a broker.
 
-    def __init__(self, sessions_max: int) -> None:
+    At a limit, the principal with the most sessions or partitions loses its oldest session to one that has fewer.
+    Otherwise one user could lock out all share consumers, because they cannot fetch without a session.
+    """
+
+    def __init__(self, sessions_max: int, *, total_partitions_max: int = PARTITIONS_MAX) -> None:
         self.sessions_max = sessions_max
+        self.on_displaced: Callable[[SessionKey], None] = lambda _key: None
+        """Called after a session was ended in favor of another principal's."""
+        self._total_partitions_max = total_partitions_max
+        self._partition_count = 0
         self._sessions: dict[SessionKey, ShareSession] = {}
         self._of_connections: dict[int, set[SessionKey]] = {}
         self._of_groups: dict[str, dict[SessionKey, ShareSession]] = {}
@@ -102,6 +115,7 @@ class ShareSessions:
         epoch: int,
         *,
         connection_id: int,
+        owner: str,
         wanted: Iterable[TopicPartition],
         forgotten: Iterable[TopicPartition],
         acknowledges: bool,
@@ -121,7 +135,7 @@ class ShareSessions:
                 raise KafkaError(
                     ErrorCode.INVALID_REQUEST, "The first request of a session cannot acknowledge records."
                 )
-            begun = ShareSession(connection_id)
+            begun = ShareSession(connection_id, owner)
             begun.update(wanted, ())
             if len(begun.partitions) > partitions_max:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, TOO_MANY)
@@ -129,10 +143,13 @@ class ShareSessions:
         session = self._checked(key, epoch)
         if epoch != FINAL_EPOCH:
             added = dict.fromkeys(wanted)
-            if len(session.partitions) + sum(at not in session.partitions for at in added) > partitions_max:
+            before, growth = len(session.partitions), sum(at not in session.partitions for at in added)
+            if before + growth > partitions_max:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, TOO_MANY)
+            self._free_partitions(session.owner, growth)
             self._bump_epoch(session)
             session.update(added, forgotten)
+            self._partition_count += len(session.partitions) - before
         return session
 
     def acknowledge(self, key: SessionKey, epoch: int) -> ShareSession:
@@ -152,6 +169,7 @@ class ShareSessions:
         """Remove a session, if it exists."""
         session = self._sessions.pop(key, None)
         if session is not None:
+            self._partition_count -= len(session.partitions)
             del self._of_groups[key.group_id][key]
             if not self._of_groups[key.group_id]:
                 del self._of_groups[key.group_id]
@@ -170,11 +188,29 @@ class ShareSessions:
     def _begin(self, key: SessionKey, session: ShareSession) -> ShareSession:
         self.end(key)
         if len(self._sessions) >= self.sessions_max:
-            raise KafkaError(ErrorCode.SHARE_SESSION_LIMIT_REACHED)
+            self._displace(session.owner, 1, lambda _: 1)
+        self._free_partitions(session.owner, len(session.partitions))
+        self._partition_count += len(session.partitions)
         self._sessions[key] = session
         self._of_groups.setdefault(key.group_id, {})[key] = session
         self._of_connections.setdefault(session.connection_id, set()).add(key)
         return session
+
+    def _free_partitions(self, owner: str, needed: int) -> None:
+        while self._partition_count + needed > self._total_partitions_max:
+            self._displace(owner, needed, lambda session: len(session.partitions))
+
+    def _displace(self, owner: str, needed: int, size: Callable[[ShareSession], int]) -> None:
+        """End the oldest session of the principal that uses the most, if that is more than `owner` would use."""
+        used: Counter[str] = Counter()
+        for session in self._sessions.values():
+            used[session.owner] += size(session)
+        largest = max(used, key=used.__getitem__, default=owner)
+        if used[largest] <= used[owner] + needed:
+            raise KafkaError(ErrorCode.SHARE_SESSION_LIMIT_REACHED)
+        key = next(key for key, session in self._sessions.items() if session.owner == largest and size(session))
+        self.end(key)
+        self.on_displaced(key)
 
     def _checked(self, key: SessionKey, epoch: int) -> ShareSession:
         session = self._sessions.get(key)

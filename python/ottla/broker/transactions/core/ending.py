@@ -5,7 +5,7 @@ See Kafka's `TransactionCoordinator.endTransaction`, and KIP-890 for the epochs.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from msgspec import Struct
 
 from ottla.broker.transactions.core.transaction import (
     EPOCH_BUMPS_FROM,
@@ -19,7 +19,7 @@ from ottla.broker.transactions.core.transaction import (
 from ottla.errors import ErrorCode, KafkaError
 
 
-class PendingCompletion(NamedTuple):
+class PendingCompletion(Struct, frozen=True, gc=False):
     """A prepared commit or abort whose markers are to be written."""
 
     transactional_id: str

@@ -2,52 +2,46 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TypeAlias
 
+from msgspec import Struct
 
-@dataclass(frozen=True, slots=True)
-class TransactionTimesOut:
+
+class TransactionTimesOut(Struct, frozen=True, gc=False):
     """A transaction has reached its producer's transaction timeout."""
 
     transactional_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class CompletionDue:
+class CompletionDue(Struct, frozen=True, gc=False):
     """The timer event that rechecks whether a prepared transaction needs markers, after a failed or timed-out write."""
 
     transactional_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class WaitTimesOut:
+class WaitTimesOut(Struct, frozen=True, gc=False):
     """Requests that wait for a transaction to complete may have timed out."""
 
     transactional_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class ExpiryCheckDue:
+class ExpiryCheckDue(Struct, frozen=True, gc=False):
     """The periodic scan for expired transactional ids is due."""
 
 
-@dataclass(frozen=True, slots=True)
-class IdExpires:
+class IdExpires(Struct, frozen=True, gc=False):
     """A transactional id has been unused for transactional.id.expiration.ms."""
 
     transactional_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class Prepared:
+class Prepared(Struct, frozen=True, gc=False):
     """The decision to commit or abort a transaction was written."""
 
     transactional_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class Settled:
+class Settled(Struct, frozen=True, gc=False):
     """A transaction's completion, or a step after it, was written. Waiting requests can proceed."""
 
     transactional_id: str

@@ -13,7 +13,10 @@ See Kafka's `TransactionCoordinator` and `TransactionStateManager` (KIP-98, KIP-
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
-from typing import Final, NamedTuple, assert_never
+from functools import partial
+from typing import Final, assert_never
+
+from msgspec import Struct
 
 from ottla._protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
 from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
@@ -25,6 +28,7 @@ from ottla.broker.coordinator.core.shard import (
     Outcome,
     Reply,
     TransactionMarker,
+    Write,
 )
 from ottla.broker.coordinator.core.timeline import Timeline, TimelineDict
 from ottla.broker.coordinator.core.timers import Deadline, Timers
@@ -64,11 +68,12 @@ TRANSACTIONAL_ID_BYTES_MAX: Final = 0x7FFF
 """The maximum length of a string in a record key."""
 
 
-class _Waiting(NamedTuple):
+class _Waiting(Struct, frozen=True):
     """A request that waits for the previous transaction of its transactional id to complete."""
 
     token: int
     until_ms: int
+    timeout: Deadline[TimerEvent]
     decide: Callable[[Instant], Outcome]
     refuse: Callable[[ErrorCode], object]
 
@@ -149,17 +154,10 @@ class TransactionMachine:
         return report
 
     def _write(
-        self,
-        out: Outcome,
-        transactional_id: str,
-        transaction: Transaction,
-        *replies: Reply,
-        then: WriteEvent | None = None,
+        self, transactional_id: str, transaction: Transaction, *replies: Reply, then: WriteEvent | None = None
     ) -> Outcome:
-        version = self.config.transaction_version
-        return out.write(
-            [records.record(transactional_id, transaction, transaction_version=version)], *replies, then=then
-        )
+        record = records.record(transactional_id, transaction, transaction_version=self.config.transaction_version)
+        return Outcome([], [Write((record,), replies, then)])
 
     # Requests
 
@@ -187,7 +185,9 @@ class TransactionMachine:
             except KafkaError as error:
                 return Outcome().reply(token, init_error(error.code))
 
-        return self._when_ended(transactional_id, _Waiting(token, self._wait_deadline_ms(now), decide, init_error), now)
+        if found is not None and found.state in PREPARED:
+            return self._wait(transactional_id, token, now, decide, init_error)
+        return decide(now)
 
     def _initialise(
         self, transactional_id: str, request: InitProducerIdRequest, token: int, now: Instant, spare: int | None
@@ -205,7 +205,7 @@ class TransactionMachine:
             raise KafkaError(ErrorCode.PRODUCER_FENCED)
         if found.state is TransactionState.ONGOING:
             error = Reply(token, init_error(ErrorCode.CONCURRENT_TRANSACTIONS))
-            return self._fence(Outcome(), transactional_id, found, now, error)
+            return self._fence(transactional_id, found, now, error)
         # A retry normally gets the current epoch. If that is `EPOCH_MAX`, which is reserved for fencing, the producer
         # needs a new producer id instead.
         is_over = found.producer_epoch == EPOCH_MAX and expected_epoch == found.last_producer_epoch
@@ -216,7 +216,7 @@ class TransactionMachine:
         else:
             step = found.initialised(expected_epoch, timeout_ms, now.wall_ms)
         reply = InitProducerIdResponse(producer_id=step.producer_id, producer_epoch=step.producer_epoch)
-        return self._write(Outcome(), transactional_id, step, Reply(token, reply))
+        return self._write(transactional_id, step, Reply(token, reply))
 
     def add_partitions(
         self,
@@ -234,27 +234,21 @@ class TransactionMachine:
         Args:
             client_version: The transaction.version that the client follows.
         """
-
-        def decide(now: Instant) -> Outcome:
-            found = self._transactions.get(transactional_id)
-            error = _check_producer(found, producer_id, producer_epoch)
-            if found is None or error is not ErrorCode.NONE:
-                return Outcome().reply(token, error)
-            added = frozenset(partitions)
-            if found.state is TransactionState.ONGOING and added <= found.partitions:
-                return Outcome().write((), Reply(token, ErrorCode.NONE))
-            if found.state in IDLE_STATES:
-                self._schedule_timeout(transactional_id, now.now_ms + found.timeout_ms)
-            step = found.with_partitions(added, client_version, now.wall_ms)
-            return self._write(Outcome(), transactional_id, step, Reply(token, ErrorCode.NONE))
-
-        error = _check_producer(self._transactions.get(transactional_id), producer_id, producer_epoch)
-        if not transactional_id:
-            error = ErrorCode.INVALID_REQUEST
-        if error is not ErrorCode.NONE:
+        found = self._transactions.get(transactional_id)
+        error = _check_producer(found, producer_id, producer_epoch) if transactional_id else ErrorCode.INVALID_REQUEST
+        if found is None or error is not ErrorCode.NONE:
             return Outcome().reply(token, error)
-        waiting = _Waiting(token, self._wait_deadline_ms(now), decide, lambda error: error)
-        return self._when_ended(transactional_id, waiting, now)
+        if found.state in PREPARED:
+            asked = transactional_id, producer_id, producer_epoch, partitions, token
+            again = partial(self.add_partitions, *asked, client_version=client_version)
+            return self._wait(transactional_id, token, now, again, lambda error: error)
+        added = frozenset(partitions)
+        if found.state is not TransactionState.ONGOING:
+            self._schedule_timeout(transactional_id, now.now_ms + found.timeout_ms)
+        elif added <= found.partitions:
+            return Outcome().write((), Reply(token, error))
+        step = found.with_partitions(added, client_version, now.wall_ms)
+        return self._write(transactional_id, step, Reply(token, error))
 
     def verify_partitions(
         self, transactional_id: str, producer_id: int, producer_epoch: int, partitions: Collection[TopicPartition]
@@ -267,6 +261,8 @@ class TransactionMachine:
         if found is None or error is not ErrorCode.NONE:
             return dict.fromkeys(partitions, error)
         known = found.partitions
+        if known.issuperset(partitions):
+            return dict.fromkeys(partitions, error)
         return {at: ErrorCode.NONE if at in known else ErrorCode.TRANSACTION_ABORTABLE for at in partitions}
 
     def end(
@@ -287,12 +283,8 @@ class TransactionMachine:
         if client_version >= EPOCH_BUMPS_FROM and is_for_next_transaction(
             found, request.producer_id, request.producer_epoch
         ):
-
-            def decide(now: Instant) -> Outcome:
-                return self.end(request, token, now, client_version=client_version, spare_producer_id=spare)
-
-            waiting = _Waiting(token, self._wait_deadline_ms(now), decide, end_error)
-            return self._when_ended(request.transactional_id, waiting, now)
+            again = partial(self.end, request, token, client_version=client_version, spare_producer_id=spare)
+            return self._wait(request.transactional_id, token, now, again, end_error)
         is_new = check_end(
             found, request.producer_id, request.producer_epoch, commit=request.committed, client_version=client_version
         )
@@ -316,18 +308,18 @@ class TransactionMachine:
         )
         producer_id, producer_epoch = step.next_producer
         reply = EndTxnResponse(producer_id=producer_id, producer_epoch=producer_epoch)
-        return self._prepare(Outcome(), request.transactional_id, step, Reply(token, reply))
+        return self._prepare(request.transactional_id, step, Reply(token, reply))
 
-    def _fence(self, out: Outcome, transactional_id: str, found: Transaction, now: Instant, *replies: Reply) -> Outcome:
+    def _fence(self, transactional_id: str, found: Transaction, now: Instant, *replies: Reply) -> Outcome:
         """Abort an open transaction and fence its producer."""
         step = found.fenced(self.config.transaction_version, now.wall_ms)
-        return self._prepare(out, transactional_id, step, *replies)
+        return self._prepare(transactional_id, step, *replies)
 
-    def _prepare(self, out: Outcome, transactional_id: str, step: Transaction, *replies: Reply) -> Outcome:
+    def _prepare(self, transactional_id: str, step: Transaction, *replies: Reply) -> Outcome:
         timeout = self._timeouts.pop(transactional_id, None)
         if timeout is not None:
             self._timers.cancel(timeout)
-        return self._write(out, transactional_id, step, *replies, then=Prepared(transactional_id))
+        return self._write(transactional_id, step, *replies, then=Prepared(transactional_id))
 
     # Completing transactions
 
@@ -345,8 +337,9 @@ class TransactionMachine:
             or PendingCompletion.of(completion.transactional_id, found) != completion
         ):
             return Outcome()
-        step = found.completed(now.wall_ms)
-        return self._write(Outcome(), completion.transactional_id, step, then=Settled(completion.transactional_id))
+        # Later requests do not wait for this write. If it is lost, the rollback resumes the transaction.
+        then = Settled(completion.transactional_id) if completion.transactional_id in self._waiting else None
+        return self._write(completion.transactional_id, found.completed(now.wall_ms), then=then)
 
     def retry_completion(self, completion: PendingCompletion, now: Instant) -> Outcome:
         """Retry after a marker write was abandoned: `take_completions` returns the transaction again if needed."""
@@ -354,16 +347,16 @@ class TransactionMachine:
         return Outcome()
 
     def on_committed(self, then: object, now: Instant) -> Outcome:
-        event = _write_event(then)
-        if isinstance(event, Prepared):
-            self._check_completion(event.transactional_id, now)
+        if isinstance(then, Prepared):
+            self._check_completion(then.transactional_id, now)
             return Outcome()
-        return self._release(event.transactional_id, now)
+        assert isinstance(then, Settled)
+        return self.release(then.transactional_id, now)
 
     def on_failed(self, then: object, error: ErrorCode, now: Instant) -> Outcome:
         # Either the write was lost and the transaction is unchanged, or the write may still be committed.
-        event = _write_event(then)
-        self._timers.schedule(Deadline(CompletionDue(event.transactional_id)), now.now_ms + COMPLETION_RETRY_MS)
+        assert isinstance(then, Prepared | Settled)
+        self._timers.schedule(Deadline(CompletionDue(then.transactional_id)), now.now_ms + COMPLETION_RETRY_MS)
         return Outcome()
 
     def _check_completion(self, transactional_id: str, now: Instant) -> None:
@@ -378,30 +371,38 @@ class TransactionMachine:
 
     # Waiting requests
 
-    def _wait_deadline_ms(self, now: Instant) -> int:
-        return now.now_ms + self.config.add_partitions_to_txn_retry_backoff_max_ms
-
-    def _when_ended(self, transactional_id: str, waiting: _Waiting, now: Instant) -> Outcome:
-        """Process a request now, or once the transaction that is being completed is complete."""
-        found = self._transactions.get(transactional_id)
-        if found is None or found.state not in PREPARED:
-            return waiting.decide(now)
-        self._waiting.setdefault(transactional_id, []).append(waiting)
-        self._timers.schedule(Deadline(WaitTimesOut(transactional_id)), waiting.until_ms)
+    def _wait(
+        self,
+        transactional_id: str,
+        token: int,
+        now: Instant,
+        decide: Callable[[Instant], Outcome],
+        refuse: Callable[[ErrorCode], object],
+    ) -> Outcome:
+        """Defer a request until the transaction that is being completed is complete."""
+        until_ms = now.now_ms + self.config.add_partitions_to_txn_retry_backoff_max_ms
+        timeout: Deadline[TimerEvent] = Deadline(WaitTimesOut(transactional_id))
+        self._waiting.setdefault(transactional_id, []).append(_Waiting(token, until_ms, timeout, decide, refuse))
+        self._timers.schedule(timeout, until_ms)
         return Outcome()
 
-    def _release(self, transactional_id: str, now: Instant) -> Outcome:
+    def release(self, transactional_id: str, now: Instant) -> Outcome:
         """Process the requests that waited for a transaction to complete, up to the first that writes a record.
 
-        The next request builds on that record, so it is processed once the record is written.
+        The next request builds on that record, so it is processed once the record is written. The runtime may call this
+        right after `complete`, so that both records share a batch.
         """
         out = Outcome()
+        found = self._transactions.get(transactional_id)
+        if found is not None and found.state in PREPARED:
+            return out  # this may be the next transaction already
         waiting = self._waiting.pop(transactional_id, [])
         while waiting:
-            decided = waiting.pop(0).decide(now)
+            first = waiting.pop(0)
+            self._timers.cancel(first.timeout)
+            decided = first.decide(now)
             out.add(decided)
-            written = next((write for write in decided.writes if write.records), None)
-            if written is not None:
+            if waiting and (written := next((write for write in decided.writes if write.records), None)):
                 written.then = written.then or Settled(transactional_id)
                 break
         if waiting:
@@ -437,7 +438,7 @@ class TransactionMachine:
                     self._timeouts.pop(transactional_id, None)
                     found = self._transactions.get(transactional_id)
                     if found is not None and found.state is TransactionState.ONGOING:
-                        self._fence(out, transactional_id, found, now)
+                        out.add(self._fence(transactional_id, found, now))
                 case CompletionDue(transactional_id):
                     self._check_completion(transactional_id, now)
                 case WaitTimesOut(transactional_id):
@@ -499,11 +500,6 @@ def _knows_producer(found: Transaction, request: InitProducerIdRequest) -> bool:
 
 def _check_producer(found: Transaction | None, producer_id: int, producer_epoch: int) -> ErrorCode:
     # The client does not wait for its transaction to be completed, and may already be using its next producer id.
-    if found is None or found.next_producer[0] != producer_id:
+    if found is None or (expected := found.next_producer)[0] != producer_id:
         return ErrorCode.INVALID_PRODUCER_ID_MAPPING
-    return ErrorCode.NONE if found.next_producer[1] == producer_epoch else ErrorCode.PRODUCER_FENCED
-
-
-def _write_event(then: object) -> WriteEvent:
-    assert isinstance(then, Prepared | Settled)
-    return then
+    return ErrorCode.NONE if expected[1] == producer_epoch else ErrorCode.PRODUCER_FENCED

@@ -6,8 +6,9 @@ Source: Apache Kafka's `TransactionLogKey` and `TransactionLogValue` schemas, an
 (tests/golden/transaction_state).
 """
 
+from functools import lru_cache
 from itertools import groupby
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
 from msgspec import Struct
 
@@ -18,12 +19,13 @@ from ottla.broker.coordinator.core.record_schema import (
     RecordType,
 )
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
-from ottla.broker.transactions.core.transaction import NO_PRODUCER_ID, Transaction, TransactionState
+from ottla.broker.transactions.core.transaction import NO_PRODUCER_ID, TopicPartition, Transaction, TransactionState
 
 FLEXIBLE_FROM_TRANSACTION_VERSION: Final = 1
+_CACHED_PARTITIONS_MAX: Final = 64
 
 
-class RecordContent(NamedTuple):
+class RecordContent(Struct, frozen=True, gc=False):
     """A decoded record. `transaction` is None in the tombstone of an expired transactional id."""
 
     transactional_id: str
@@ -59,8 +61,8 @@ def record(transactional_id: str, transaction: Transaction, *, transaction_versi
     """Build the record that stores the new state of a transactional id."""
     partitions = None
     if transaction.state is not TransactionState.EMPTY:
-        by_topic = groupby(sorted(transaction.partitions), key=lambda at: at[0])
-        partitions = tuple([_Partitions(topic=t, partition_ids=tuple([i for _, i in found])) for t, found in by_topic])
+        is_small = len(transaction.partitions) <= _CACHED_PARTITIONS_MAX
+        partitions = (_cached_by_topic if is_small else _by_topic)(transaction.partitions)
     value = _TransactionValue(
         producer_id=transaction.producer_id,
         producer_epoch=transaction.producer_epoch,
@@ -76,6 +78,15 @@ def record(transactional_id: str, transaction: Transaction, *, transaction_versi
     version = 1 if transaction_version >= FLEXIBLE_FROM_TRANSACTION_VERSION else 0
     content = RecordContent(transactional_id, transaction)
     return _CODEC.record(_Key(transactional_id=transactional_id), value, version=version, content=content)
+
+
+def _by_topic(partitions: frozenset[TopicPartition]) -> tuple[_Partitions, ...]:
+    by_topic = groupby(sorted(partitions), key=lambda at: at[0])
+    return tuple([_Partitions(topic=t, partition_ids=tuple([i for _, i in found])) for t, found in by_topic])
+
+
+_cached_by_topic: Final = lru_cache(maxsize=1_000)(_by_topic)
+"""A producer's transactions usually repeat the same partitions, and each is written at least twice."""
 
 
 def tombstone(transactional_id: str) -> CoordinatorRecord:

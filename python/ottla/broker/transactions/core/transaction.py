@@ -8,7 +8,10 @@ See Kafka's `TransactionMetadata` and `TransactionState` (KIP-98, KIP-360, KIP-8
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from ottla.errors import ErrorCode, KafkaError
 
@@ -50,8 +53,8 @@ IDLE_STATES: Final = frozenset(
 """The states in which no transaction is open or being completed."""
 
 
-class Transaction(NamedTuple):
-    """The producer and latest transaction of one transactional id. A tuple, since there may be a million."""
+class Transaction(Struct, frozen=True, gc=False):
+    """The producer and latest transaction of one transactional id. There may be a million."""
 
     producer_id: int
     timeout_ms: int
@@ -86,9 +89,6 @@ class Transaction(NamedTuple):
         if self.client_version >= EPOCH_BUMPS_FROM and self.next_producer_id != NO_PRODUCER_ID:
             return self.next_producer_id, 0
         return self.producer_id, self.producer_epoch
-
-    def _step(self, state: TransactionState) -> Transaction:
-        return self._replace(state=state, previous_producer_id=self.producer_id)
 
     def knows_producer(self, producer_id: int, epoch: int) -> bool:
         """Return whether the id and epoch in an InitProducerId request may belong to this producer."""
@@ -126,7 +126,10 @@ class Transaction(NamedTuple):
         return self._reset(producer_id, 0, last_epoch, timeout_ms, wall_ms)
 
     def _reset(self, producer_id: int, epoch: int, last_epoch: int, timeout_ms: int, wall_ms: int) -> Transaction:
-        return self._step(TransactionState.EMPTY)._replace(
+        return replace(
+            self,
+            state=TransactionState.EMPTY,
+            previous_producer_id=self.producer_id,
             producer_id=producer_id,
             producer_epoch=epoch,
             last_producer_epoch=last_epoch,
@@ -138,7 +141,10 @@ class Transaction(NamedTuple):
 
     def with_partitions(self, partitions: frozenset[TopicPartition], client_version: int, wall_ms: int) -> Transaction:
         """Return the state with these partitions added, starting a transaction if none is open."""
-        return self._step(TransactionState.ONGOING)._replace(
+        return replace(
+            self,
+            state=TransactionState.ONGOING,
+            previous_producer_id=self.producer_id,
             partitions=self.partitions | partitions,
             start_timestamp_ms=wall_ms if self.state in IDLE_STATES else self.start_timestamp_ms,
             last_update_timestamp_ms=wall_ms,
@@ -149,12 +155,13 @@ class Transaction(NamedTuple):
         self, *, commit: bool, client_version: int, wall_ms: int, next_producer_id: int = NO_PRODUCER_ID
     ) -> Transaction:
         """Return the state after the decision to commit or abort. Only the markers remain to be written."""
-        step = self._step(TransactionState.PREPARE_COMMIT if commit else TransactionState.PREPARE_ABORT)
-        if client_version >= EPOCH_BUMPS_FROM:
-            step = step._replace(
-                producer_epoch=min(self.producer_epoch + 1, EPOCH_MAX), last_producer_epoch=self.producer_epoch
-            )
-        return step._replace(
+        bumps = client_version >= EPOCH_BUMPS_FROM
+        return replace(
+            self,
+            state=TransactionState.PREPARE_COMMIT if commit else TransactionState.PREPARE_ABORT,
+            previous_producer_id=self.producer_id,
+            producer_epoch=min(self.producer_epoch + 1, EPOCH_MAX) if bumps else self.producer_epoch,
+            last_producer_epoch=self.producer_epoch if bumps else self.last_producer_epoch,
             start_timestamp_ms=wall_ms if self.state in IDLE_STATES else self.start_timestamp_ms,
             last_update_timestamp_ms=wall_ms,
             client_version=client_version,
@@ -165,14 +172,17 @@ class Transaction(NamedTuple):
         """Return the state after the coordinator aborts the transaction and bumps the epoch to fence the producer."""
         if transaction_version >= EPOCH_BUMPS_FROM:
             return self.prepared(commit=False, client_version=transaction_version, wall_ms=wall_ms)
-        bumped = self._replace(producer_epoch=min(self.producer_epoch + 1, EPOCH_MAX), last_producer_epoch=NO_EPOCH)
+        bumped = replace(self, producer_epoch=min(self.producer_epoch + 1, EPOCH_MAX), last_producer_epoch=NO_EPOCH)
         return bumped.prepared(commit=False, client_version=0, wall_ms=wall_ms)
 
     def completed(self, wall_ms: int) -> Transaction:
         """Return the state after all markers are written."""
         state = TransactionState.COMPLETE_COMMIT if self.is_commit else TransactionState.COMPLETE_ABORT
         producer_id, producer_epoch = self.next_producer
-        return self._step(state)._replace(
+        return replace(
+            self,
+            state=state,
+            previous_producer_id=self.producer_id,
             producer_id=producer_id,
             producer_epoch=producer_epoch,
             next_producer_id=NO_PRODUCER_ID,

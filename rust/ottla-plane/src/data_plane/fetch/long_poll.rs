@@ -160,7 +160,8 @@ impl DataPlane {
             refused,
             ..
         } = *parked;
-        let mut look = self.read_partitions(&fetch.wanted, limits, &mut found, now);
+        let files_max = self.files_max(session_id, limits);
+        let mut look = self.read_partitions(&fetch.wanted, limits, files_max, &mut found, now);
         for (place, code) in refused {
             look.responses[place] = PartitionResponse::error(look.responses[place].partition, code);
         }

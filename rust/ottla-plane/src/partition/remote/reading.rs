@@ -55,7 +55,7 @@ pub struct CachedChunk {
 
 #[derive(Default)]
 pub(super) struct Reads {
-    /// By end offset. The flag is whether the chunk has been read.
+    /// By end offset. The flag is whether the next read of the chunk asks for the chunks after it.
     chunks: BTreeMap<i64, (Arc<CachedChunk>, bool)>,
     wants: Vec<Want>,
     waiters: Vec<(i64, Waiter)>,
@@ -96,12 +96,12 @@ impl State {
 
     fn cached(&mut self, offset: i64) -> Option<Arc<CachedChunk>> {
         let local_start_offset = self.log.log_start_offset;
-        let (_, (cached, is_read)) = self.remote.as_mut()?.reads.chunks.range_mut(offset + 1..).next()?;
+        let (_, (cached, reads_ahead)) = self.remote.as_mut()?.reads.chunks.range_mut(offset + 1..).next()?;
         if !cached.offsets.contains(&offset) || cached.undecided_at.is_some_and(|end| end < local_start_offset) {
             return None;
         }
         let cached = Arc::clone(cached);
-        if !std::mem::replace(is_read, true) && cached.offsets.end < local_start_offset {
+        if std::mem::take(reads_ahead) && cached.offsets.end < local_start_offset {
             self.want(Want::Ahead(cached.offsets.end));
         }
         Some(cached)
@@ -199,18 +199,26 @@ impl Partition {
         remote.map_or_else(Vec::new, |remote| std::mem::take(&mut remote.reads.wants))
     }
 
-    /// Adds a chunk to the cache. The caller bounds the cache by calling `evict_chunk`. Non-blocking.
-    pub fn cache_chunk(&self, chunk: CachedChunk) {
+    /// Adds a chunk to the cache. With `reads_ahead`, its first read causes a `Want::Ahead`. The caller bounds the
+    /// cache by calling `evict_chunk`. Non-blocking.
+    pub fn cache_chunk(&self, chunk: CachedChunk, reads_ahead: bool) {
         if let Some(remote) = &mut lock(&self.state).remote {
-            remote.reads.chunks.insert(chunk.offsets.end, (Arc::new(chunk), false));
+            remote
+                .reads
+                .chunks
+                .insert(chunk.offsets.end, (Arc::new(chunk), reads_ahead));
         }
     }
 
     /// Removes the chunk that ends at `end_offset` from the cache. Non-blocking.
     pub fn evict_chunk(&self, end_offset: i64) {
-        if let Some(remote) = &mut lock(&self.state).remote {
-            remote.reads.chunks.remove(&end_offset);
-        }
+        let mut state = lock(&self.state);
+        let evicted = state
+            .remote
+            .as_mut()
+            .map(|remote| remote.reads.chunks.remove(&end_offset));
+        drop(state); // freeing megabytes can take a millisecond, for which producers must not wait
+        drop(evicted);
     }
 
     /// Runs the reads that wait for `offsets`. Blocking.

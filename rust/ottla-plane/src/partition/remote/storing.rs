@@ -17,6 +17,17 @@ use crate::partition::read::Planned;
 /// Maximum number of segment files that one upload keeps open.
 const SEGMENTS_MAX: usize = 64;
 
+/// The result of `Partition::stage`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Staged {
+    /// There are no new batches, or the partition was held.
+    Nothing,
+    /// The next batch needs a buffer of up to this many bytes.
+    TooLarge(usize),
+    /// The buffer begins with the batches of these offsets, which have this many bytes.
+    Batches(Range<i64>, usize),
+}
+
 impl Partition {
     /// Returns the file ranges of the written records from `offsets.start` on, whatever the partition's role. They end
     /// with the segment that reaches `offsets.end`, at about `max_bytes`, or at `SEGMENTS_MAX` segments.
@@ -67,36 +78,42 @@ impl Partition {
         Compaction::new(Arc::clone(&self.dir), name, self.config(), token)
     }
 
-    /// Returns about `max_bytes` of the next batches for a write-ahead object, with their offsets. Returns `None` if
-    /// there are none, or if the partition was held since `term`. Call it from one thread at a time. Blocking.
+    /// Reads the next batches for a write-ahead object into `buffer`, which must not be empty, unless the partition was
+    /// held since `term`. Call it from one thread at a time. Blocking.
     ///
     /// # Errors
     /// `Storage`, `LogOffline`, `LogClosed`.
-    pub fn stage(&self, term: u64, max_bytes: usize) -> Result<Option<(Range<i64>, Vec<u8>)>> {
+    pub fn stage(&self, term: u64, buffer: &mut [u8]) -> Result<Staged> {
         let staged_offset = {
             let state = lock(&self.state);
             let remote = state.remote.as_ref().filter(|remote| remote.term == term);
             remote.map(|remote| remote.staged_offset)
         };
-        let Some(offset) = staged_offset else { return Ok(None) };
-        let mut bytes = Vec::new();
-        for (file, range) in self.local_ranges(offset..i64::MAX, max_bytes)? {
-            let start = bytes.len();
-            bytes.resize(start + (range.end - range.start) as usize, 0);
-            let read = file.read_exact_at(&mut bytes[start..], range.start);
-            read.map_err(Error::storage("reading records for the bucket"))?;
-        }
-        let Some((last_offset, end)) = whole_batches(&bytes).last() else {
-            return Ok(None);
+        let Some(offset) = staged_offset else {
+            return Ok(Staged::Nothing);
         };
-        bytes.truncate(end);
+        let (mut filled, mut found_bytes) = (0, 0);
+        for (file, range) in self.local_ranges(offset..i64::MAX, buffer.len())? {
+            found_bytes += (range.end - range.start) as usize;
+            let until = found_bytes.min(buffer.len());
+            let read = file.read_exact_at(&mut buffer[filled..until], range.start);
+            read.map_err(Error::storage("reading records for the bucket"))?;
+            filled = until;
+        }
+        let Some((last_offset, end)) = whole_batches(&buffer[..filled]).last() else {
+            return Ok(if found_bytes > filled {
+                Staged::TooLarge(found_bytes)
+            } else {
+                Staged::Nothing
+            });
+        };
         let mut state = lock(&self.state);
         let Some(remote) = state.remote.as_mut().filter(|remote| remote.term == term) else {
-            return Ok(None);
+            return Ok(Staged::Nothing);
         };
         remote.staged_offset = last_offset + 1;
         state.announce();
-        Ok(Some((offset..last_offset + 1, bytes)))
+        Ok(Staged::Batches(offset..last_offset + 1, end))
     }
 
     /// Lets the high watermark advance to `offset`, unless the partition was held since `term`. Non-blocking.

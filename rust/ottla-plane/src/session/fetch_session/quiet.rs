@@ -1,8 +1,10 @@
 //! The quiet partitions of fetch sessions, which an incremental fetch does not read.
 
+use std::collections::BTreeMap;
+
 use ottla_log::log_dir::PartitionId;
 
-use super::{Fetch, FetchSession, FetchSessionCache, Kind};
+use super::{Fetch, FetchSession, FetchSessionCache, Kind, SessionRequest};
 use crate::partition_table::TopicKey;
 use crate::session::fetch::FetchPartition;
 use crate::session::waiting::FetchLimits;
@@ -55,25 +57,20 @@ impl FetchSession {
 }
 
 impl FetchSessionCache {
-    /// Sets the view of a session's next fetch. Call it before `begin`.
-    pub fn set_view(&mut self, session_id: i32, view: View) {
-        if self.has_view(session_id, view) {
-            return;
-        }
-        self.activate_all(session_id);
-        if let Some(session) = self.sessions.get_mut(&session_id) {
-            session.view = Some(view);
+    /// Sets the view of the session that a request continues. Call it before `begin`.
+    pub fn set_view(&mut self, request: SessionRequest, view: View) {
+        if self.continued(request).is_ok_and(|session| session.view != Some(view)) {
+            self.activate_all(request.session_id);
+            if let Some(session) = self.sessions.get_mut(&request.session_id) {
+                session.view = Some(view);
+            }
         }
     }
 
-    fn has_view(&self, session_id: i32, view: View) -> bool {
-        let session = self.sessions.get(&session_id);
-        session.is_some_and(|session| session.view == Some(view))
-    }
-
-    /// Returns the topic of each partition of a session that a fetch with this view would read.
-    pub fn topics(&self, session_id: i32, view: View) -> impl Iterator<Item = &TopicKey> {
-        let (session, is_same) = (self.sessions.get(&session_id), self.has_view(session_id, view));
+    /// Returns the topic of each partition of its session that a request with this view would read.
+    pub fn topics(&self, request: SessionRequest, view: View) -> impl Iterator<Item = &TopicKey> {
+        let session = self.continued(request).ok();
+        let is_same = session.is_some_and(|session| session.view == Some(view));
         let all = session.filter(|_| !is_same).into_iter();
         let active = session.filter(|_| is_same).into_iter();
         all.flat_map(|session| session.partitions.values())
@@ -121,7 +118,8 @@ impl FetchSessionCache {
     }
 
     pub(super) fn activate_all(&mut self, session_id: i32) {
-        let session = self.sessions.get(&session_id).into_iter();
+        let has_quiet = |session: &&FetchSession| session.active.len() < session.partitions.len();
+        let session = self.sessions.get(&session_id).filter(has_quiet).into_iter();
         let positions: Vec<u64> = session.flat_map(|session| session.partitions.keys().copied()).collect();
         for position in positions {
             self.activate_at(session_id, position);
@@ -139,8 +137,10 @@ impl FetchSessionCache {
 
     /// Returns the id, view and parked fetch of each session that has had an incremental fetch. For audits.
     pub fn views(&self) -> impl Iterator<Item = (i32, View, Option<ParkedAt>)> {
-        let sessions = self.by_use.iter().map(|(_, id)| (*id, &self.sessions[id]));
-        sessions.filter_map(|(id, session)| Some((id, session.view?, session.parked_at)))
+        let sessions: BTreeMap<_, _> = self.sessions.iter().collect();
+        sessions
+            .into_iter()
+            .filter_map(|(id, session)| Some((*id, session.view?, session.parked_at)))
     }
 
     /// Returns the number of active partitions in a session.

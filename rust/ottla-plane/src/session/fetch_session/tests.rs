@@ -28,6 +28,7 @@ fn at(high_watermark: i64) -> impl Fn(i32) -> PartitionResponse {
 struct Client {
     cache: FetchSessionCache,
     now_ms: i64,
+    owner: Owner,
 }
 
 impl Client {
@@ -35,6 +36,7 @@ impl Client {
         Self {
             cache: FetchSessionCache::new(slots_max, 7),
             now_ms: 0,
+            owner: None,
         }
     }
 
@@ -50,6 +52,7 @@ impl Client {
             epoch: session.1,
             uses_topic_ids: true,
             is_privileged: false,
+            owner: self.owner,
         };
         let forgotten: Vec<_> = forgotten.iter().map(|p| (TopicKey::Id(TopicId([1; 16])), *p)).collect();
         match self.cache.begin(request, wanted, &forgotten, self.now_ms) {
@@ -145,6 +148,7 @@ fn partitions_are_added_updated_and_removed() {
         epoch: 2,
         uses_topic_ids: true,
         is_privileged: false,
+        owner: None,
     };
     let fetch = client.cache.begin(request, vec![], &[], 0).expect("a good epoch");
     let wanted: Vec<_> = fetch
@@ -181,6 +185,7 @@ fn unknown_session_ids_and_mixed_topic_names_and_ids_are_rejected() {
         epoch: 1,
         uses_topic_ids: false,
         is_privileged: false,
+        owner: None,
     };
     let refused = client
         .cache
@@ -223,6 +228,7 @@ fn a_partition_named_twice_counts_once_with_its_last_entry() {
         epoch: -1,
         uses_topic_ids: true,
         is_privileged: false,
+        owner: None,
     };
     let fetch = client
         .cache
@@ -267,6 +273,7 @@ fn a_follower_evicts_a_consumer_but_is_not_evicted_by_one() {
         epoch: 0,
         uses_topic_ids: true,
         is_privileged: true,
+        owner: None,
     };
     let fetch = client.cache.begin(request, vec![want(0, 0)], &[], 0).expect("new");
     let id = client.cache.finish(fetch, vec![at(5)(0)], 0).session_id;
@@ -291,4 +298,51 @@ fn the_total_number_of_cached_partitions_is_bounded() {
         client.cache.partition_count(),
         CACHED_PARTITIONS_MAX - SESSION_PARTITIONS_MAX + 1
     );
+}
+
+#[test]
+fn a_session_does_not_exist_for_another_owner() {
+    for (owner, other) in [(Some(1), Some(2)), (None, Some(1)), (Some(1), None)] {
+        let mut client = Client::with_slots(10);
+        client.owner = owner;
+        let id = client.open(1);
+        client.owner = other;
+        for epoch in [1, 2] {
+            assert_eq!(client.fetch((id, epoch), vec![], &[0], at(5)).error_code, ID_NOT_FOUND);
+        }
+        for epoch in [FINAL_EPOCH, INITIAL_EPOCH] {
+            assert_eq!(client.fetch((id, epoch), vec![want(0, 0)], &[], at(5)).error_code, 0);
+        }
+        client.owner = owner;
+        assert_eq!(client.fetch((id, 1), vec![], &[], at(5)).session_id, id);
+    }
+}
+
+#[test]
+fn a_full_cache_is_divided_evenly_between_owners() {
+    // The slots run out first, and then the partitions.
+    for (slots, size, each) in [(6, 1, 3), (1000, CACHED_PARTITIONS_MAX as i32 / 6, 3)] {
+        let mut client = Client::with_slots(slots);
+        let mut opened = Vec::new();
+        for owner in [1, 2, 1] {
+            client.owner = Some(owner);
+            opened.push((0..7).take_while(|_| client.open(size) != 0).count());
+        }
+        assert_eq!(opened, [2 * each, each, 0]);
+        client.cache.close_all_of(1);
+        assert_eq!((client.cache.len(), client.cache.sessions.len()), (each, each));
+        assert_eq!(client.cache.partition_count(), each * size as usize);
+    }
+}
+
+#[test]
+fn a_name_that_no_topic_can_have_is_not_kept() {
+    let named = |length: usize| vec![(TopicKey::Name("x".repeat(length).into()), want(0, 0).1)];
+    let mut client = Client::with_slots(10);
+    let response = client.fetch((0, 0), named(250), &[], at(5));
+    assert_eq!((response.session_id, partitions(&response)), (0, vec![0]));
+    let id = client.fetch((0, 0), named(249), &[], at(5)).session_id;
+    assert_ne!(id, 0);
+    assert_eq!(client.fetch((id, 1), named(250), &[], at(5)).error_code, ID_NOT_FOUND);
+    assert!(client.cache.is_empty());
 }

@@ -1,0 +1,92 @@
+//! Calls the functions of serdes. The built-in ones for text and JSON need no call.
+
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyString};
+use pyo3::{ffi, intern};
+
+use crate::json::JsonEncoder;
+
+/// Calls a function with up to three arguments. In the stable ABI of Python 3.11, `call1` creates a tuple for them.
+#[inline]
+pub fn call<'py, const N: usize>(
+    function: &Bound<'py, PyAny>,
+    arguments: [&Bound<'py, PyAny>; N],
+) -> PyResult<Bound<'py, PyAny>> {
+    const { assert!(N <= 3) };
+    let at = |index| {
+        arguments
+            .get(index)
+            .map_or(std::ptr::null_mut(), |each: &&Bound<PyAny>| each.as_ptr())
+    };
+    // SAFETY: the arguments are live objects that end with a null pointer, and the result is a new reference or null.
+    unsafe {
+        let result = ffi::PyObject_CallFunctionObjArgs(function.as_ptr(), at(0), at(1), at(2), at(N));
+        Bound::from_owned_ptr_or_err(function.py(), result)
+    }
+}
+
+pub fn bytes_or_none<'py>(py: Python<'py>, data: Option<&[u8]>) -> Bound<'py, PyAny> {
+    data.map_or_else(|| py.None().into_bound(py), |data| PyBytes::new(py, data).into_any())
+}
+
+/// A serde's `serialize`.
+pub enum Serializer<'a, 'py> {
+    Text(&'a Bound<'py, PyAny>),
+    Json(&'a JsonEncoder),
+    Other(&'a Bound<'py, PyAny>),
+}
+
+impl<'a, 'py> Serializer<'a, 'py> {
+    pub fn new(function: &'a Bound<'py, PyAny>) -> PyResult<Self> {
+        let py = function.py();
+        Ok(match function.cast_exact::<JsonEncoder>() {
+            Ok(encoder) => Self::Json(encoder.get()),
+            _ if function.is(py.get_type::<PyString>().getattr(intern!(py, "encode"))?) => Self::Text(function),
+            _ => Self::Other(function),
+        })
+    }
+
+    #[inline]
+    pub fn write(&self, object: &Bound<'py, PyAny>, scratch: &mut Vec<u8>) -> PyResult<Bound<'py, PyAny>> {
+        match self {
+            Self::Text(_) if object.is_exact_instance_of::<PyString>() => {
+                Ok(object.cast_exact::<PyString>()?.encode_utf8()?.into_any())
+            }
+            Self::Json(encoder) => encoder.encode(object, scratch),
+            Self::Text(function) | Self::Other(function) => call(function, [object]),
+        }
+    }
+}
+
+/// A serde's `deserialize`.
+pub struct Deserializer {
+    function: Py<PyAny>,
+    /// Whether it is `bytes.decode`, which needs no intermediate object.
+    is_text: bool,
+}
+
+impl Deserializer {
+    pub fn new(function: Bound<'_, PyAny>) -> PyResult<Self> {
+        let py = function.py();
+        Ok(Self {
+            is_text: function.is(py.get_type::<PyBytes>().getattr(intern!(py, "decode"))?),
+            function: function.unbind(),
+        })
+    }
+
+    #[inline]
+    pub fn read<'py>(&self, py: Python<'py>, data: Option<&[u8]>) -> PyResult<Bound<'py, PyAny>> {
+        match data {
+            Some(data) if self.is_text => Ok(PyString::from_bytes(py, data)?.into_any()),
+            _ => self.read_object(bytes_or_none(py, data)),
+        }
+    }
+
+    #[inline]
+    pub fn read_object<'py>(&self, data: Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        if data.is_none() {
+            return Ok(data);
+        }
+        call(self.function.bind(data.py()), [&data])
+    }
+}
