@@ -29,7 +29,7 @@ def takeover(directory: Path) -> None:
 
 
 def changelog(directory: Path) -> None:
-    for keys in (KEYS, KEYS * UPDATES):  # the second store does not fit the default memory budget
+    for keys in (KEYS, KEYS * UPDATES):  # the second store fills the default memory budget
         replay(directory / str(keys), keys)
 
 

@@ -5,11 +5,15 @@ from __future__ import annotations
 import datetime
 import json
 import random
+import struct
+from collections import OrderedDict
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from ottla._native import FetchedRecords, RecordSlice, RowBuffer, build_batch
 from ottla.client import ProducerRecord, serializers
 from ottla.streams import (
     JoinWindows,
@@ -23,9 +27,10 @@ from ottla.streams import (
     TopologyTestDriver,
     serdes,
 )
+from ottla.streams.core.partition_group import Deadline
 from ottla.streams.core.task import Task
 from ottla.streams.records import InputRecord
-from ottla.streams.runtime.disk import TaskDatabase
+from ottla.streams.runtime.disk import DiskKeyValues, TaskDatabase
 from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.stores.memory import MemoryEngines
 
@@ -38,7 +43,17 @@ VALUES = [
     {"é\n": "".join(map(chr, range(200))) + "\u2028\N{GRINNING FACE}", "b": -(10**30), "c": None, "d": False},
     *({"a": x} for x in (float("nan"), -float("inf"), 1e16, 1e16 - 2, 1e-4, 0.99e-4, -0.0, 5.0, 0.1 + 0.2, (1e22,))),
     {True: 1},
+    [2**63 - 1, -(2**63), {"a": [{}, [], ("", None, True, 1e-7, -1.5e300, 5e-324)]}],
+    [OrderedDict(b=1, a=2), HTTPStatus.OK],
+    json.loads("[" * 40 + "]" * 40),
 ]
+
+
+def fetched(topic: str, records: list[InputRecord]) -> RecordSlice:
+    """The records as a consumer returns them, in batches of seven."""
+    rows = [(r.key, r.value, r.timestamp, list(r.headers)) for r in records]
+    data = b"".join(build_batch(rows[at : at + 7], base_offset=records[at].offset) for at in range(0, len(rows), 7))
+    return FetchedRecords(topic, 0, data, 0, []).take_slice(len(rows))
 
 
 @pytest.mark.parametrize("value", VALUES, ids=repr)
@@ -46,6 +61,14 @@ def test_json_is_written_and_read_as_by_the_json_module(value: Any) -> None:
     data = serdes.JSON.serialize(value)
     assert data == json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
     assert repr(serdes.JSON.deserialize(data)) == repr(json.loads(data))
+
+
+def test_random_floats_are_written_as_by_the_json_module() -> None:
+    chance = random.Random(0)
+    numbers = [chance.uniform(-1, 1) * 10.0 ** chance.randrange(-6, 19) for _ in range(20_000)]
+    numbers += [chance.randrange(2**53) / 2 ** chance.randrange(12) for _ in range(20_000)]
+    numbers += [*struct.unpack("2000d", chance.randbytes(16_000)), *(10.0**n for n in range(-6, 19))]
+    assert [x for x in numbers if serdes.JSON.serialize(x) != json.dumps(x).encode()] == []
 
 
 def test_json_accepts_and_rejects_what_the_json_module_does() -> None:
@@ -57,6 +80,8 @@ def test_json_accepts_and_rejects_what_the_json_module_does() -> None:
     for value in (b"", {1}, datetime.date.min):
         with pytest.raises(TypeError):
             serdes.JSON.serialize({"a": value})
+    with pytest.raises(UnicodeEncodeError):
+        serdes.JSON.serialize({"a": "\ud800"})
     circular: list[Any] = []
     circular.append(circular)
     for value in (circular, float("nan")):
@@ -118,6 +143,14 @@ def load(kind: str) -> StreamsBuilder:
         stream = grouped.count().to_stream()
     elif kind == "sum":
         stream = grouped.aggregate(int, add).filter(lambda _, total: total % 3).to_stream()
+    elif kind == "cogroup":
+        other = builder.stream("b").group_by_key()
+        stream = (
+            grouped.cogroup(add)
+            .cogroup(other, lambda _, n, total: -(total or 0) * 10**18 % 10**30)
+            .aggregate(int)
+            .to_stream()
+        )
     elif kind == "sessions":
         sessions = grouped.windowed_by(SessionWindows(inactivity_gap_ms=12, grace_ms=5))
         stream = sessions.aggregate(int, add, lambda _, one, two: one + two).to_stream()
@@ -129,7 +162,7 @@ def load(kind: str) -> StreamsBuilder:
 
 
 @pytest.mark.parametrize("seed", range(3))
-@pytest.mark.parametrize("kind", ["stateless", "count", "sum", "tumbling", "hopping", "sessions", "join"])
+@pytest.mark.parametrize("kind", ["stateless", "count", "sum", "cogroup", "tumbling", "hopping", "sessions", "join"])
 def test_runs_and_flushed_columns_have_the_results_of_single_records_in_kafkas_cache(
     kind: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -140,16 +173,16 @@ def test_runs_and_flushed_columns_have_the_results_of_single_records_in_kafkas_c
         topology = load(kind).build()
         task = Task(topology, config, now_ms=0, budget=budget, engines=engines, partition_count=lambda _: 3)
         for first in range(0, 1_500, 100):
-            for topic in "bc" if kind == "join" else "a":
+            for topic in {"join": "bc", "cogroup": "ab"}.get(kind, "a"):
                 records = []
                 for n in range(first, first + 100):
-                    key = chance.choice([None, *[b"%d" % k for k in range(6)] * 4])
+                    key = chance.choice([None, b"\xff", *[b"%d" % k for k in range(6)] * 6])
                     value = chance.choice(
                         [None, b"{", b"NaN" if kind == "join" else b"null", *[b"%d" % k for k in range(40)]]
                     )
                     time = max(0, n - chance.choice([0] * 12 + [1, 4, 15, 70])) // 2 * 2
                     records.append(InputRecord(n, time, key, value, (("h", b"1"),) * (chance.random() < 0.05)))
-                task.inputs.add_records(topic, records)
+                task.inputs.add(topic, fetched(topic, records)) if is_fast else task.inputs.add_records(topic, records)
             while task.is_processable():
                 task.process_many(37) if is_fast else task.process()
             task.commit()
@@ -164,6 +197,31 @@ def test_runs_and_flushed_columns_have_the_results_of_single_records_in_kafkas_c
     assert len(fast[0]) > 80
 
 
+@pytest.mark.parametrize("handler", ["log-and-fail", "log-and-continue"])
+def test_an_aggregation_counts_its_cache_entries_and_shows_them_to_queries(handler: str) -> None:
+    builder, budget = StreamsBuilder(), CacheBudget(1 << 20)
+    budget.keeps_clean, budget.max_entries = False, 3
+    windows = builder.stream("a").group_by_key().windowed_by(TimeWindows(size_ms=10, grace_ms=100))
+    windows.aggregate(str, lambda _, n, text: text + "x" * n, Materialized(name="s"))
+    config = StreamsConfig.parse({"processing.exception.handler": handler})
+    task = Task(builder.build(), config, now_ms=0, budget=budget)
+    store, (cache,) = task.state.stores["s"], task.state.caches
+    wanted = {0: "", 10: "", 20: "", 30: ""}
+    for offset, (time, length) in enumerate([(11, 1), (2, 50), (10, 0), (25, 2), (1, 3), (30, 1), (12, 90)]):
+        task.inputs.add_records("a", [InputRecord(offset, time, b"k", b"%d" % length)])
+        task.process_many(1)
+        wanted[time // 10 * 10] += "x" * length
+        assert {start: found.value for start, found in store.fetch("k", 0, 99)} == {
+            s: x for s, x in wanted.items() if x
+        }
+        assert len(list(store.fetch_all())) == len(list(filter(None, wanted.values())))
+        assert (budget.entries, budget.used_bytes) == (len(cache.entries), sum(e[4] for e in cache.entries.values()))
+    assert (budget.flushes, budget.entries, store.fetch_one("k", 10**19)) == (1, 1, None)
+    assert cache.entries[b"k", 10][3].offset == (-1 if handler == "log-and-fail" else 6)
+    task.close()
+    assert (budget.entries, budget.used_bytes) == (0, 0)
+
+
 @pytest.mark.parametrize("node", ["filter", "mapper", "sum"])
 def test_an_error_in_a_run_names_its_node_and_record(node: str) -> None:
     def check(name: str, number: int) -> int:
@@ -174,10 +232,67 @@ def test_an_error_in_a_run_names_its_node_and_record(node: str) -> None:
     stream = builder.stream("a").filter(lambda _, n: check("filter", n) > 0, name="filter")
     grouped = stream.map_values(lambda n: check("mapper", n), name="mapper").group_by_key()
     grouped.aggregate(int, lambda _, n, total: total + check("sum", n), name="sum")
-    task = Task(builder.build(), StreamsConfig(), now_ms=0)
-    task.inputs.add_records("a", [InputRecord(n, n, b"k", b"%d" % n) for n in range(10)])
+    budget = CacheBudget(1 << 20)
+    budget.keeps_clean = False
+    task = Task(builder.build(), StreamsConfig(), now_ms=0, budget=budget)
+    task.inputs.add("a", fetched("a", [InputRecord(n, n, b"k", b"%d" % n) for n in range(10)]))
     with pytest.raises(StreamsError, match=f"^{node} failed for the record at a-0 offset 7"):
         task.process_many(10)
+
+
+def test_short_time_slices_do_not_prefetch_a_record_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    wanted: list[bytes] = []
+    monkeypatch.setattr(DiskKeyValues, "prefetch", lambda _, keys: wanted.extend(keys))
+    monkeypatch.setattr("ottla.streams.core.task._PREFETCH_RECORDS", 40)
+    builder, database = StreamsBuilder(), TaskDatabase(tmp_path)
+    builder.stream("a").group_by_key().count(Materialized(name="s"))
+    task = Task(builder.build(), StreamsConfig(), now_ms=0, engines=database)
+    for offsets in (range(50), range(50, 100)):
+        task.inputs.add("a", fetched("a", [InputRecord(n, n, b"%d" % n, b"1") for n in offsets]))
+        while task.is_processable():
+            assert task.process_many(1_000, Deadline(lambda: 1.0, 0.0)) == 1
+    assert wanted == [b"%d" % n for n in range(100) if n not in (0, 40, 50, 90)]
+    assert [found.value for _, found in task.state.stores["s"].all()] == [1] * 100
+    database.close()
+
+
+def test_a_run_stops_at_a_record_without_a_timestamp_and_at_one_that_is_too_large() -> None:
+    builder = StreamsBuilder()
+    builder.stream("a").to("out")
+    for last, text in (
+        (InputRecord(2, -1, None, b"1"), "offset 2: .* no timestamp"),
+        (InputRecord(2, 2, None, b"123"), "offset 2: the record needs"),
+    ):
+        task = Task(builder.build(), StreamsConfig(), now_ms=0)
+        task.collector.record_bytes_max = 2
+        task.inputs.add("a", fetched("a", [InputRecord(0, 0, b"k", b"1"), InputRecord(1, 1, b"k", None), last]))
+        with pytest.raises(StreamsError, match=text):
+            task.process_many(10)
+        assert task.collector.rows == [("out", None, b"k", b"1", 0, ()), ("out", None, b"k", None, 1, ())]
+        assert list(task.record_counts().values()) == [2, 3]
+
+
+@pytest.mark.parametrize("prefix", [b"", b"a common prefix"])
+def test_a_row_buffer_equals_a_dictionary_and_reclaims_replaced_rows(prefix: bytes) -> None:
+    chance, buffer, size_bytes = random.Random(0), RowBuffer(), 0
+    rows: dict[bytes, bytes | None] = {}
+    dirty: set[bytes] = set()
+    keys = [prefix + bytes(chance.choices(b"\0\0\0\xff", k=chance.randrange(12))) for _ in range(200)]
+    for step in range(10_000):
+        key, is_dirty = chance.choice(keys), chance.random() < 0.8
+        assert buffer.get(key, 0) == rows.get(key, 0)
+        rows[key] = chance.choice([None, b"", chance.randbytes(3), chance.randbytes(50)])
+        size_bytes += buffer.put(key, rows[key], is_dirty)
+        dirty |= {key} if is_dirty else set()
+        assert size_bytes == buffer.size_bytes < 30_000
+        if step % 50 == 49:
+            written, values, deleted = buffer.take_dirty(25) or ([], [], [])
+            taken = sorted(dirty)[: len(written) + len(deleted)]
+            assert list(map(bytes, deleted)) == [key for key in taken if rows[key] is None]
+            assert list(zip(written, values, strict=True)) == [(k, rows[k]) for k in taken if rows[k] is not None]
+            dirty, size_bytes = dirty - set(taken), buffer.size_bytes
+            assert not dirty or 25 in (len(written), len(deleted))
+    assert (len(buffer), buffer.missing([None, b"absent", *rows])) == (len(rows), [b"absent"])
 
 
 @pytest.mark.parametrize("memory_bytes", [0, 20_000, 1 << 24])
@@ -204,7 +319,7 @@ def test_a_disk_store_equals_a_memory_store_across_evictions_and_restarts(
         time = max(0, step // 10 - int(chance.expovariate(0.15))) * 100
         start, last = time - chance.choice([0, 100]), time + chance.choice([0, 500, 10**19])
         if kind == "key_values":
-            writes = [("put", key, value), ("put_all", {key: value, b"%d" % step: value})]
+            writes = [("put", key, value), ("put_all", [key, b"%d" % step], [value, value])]
             reads = [("get", key), ("range", key, key + b"5")]
             if step % 7 == 0:
                 disk.prefetch([None, key, *(b"%d" % n for n in range(max(0, step - 150), step + 5))])

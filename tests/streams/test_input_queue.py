@@ -12,7 +12,11 @@ from ottla.streams.records import InputRecord
 def test_a_few_large_records_fill_a_queue() -> None:
     serde = SimpleNamespace(deserialize=len)
     settings: Any = SimpleNamespace(
-        key_serde=serde, value_serde=serde, timestamp_extractor=None, default_timestamp_extractor=None
+        key_serde=serde,
+        value_serde=serde,
+        timestamp_extractor=None,
+        default_timestamp_extractor=None,
+        kafka_exact=False,
     )
     queue = RecordQueue("t", settings, settings, settings, lambda *_: None)
     queue.add([InputRecord(offset, 0, None, bytes(QUEUE_BYTES_MAX // 4), ()) for offset in range(4)])

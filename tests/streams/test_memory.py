@@ -103,7 +103,7 @@ def test_all_tasks_and_stores_stay_in_one_budget(tmp_path: Path) -> None:
     topology = builder.build()
 
     def memory_bytes(budget_bytes: int) -> int:
-        """Return Python's memory use after 1800 keys in three tasks, plus the memory that SQLite may use."""
+        """Return Python's memory use after 1800 keys in three tasks, plus the row buffers and SQLite's limit."""
         given = {"application.id": "a", "bootstrap.servers": "-", "state.dir": tmp_path / str(budget_bytes)}
         settings = RuntimeSettings.parse(given | {"state.memory.max.bytes": budget_bytes})
         environment = Environment(topology, StreamsConfig(), settings, on_restored=print, on_remote_shutdown=print)
@@ -128,6 +128,7 @@ def test_all_tasks_and_stores_stay_in_one_budget(tmp_path: Path) -> None:
             tracemalloc.stop()
         for task in tasks:
             held -= 1024 * task._database.execute("PRAGMA cache_size", one=True)[0]
+            held += sum(engine._rows.size_bytes for engine in task._database._buffered)
             assert [len(list(store.all())) for store in task.task.state.stores.values()] == [600, 600]
             task.close()
         environment.close()

@@ -42,16 +42,16 @@ def test_a_restore_of_several_partitions_creates_few_objects_at_a_time(
     with Streams(counted(keys, counts), lab.config()):
         lab.totals(counts, wanted)
 
-    def build(records: list[Any]) -> Any:
+    def build(records: Any) -> Any:
         steps.append(len(records))
         return source_records(records)
 
-    monkeypatch.setattr("ottla.streams.runtime.client.source_records", build)
+    monkeypatch.setattr("ottla.streams.runtime.stream_task.source_records", build)
     with Streams(counted(keys, counts), lab.config(state_dir=lab.directory / "elsewhere")) as streams:
         streams.wait(timeout_s=TIMEOUT_S)
         assert contents(streams) == wanted
     assert sum(steps) == len(wanted)
-    assert 2 * max(steps) < 700  # two objects for each record, and the threshold of Python 3.11's garbage collector
+    assert max(steps) < 700  # the threshold of Python 3.11's garbage collector
 
 
 def test_a_restore_reads_past_an_open_transaction(lab: Lab) -> None:

@@ -17,7 +17,6 @@ import httpx
 import pytest
 
 import ottla
-from ottla._native import source_records
 from ottla.client._consumer.core.membership import Membership, Outcome
 from ottla.client._producer.partitioner import partition_for
 from ottla.client.sync import Admin, Producer
@@ -52,17 +51,19 @@ def test_an_application_runs_alongside_an_event_loop(lab: Lab, backend: str) -> 
     anyio.run(main, backend=backend)
 
 
-def test_records_are_built_on_the_stream_thread(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    lines, counts, threads = lab.topic("lines"), lab.topic("counts"), set()
+@pytest.mark.parametrize("kafka_exact", [False, True])
+def test_records_are_read_on_the_stream_thread(lab: Lab, kafka_exact: bool) -> None:
+    lines, copies, threads = lab.topic("lines"), lab.topic("copies"), set()
 
-    def build(records: list[Any]) -> Any:
+    def read(data: bytes) -> int:
         threads.add(threading.current_thread().name)
-        return source_records(records)
+        return int(data)
 
-    monkeypatch.setattr("ottla.streams.runtime.client.source_records", build)
-    lab.write(lines, "a b a")
-    with Streams(word_count(lines, counts), lab.config()) as streams:
-        lab.totals(counts, {"a": 2, "b": 1})
+    builder = StreamsBuilder()
+    builder.stream(lines, value_serde=serdes.Serde(bytes, read)).to(copies, value_serde=serdes.LONG)
+    lab.write(lines, ("a", "2"), ("b", "1"))
+    with Streams(builder.build(), lab.config(), kafka_exact=kafka_exact) as streams:
+        lab.totals(copies, {"a": 2, "b": 1})
         assert threads == {thread["name"] for thread in streams.status()["threads"]}
 
 

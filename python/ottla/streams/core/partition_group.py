@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
-from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from ottla._common import fast_json
+from ottla._native import RecordSlice, SourceRecords, SourceRun, source_records
 from ottla.streams.config import StreamsConfig
 from ottla.streams.core.context import TaskContext
 from ottla.streams.core.heap import Heap
 from ottla.streams.errors import StreamsError
 from ottla.streams.node_specs import SourceSpec
-from ottla.streams.operators.node import Columns, Node, Run, convert_all
+from ottla.streams.operators.node import Columns, Node, convert_all
 from ottla.streams.records import NO_TIMESTAMP, InputRecord, Record, SourceRecord
 
 QUEUE_BYTES_MAX = 8 << 20
-_key_of: Final = attrgetter("key")
 
 Queued: TypeAlias = tuple[Any, Any, int, SourceRecord]
 """Key, value, timestamp and source of a deserialized record. Timestamp -1 marks a placeholder for skipped records."""
@@ -40,6 +37,7 @@ class RecordQueue:
     __slots__ = (
         "_extractor",
         "_head",
+        "_is_exact",
         "_key",
         "_on_error",
         "_quick_value",
@@ -49,6 +47,7 @@ class RecordQueue:
         "_value",
         "added",
         "node",
+        "prefetched",
         "time",
     )
 
@@ -63,6 +62,8 @@ class RecordQueue:
         """`on_error` is called for a record that cannot be deserialized, and raises unless it is to be skipped."""
         self.node = node
         self.added = 0
+        self.prefetched = 0
+        """How many of the added records a prefetch of their rows has covered or passed."""
         self.time = NO_TIMESTAMP
         """The partition time: the highest timestamp taken so far."""
         self._topic = topic
@@ -72,7 +73,8 @@ class RecordQueue:
         """If this fails, `read_head` tries `_value`."""
         self._extractor = spec.timestamp_extractor or config.default_timestamp_extractor
         self._on_error = on_error
-        self._raw: deque[SourceRecord] = deque()
+        self._is_exact = config.kafka_exact
+        self._raw = SourceRecords()
         self._head: Queued | None = None
         self._size = 0.0
         """The average bytes of key and value in the buffered records."""
@@ -92,18 +94,22 @@ class RecordQueue:
         return self._head[3].offset
 
     def next_keys(self, count: int) -> Iterator[bytes | None]:
-        """The serialized keys of up to `count` records after the first one."""
-        return map(_key_of, islice(self._raw, count))
+        """The serialized keys of up to `count` records after the first one. They are created only if they are read."""
+        yield from self._raw.peek_keys(count)
 
     def is_full(self, records_max: int) -> bool:
         """Whether it holds `records_max` records, or about `QUEUE_BYTES_MAX` of keys and values."""
         return len(self) >= records_max or len(self) * self._size >= QUEUE_BYTES_MAX
 
-    def add(self, records: Sequence[SourceRecord]) -> None:
-        new_bytes = sum([len(record.key or b"") + len(record.value or b"") for record in records])
-        self._size = (self._size * len(self) + new_bytes) / max(len(self) + len(records), 1)
+    def add(self, records: RecordSlice | Sequence[SourceRecord]) -> None:
+        if self._is_exact and isinstance(records, RecordSlice):  # Kafka's sinks modify the input record
+            records = [
+                SourceRecord(r.topic, r.partition, InputRecord(r.offset, r.timestamp, r.key, r.value, r.headers))
+                for r in source_records(records)
+            ]
+        old_bytes = self._size * len(self)
+        self._size = (old_bytes + self._raw.extend(records)) / max(len(self), 1)
         self.added += len(records)
-        self._raw.extend(records)
         self.read_head()
 
     def take(self) -> Queued:
@@ -155,59 +161,48 @@ class RecordQueue:
         """Whether the next record is a real one, and timestamps need no function. `run` and `run_with` require this."""
         return self._extractor is None and self.head_timestamp() >= 0
 
-    def run(self, context: TaskContext, limit: int, deadline: Deadline) -> Run:
-        """Like `take_run`, for `Node.process_run`. It sets only the context's source. Call `read_head` afterwards."""
-        raw, read_key, read_value, (clock, until) = self._raw, self._key, self._quick_value, deadline
-        assert self._head is not None
-        (key, value, timestamp, source), self._head = self._head, None
-        time, context.source = max(self.time, timestamp), source
-        yield key, value, timestamp, source.headers
-        for _ in range(min(limit - 1, len(raw))):
-            source = raw.popleft()
-            key, value, timestamp = source.key, source.value, source.timestamp
-            try:
-                if timestamp < 0 or clock() > until:
-                    raw.appendleft(source)
-                    break
-                key, value = key if key is None else read_key(key), value if value is None else read_value(value)
-            except Exception:
-                raw.appendleft(source)
-                break
-            if timestamp > time:  # noqa: PLR1730  # calling max() is several times slower
-                time = timestamp
-            context.source = source
-            yield key, value, timestamp, source.headers
-        self.time = time
+    def _start_run(self, limit: int, deadline: Deadline) -> SourceRun:
+        head, self._head = self._head, None
+        assert head is not None
+        return SourceRun(head, self._raw, self._key, self._quick_value, limit, deadline)
+
+    def run(self, context: TaskContext, limit: int, deadline: Deadline) -> None:
+        """Forward the records of `take_run` to `Node.process_run`. Call `read_head` afterwards.
+
+        Of the context, this sets only the source: to a view of the current record, which nothing may keep.
+        """
+        run: Any = self._start_run(limit, deadline)
+        context.source = run
+        try:
+            self.node.forward_run(run)
+        finally:
+            context.source = run.source
+        self.time = max(self.time, run.time)
 
     def run_with(
         self, other: RecordQueue, context: TaskContext, limit: int, deadline: Deadline, order: list[RecordQueue]
     ) -> None:
         """Like `take_alternating`, but forwards the records as `run` does. Then call `read_head` of `order[0]`."""
-        (clock, until), queue, waiting = deadline, self, other._head
-        assert self._head is not None
-        assert waiting is not None
-        (key, value, timestamp, source), self._head = self._head, None
-        for left in range(limit - 1, -1, -1):
-            if timestamp > queue.time:  # noqa: PLR1730  # calling max() is several times slower
-                queue.time = timestamp
-            context.source, forward, raw = source, queue.node.forward, queue._raw
-            forward(key, value, timestamp, source.headers)
-            if not (left and raw) or (timestamp := (source := raw[0]).timestamp) < 0 or clock() > until:
-                break
-            try:
-                key = None if source.key is None else queue._key(source.key)
-                value = None if source.value is None else queue._quick_value(source.value)
-            except Exception:
-                break
-            raw.popleft()
-            if timestamp >= waiting[2]:
-                queue, other, waiting, (key, value, timestamp, source) = (
-                    other,
-                    queue,
-                    (key, value, timestamp, source),
-                    waiting,
-                )
-        queue._head, other._head, order[0], order[1] = None, waiting, queue, other
+        run: Any
+        record: Any
+        queue, run, other_run = self, self._start_run(limit, deadline), other._start_run(limit, deadline)
+        record, waiting = next(run), next(other_run)
+        try:
+            for left in range(limit - 1, -1, -1):
+                key, value, timestamp, headers = record
+                if timestamp > queue.time:  # noqa: PLR1730  # calling max() is several times slower
+                    queue.time = timestamp
+                context.source, forward = run, queue.node.forward
+                forward(key, value, timestamp, headers)
+                if not left or not (record := next(run, ())):
+                    break
+                if record[2] >= waiting[2]:
+                    queue, other = other, queue
+                    run, other_run = other_run, run
+                    record, waiting = waiting, record
+        finally:
+            context.source, other._head = run.source, (*waiting[:3], other_run.source)
+        order[0], order[1] = queue, other
 
     def take_alternating(
         self, other: RecordQueue, limit: int, deadline: Deadline, order: list[RecordQueue]
@@ -235,14 +230,14 @@ class RecordQueue:
         """Take up to `limit` records as columns. Takes none and returns None if any needs individual handling."""
         if self._extractor is not None or self._head is None or self._head[2] < 0:
             return None
-        sources = [self._head[3], *islice(self._raw, limit - 1)]
+        sources = [self._head[3], *(self._raw.popleft() for _ in range(min(limit - 1, len(self._raw))))]
         keys = convert_all(self._key, [source.key for source in sources])
         values = convert_all(self._value, [source.value for source in sources])
         timestamps = [source.timestamp for source in sources]
         if keys is None or values is None or min(timestamps) < 0:
+            for source in reversed(sources[1:]):
+                self._raw.appendleft(source)
             return None
-        for _ in range(len(sources) - 1):
-            self._raw.popleft()
         self._head, self.time = None, max(self.time, *timestamps)
         self.read_head()
         return Columns(keys, values, timestamps, [source.headers for source in sources], sources)
@@ -299,7 +294,7 @@ class PartitionGroup:
         self._partition, self._idle_ms = partition, max_idle_ms
         self._idle_until: dict[str, int] = {}
 
-    def add(self, topic: str, records: Sequence[SourceRecord]) -> None:
+    def add(self, topic: str, records: RecordSlice | Sequence[SourceRecord]) -> None:
         """Enqueue records. Raises StreamsError if one cannot be deserialized, unless the handler skips it."""
         queue = self.queues[topic]
         was_empty = not queue

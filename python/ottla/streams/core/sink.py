@@ -8,6 +8,7 @@ from operator import add
 from struct import Struct
 from typing import Any, Final
 
+from ottla._native import append_rows
 from ottla.client.lowlevel import partition_for
 from ottla.errors import KafkaError
 from ottla.streams import serdes
@@ -69,20 +70,15 @@ class SinkNode(Node):
             self.context.source.key = self.context.source.value = None
 
     def process_run(self, records: Run) -> None:
-        write_key, write_value, topic = self._serialize_key, self._serialize_value, self._topic
-        append, size_max, is_plain = self._collector.rows.append, self._collector.record_bytes_max, self._is_plain
-        for key, value, timestamp, headers in records:
-            if is_plain and value is not None and not headers:
-                try:
-                    key_data, value_data = None if key is None else write_key(key), write_value(value)
-                    is_valid = len(key_data or b"") + len(value_data) <= size_max
-                except Exception:
-                    is_valid = False  # `process` reports the error
-                if is_valid:
-                    append((topic, None, key_data, value_data, timestamp, headers))
-                    self.count += 1
-                    continue
-            self.process(key, value, timestamp, headers)
+        if not self._is_plain:
+            super().process_run(records)
+            return
+        rows, size_max = self._collector.rows, self._collector.record_bytes_max
+        count = self.count - len(rows)  # only stateless nodes precede a sink in a run, so all new rows are its own
+        try:
+            append_rows(rows, records, self._topic, self._serialize_key, self._serialize_value, size_max, self.process)
+        finally:
+            self.count = count + len(rows)
 
     def _route(self, key: Any, value: Any) -> tuple[str, Iterable[int | None]]:
         spec, context, topic = self._spec, self.context, self._topic

@@ -109,7 +109,7 @@ class Task:
         }
         self._buffering = [node for node in self._nodes.values() if isinstance(node, BufferingNode)]
         self._expiring = [store for store in self.state.stores.values() if getattr(store, "expiry", None) is not None]
-        self._reads_context |= bool(self._expiring)
+        self._reads_context |= bool(self._expiring) or any(cache.keeps_sources for cache in self.state.caches)
         if opened:
             self.open()
 
@@ -170,7 +170,7 @@ class Task:
                 run = left if other is not None else self._prefetch(queue, left)
                 if other is None and queue.is_plain and not self._reads_context:
                     with self._running([queue]):
-                        queue.node.forward_run(queue.run(context, run, deadline))
+                        queue.run(context, run, deadline)
                 else:
                     self._forward(queue.node, queue.take_run(run, before, deadline))
             left -= max(1, buffered - len(queue))
@@ -181,11 +181,20 @@ class Task:
         return limit - left
 
     def _prefetch(self, queue: RecordQueue, limit: int) -> int:
-        """Let stores load the rows of the next records together. Returns how many of `limit` records that covers."""
-        for store in self._read_by_key[queue.node.name]:
-            limit = min(limit, _PREFETCH_RECORDS)
-            store.prefetch(queue.next_keys(limit - 1))
-        return limit
+        """Let stores load the rows of the next records together. Returns how many of `limit` records that covers.
+
+        No record is covered twice. Stores may evict the rows before their use, and loading them again for each time
+        slice could leave it time for only one record.
+        """
+        if not (stores := self._read_by_key[queue.node.name]):
+            return limit
+        taken = queue.added - len(queue)
+        if queue.prefetched <= taken:
+            count = min(limit, _PREFETCH_RECORDS, len(queue))
+            queue.prefetched = taken + count
+            for store in stores:
+                store.prefetch(queue.next_keys(count - 1))
+        return min(limit, queue.prefetched - taken)
 
     def _forward_alternating(self, queue: RecordQueue, other: RecordQueue, limit: int, deadline: Deadline) -> int:
         """Process the two inputs of a join without a heap operation for each record. `queue` was just popped."""

@@ -11,15 +11,13 @@ import math
 import re
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
-from itertools import groupby
-from operator import attrgetter
 from types import TracebackType
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeVar
 
 import anyio
 
 from ottla._common.topic_partition import TopicPartition
-from ottla._native import RecordSlice, source_records
+from ottla._native import RecordSlice
 from ottla.client import (
     EARLIEST,
     LATEST,
@@ -34,7 +32,6 @@ from ottla.client import (
 )
 from ottla.client.lowlevel import Tasks, now_ms
 from ottla.errors import ErrorCode, KafkaError
-from ottla.streams.records import SourceRecord
 from ottla.streams.runtime.bridge import Bridge
 from ottla.streams.runtime.denials import naming_acls
 from ottla.streams.runtime.offset_metadata import changelog_marker
@@ -58,9 +55,9 @@ logger = logging.getLogger("ottla.streams")
 
 
 class Polled(NamedTuple):
-    inputs: dict[TopicPartition, list[SourceRecord]]
+    inputs: dict[TopicPartition, list[RecordSlice]]
     changes: dict[TopicPartition, list[RecordSlice]]
-    """Changelog records, in short slices for `converted`."""
+    """Changelog records, in short slices for `source_records`."""
     lagging: set[TopicPartition]
     """Input partitions with records that have not been read yet."""
     restored: dict[TopicPartition, int]
@@ -180,12 +177,12 @@ class ThreadClient:
     def poll(self, bridge: Bridge, timeout_ms: int, full: set[TopicPartition]) -> Polled:
         """Return as soon as there are records or a notification. `full` are the inputs to pause. Raises KafkaError.
 
-        Call this on the stream thread. It creates the record objects there, so that they do not delay heartbeats.
+        Call this on the stream thread.
         """
         inputs: list[RecordSlice] = []
         changes: list[RecordSlice] = []
         progress = bridge.call(self._poll, inputs, changes, timeout_ms, full)
-        return Polled(_by_partition(inputs), _unconverted(changes), *progress)
+        return Polled(_by_partition(inputs), _by_partition(changes), *progress)
 
     async def _poll(
         self, records: list[RecordSlice], changelog: list[RecordSlice], timeout_ms: int, full: set[TopicPartition]
@@ -381,26 +378,9 @@ def _duration(text: str | None) -> float:
     return math.inf if text is None or int(text) < 0 else int(text)
 
 
-def _by_partition(slices: list[RecordSlice]) -> dict[TopicPartition, list[SourceRecord]]:
-    found: dict[TopicPartition, list[SourceRecord]] = {}
-    for each in slices:
-        for run in converted(each):
-            found.setdefault(TopicPartition(each.topic, run[0].partition), []).extend(run)
-    return found
-
-
-def _unconverted(slices: list[RecordSlice]) -> dict[TopicPartition, list[RecordSlice]]:
+def _by_partition(slices: list[RecordSlice]) -> dict[TopicPartition, list[RecordSlice]]:
     found: dict[TopicPartition, list[RecordSlice]] = {}
     for each in slices:
-        records = each.records()  # those of a partition are consecutive
-        runs = {records[0].partition: each}
-        if records[-1].partition not in runs:
-            runs = {number: RecordSlice(list(run)) for number, run in groupby(records, attrgetter("partition"))}
-        for partition, run in runs.items():
-            found.setdefault(TopicPartition(each.topic, partition), []).append(run)
+        for partition, part in each.by_partition():
+            found.setdefault(TopicPartition(each.topic, partition), []).append(part)
     return found
-
-
-def converted(records: RecordSlice) -> list[list[SourceRecord]]:
-    """Create the record objects, with one list for each partition."""
-    return cast("list[list[SourceRecord]]", source_records(records.records()))

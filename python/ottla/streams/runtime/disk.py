@@ -9,12 +9,20 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from itertools import chain, filterfalse
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
+from ottla._native import RowBuffer
 from ottla.streams.errors import StorageError, TaskCorruptedError
-from ottla.streams.runtime.disk_windows import AlignedWindows, DiskSessions, DuplicateWindows, TimedTable, WindowsByKey
+from ottla.streams.runtime.disk_windows import (
+    WRITE_ROWS,
+    AlignedWindows,
+    DiskSessions,
+    DuplicateWindows,
+    TimedTable,
+    WindowsByKey,
+)
 from ottla.streams.stores.engine import LATEST
 
 FILE_NAME: Final = "state.db"
@@ -23,7 +31,7 @@ _MAX: Final = (1 << 63) - 1
 _ROWS_FIRST: Final = 256
 """A range scan reads this many rows first, and all the rest only if the caller iterates past them."""
 _BUFFERED_BYTES: Final = 200
-"""Python's memory overhead for a buffered row."""
+"""Python's memory overhead for a buffered version."""
 _INSERT_ROWS: Final = 200
 _SELECT_KEYS: Final = 128
 _PREFETCH_BYTES_MAX: Final = 2_048
@@ -92,10 +100,10 @@ class TaskDatabase:
             self._failure = (TaskCorruptedError if is_corrupt else StorageError)(text, node=self._node)
             raise self._failure from error
 
-    def insert(self, table: str, width: int, values: list[Any], blobs: tuple[int, ...]) -> None:
+    def insert(self, table: str, width: int, values: list[Any], blobs: tuple[int, ...] = ()) -> None:
         """Insert or replace rows of `width` values each. One statement takes many rows, which halves their cost.
 
-        `blobs` are the columns that always hold bytes.
+        `blobs` are the columns that always hold bytes, and not yet bytearrays.
         """
 
         def part(first: int, size: int) -> list[Any]:
@@ -252,16 +260,15 @@ def _table(name: str) -> str:
 
 
 class DiskKeyValues:
-    """Buffers rows in a dictionary and writes them in bulk, because SQLite calls dominate the cost per record."""
+    """Buffers rows in memory and writes them in bulk, because SQLite calls dominate the cost per record."""
 
-    __slots__ = ("_database", "_dirty", "_execute", "_get", "_is_complete", "_is_new", "_rows", "_table")
+    __slots__ = ("_database", "_execute", "_get", "_is_complete", "_rows", "_table")
 
     size_bytes: Final = 0
     """The memory that an eviction keeps."""
 
     def __init__(self, database: TaskDatabase, table: str) -> None:
-        self._rows: dict[bytes, bytes | None] = {}
-        self._dirty: set[bytes] = set()
+        self._rows = RowBuffer()
         self._database = database
         self._execute = database.execute
         self._table = table
@@ -269,22 +276,19 @@ class DiskKeyValues:
         self._execute(f"CREATE TABLE IF NOT EXISTS {table} (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID")
         self._is_complete = not self._execute(f"SELECT 1 FROM {table} LIMIT 1")
         """Whether all rows are in memory."""
-        self._is_new = self._is_complete
-        """Whether the table is still empty, so that all rows in memory are dirty."""
 
     def get(self, key: bytes) -> bytes | None:
         if self._is_complete:
             return self._rows.get(key)
-        value: bytes | None = self._rows.get(key, _UNKNOWN)
-        if value is _UNKNOWN:
+        if (value := self._rows.get(key, _UNKNOWN)) is _UNKNOWN:
             row = self._execute(self._get, (_blob(key),), one=True)
-            value = self._rows[key] = None if row is None else row[0]
-            self._database.reserve(_BUFFERED_BYTES + len(key) + len(value or b""))
+            value = None if row is None else row[0]
+            self._database.reserve(self._rows.put(key, value, False))
         return value
 
     def prefetch(self, keys: Iterable[bytes | None]) -> None:
         """Read many rows with each statement."""
-        if self._is_complete or len(missing := list(filterfalse(self._rows.__contains__, filter(None, keys)))) < 16:
+        if self._is_complete or len(missing := self._rows.missing(list(keys))) < 16:
             return
         value = f"CASE WHEN length(value) <= {_PREFETCH_BYTES_MAX} THEN value END"
         wanted = ",".join(["(?)"] * _SELECT_KEYS)
@@ -297,45 +301,31 @@ class DiskKeyValues:
                     rows.pop(key, None)
                 else:
                     rows[key] = found
-        self._rows.update(rows)
-        self._database.reserve(sum([_BUFFERED_BYTES + len(key) + len(row or b"") for key, row in rows.items()]))
+        self._database.reserve(self._rows.put_all(list(rows), list(rows.values()), False))
 
     def put(self, key: bytes, value: bytes | None) -> None:
-        rows, database = self._rows, self._database
-        old = rows.get(key, _UNKNOWN)
-        rows[key] = value
-        self._dirty.add(key)
-        database.free_bytes -= len(value or b"") + (_BUFFERED_BYTES + len(key) if old is _UNKNOWN else -len(old or b""))
-        if database.free_bytes < 0:
-            database.evict_rows()
+        if grown := self._rows.put(key, value):
+            self._database.reserve(grown)
 
-    def put_all(self, rows: dict[bytes, bytes | None]) -> None:
-        """Like `put` for each row."""
-        count, old_bytes = len(self._rows), sum(map(len, filter(None, map(self._rows.get, rows))))
-        self._rows.update(rows)
-        if not self._is_new:
-            self._dirty.update(rows)
-        overhead = _BUFFERED_BYTES + sum(map(len, rows)) // max(1, len(rows))
-        grown = sum(map(len, filter(None, rows.values()))) - old_bytes
-        self._database.reserve((len(self._rows) - count) * overhead + grown)
+    def put_all(self, keys: list[bytes], values: list[bytes | None]) -> None:
+        self._database.reserve(self._rows.put_all(keys, values))
 
     def flush(self) -> None:
-        if keys := (sorted(self._rows) if self._is_new else sorted(self._dirty)):
-            self._is_new = False
-            values = list(map(self._rows.__getitem__, keys))
-            if not all(values):
-                deleted = [(key,) for key, value in zip(keys, values, strict=True) if value is None]
-                self._execute(f"DELETE FROM {self._table} WHERE key = ?", deleted, many=True)
-                keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
-                values = [value for value in values if value is not None]
-            self._database.insert(self._table, 2, list(chain.from_iterable(zip(keys, values, strict=True))), (0, 1))
-            self._dirty.clear()
+        before = self._rows.size_bytes
+        while rows := self._rows.take_dirty(WRITE_ROWS):
+            keys, values, deleted = rows
+            if deleted:
+                self._execute(f"DELETE FROM {self._table} WHERE key = ?", zip(deleted), many=True)
+            fields = keys * 2
+            fields[::2], fields[1::2] = keys, values
+            self._database.insert(self._table, 2, fields)
+        self._database.free_bytes += before - self._rows.size_bytes
 
     def evict(self) -> None:
         """Write the buffered rows, and drop them from memory."""
         self.flush()
         self._is_complete &= not self._rows
-        self._rows.clear()
+        self._rows = RowBuffer()
 
     def first_key(self) -> bytes | None:
         return next((key for key, _ in self._select([], False, 1)), None)

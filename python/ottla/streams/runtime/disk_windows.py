@@ -9,10 +9,14 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
-from itertools import chain, filterfalse, islice, repeat
+from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, Final, Protocol, TypeAlias
 
+from ottla._native import RowBuffer
+
+WRITE_ROWS: Final = 1_000
+"""A flush creates Python objects for this many rows of a `RowBuffer` at a time."""
 _MAX: Final = (1 << 63) - 1
 _ROW_BYTES: Final = 400
 """Python's memory overhead for a row, including its key's list and its pending write."""
@@ -39,7 +43,7 @@ class Database(Protocol):
 
     def execute(self, statement: str, values: Any = (), *, many: bool = False, one: bool = False) -> Any: ...
 
-    def insert(self, table: str, width: int, values: list[Any], blobs: tuple[int, ...]) -> None: ...
+    def insert(self, table: str, width: int, values: list[Any], blobs: tuple[int, ...] = ()) -> None: ...
 
     def reserve(self, size_bytes: int) -> None: ...
 
@@ -102,8 +106,7 @@ class TimedTable:
                 break
         query = f"SELECT key, {time}, {second}, value FROM {self._table} WHERE {time} >= ? ORDER BY 2, 3"
         for key, row_time, row_second, value in self._execute(query, (max(self._recent_from, self._expired + 1),)):
-            self._keep(key, row_time, row_second, value)
-            self.size_bytes += _ROW_BYTES + len(key) + len(value)
+            self.size_bytes += self._keep(key, row_time, row_second, value)
         self._database.free_bytes -= self.size_bytes
 
     def _advance(self, time: int) -> None:
@@ -137,10 +140,11 @@ class TimedTable:
             self._database.insert(table, 4, values, (self._columns.index("key"), 3))
             where = " AND ".join(f"{name} = ?" for name in self._columns)
             self._execute(f"DELETE FROM {self._table} WHERE {where}", deleted, many=True)
-            self._dirty, self._appended, self._dirty_from, self._written_until = {}, [], _MAX, self.clock
+            self._dirty, self._appended, self._written_until = {}, [], self.clock
+        self._dirty_from = _MAX
 
-    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> None:
-        """Add a row that `_load` has read to memory. They arrive in order."""
+    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> int:
+        """Add a row that `_load` has read to memory, and return its size there. Rows arrive in order."""
         raise NotImplementedError
 
     def _trim(self, first: int) -> None:
@@ -185,8 +189,9 @@ class RecentRows(TimedTable):
         """For each key, its sorted rows."""
         super().__init__(database, table, retention_ms, clock, columns)
 
-    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> None:
+    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> int:
         self._rows.setdefault(key, []).append((time, second, value))
+        return _ROW_BYTES + len(key) + len(value)
 
     def _set(self, key: bytes, time: int, second: int, value: bytes | None) -> None:
         """Update a row in memory. The caller has added its pending write."""
@@ -297,17 +302,17 @@ class WindowsByKey(RecentRows, DiskWindows):
 
 
 class _Segments(DiskWindows):
-    """Keeps the recent rows in a dictionary for each `segment_ms` of time."""
+    """Keeps the recent rows in a map for each `segment_ms` of time."""
 
     __slots__ = ("_segment_ms", "_segments")
 
     def __init__(self, database: Database, table: str, retention_ms: int, *, clock: int, segment_ms: int) -> None:
         self._segment_ms = segment_ms
-        self._segments: dict[int, dict[bytes, Any]] = {}
+        self._segments: dict[int, Any] = {}
         """By the first time that they cover."""
         super().__init__(database, table, retention_ms, clock, _WINDOW_COLUMNS)
 
-    def _size(self, segment: dict[bytes, Any]) -> int:
+    def _size(self, segment: Any) -> int:
         raise NotImplementedError
 
     def evict(self) -> None:
@@ -324,31 +329,32 @@ class _Segments(DiskWindows):
 
 
 class AlignedWindows(_Segments):
-    """For tumbling and hopping windows, which all keys share. Each is a segment of values; None marks a delete."""
+    """For tumbling and hopping windows, which all keys share. Each window is a segment."""
 
     __slots__ = ("_changed",)
 
+    _segments: dict[int, RowBuffer]
+
     def __init__(self, database: Database, table: str, retention_ms: int, *, clock: int) -> None:
-        self._changed: dict[int, set[bytes]] = {}
-        """The keys with pending writes in each segment."""
+        self._changed: set[int] = set()
+        """The segments with pending writes."""
         super().__init__(database, table, retention_ms, clock=clock, segment_ms=1)
 
-    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> None:
-        self._segments.setdefault(time, {})[key] = value
+    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> int:
+        if is_new := time not in self._segments:
+            self._segments[time] = RowBuffer()
+        return is_new * _ROW_BYTES + self._segments[time].put(key, value, False)
 
-    def _size(self, segment: dict[bytes, Any]) -> int:
-        return len(segment) * _ROW_BYTES + sum(map(len, segment)) + sum(map(len, filter(None, segment.values())))
+    def _size(self, segment: RowBuffer) -> int:
+        return _ROW_BYTES + segment.size_bytes
 
     def _trim(self, first: int) -> None:
-        self._changed = {start: keys for start, keys in self._changed.items() if start >= first}
+        self._changed = {start for start in self._changed if start >= first}
         super()._trim(first)
 
     def put(self, key: bytes, start: int, value: bytes | None) -> None:
         if (window := self._for_writing(start)) is not None:
-            grown = -len(window[key] or b"") if key in window else _ROW_BYTES + len(key)
-            window[key] = value
-            self._changed[start].add(key)
-            self._grow(grown + len(value or b""))
+            self._grow(window.put(key, value))
         elif start > self._expired:
             self._dirty[start, key, 0] = value
             self._database.reserve(_ROW_BYTES + len(key) + len(value or b""))
@@ -356,14 +362,10 @@ class AlignedWindows(_Segments):
     def put_all(self, keys: list[bytes], starts: list[int], values: list[bytes | None]) -> None:
         if len(set(starts)) != 1 or (window := self._for_writing(starts[0])) is None:
             super().put_all(keys, starts, values)
-            return
-        added = list(filterfalse(window.__contains__, keys))
-        grown = len(added) * _ROW_BYTES + sum(map(len, added)) - sum(map(len, filter(None, map(window.get, keys))))
-        window.update(zip(keys, values, strict=True))
-        self._changed[starts[0]].update(keys)
-        self._grow(grown + sum(map(len, filter(None, values))))
+        else:
+            self._grow(window.put_all(keys, values))
 
-    def _for_writing(self, start: int) -> dict[bytes, bytes | None] | None:
+    def _for_writing(self, start: int) -> RowBuffer | None:
         """Prepare a write. Returns the window's segment, or None if it has expired or is not in memory."""
         if start > self.clock:
             self._advance(start)
@@ -373,24 +375,31 @@ class AlignedWindows(_Segments):
             self._dirty_from = start
         if start < self._recent_from:
             return None
-        if start not in self._changed:
-            self._changed[start] = set()
-            self._segments.setdefault(start, {})
+        self._changed.add(start)
+        if start not in self._segments:
+            self._segments[start] = RowBuffer()
+            self._count(_ROW_BYTES)
         return self._segments[start]
+
+    def _count(self, size_bytes: int) -> None:
+        self.size_bytes += size_bytes
+        self._database.free_bytes -= size_bytes
 
     def _grow(self, size_bytes: int) -> None:
         self.size_bytes += size_bytes
         self._database.reserve(size_bytes)
 
     def flush(self) -> None:
-        for start, changed in sorted(self._changed.items()):
-            if start > self._expired:
-                values = list(map(self._segments[start].__getitem__, keys := sorted(changed)))
-                if all(values):
-                    self._appended += chain.from_iterable(zip(repeat(start), keys, repeat(0), values))
-                else:
-                    self._dirty.update(zip(zip(repeat(start), keys, repeat(0)), values, strict=True))
-        self._changed = {}
+        for start in sorted(start for start in self._changed if start > self._expired):
+            before = (window := self._segments[start]).size_bytes
+            while rows := window.take_dirty(WRITE_ROWS):
+                keys, values, deleted = rows
+                fields: list[Any] = [start, None, 0, None] * len(keys)
+                fields[1::4], fields[3::4] = keys, values
+                self._database.insert(f"{self._table} (start, key, number, value)", 4, fields)
+                self._dirty.update(((start, bytes(key), 0), None) for key in deleted)
+            self._count(window.size_bytes - before)
+        self._changed = set()
         super().flush()
 
     def get(self, key: bytes, start: int) -> bytes | None:
@@ -420,8 +429,9 @@ class DuplicateWindows(_Segments):
         super().__init__(database, table, retention_ms, clock=clock, segment_ms=max(size_ms // 2, _SEGMENT_MS_MIN))
         self._counts_deletes, self.number = counts_deletes, 0
 
-    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> None:
+    def _keep(self, key: bytes, time: int, second: int, value: bytes) -> int:
         self._segments.setdefault(time - time % self._segment_ms, {}).setdefault(key, []).append((time, value))
+        return _ROW_BYTES + len(key) + len(value)
 
     def _size(self, segment: dict[bytes, Any]) -> int:
         values = map(itemgetter(1), chain.from_iterable(segment.values()))

@@ -120,9 +120,10 @@ class GlobalThread:
 
     def _read(self, bridge: Bridge, ends: dict[TopicPartition, int]) -> None:
         task = self._task
-        for partition, records in self._client.poll(bridge, self._environment.settings.poll_ms, set()).inputs.items():
+        for partition, slices in self._client.poll(bridge, self._environment.settings.poll_ms, set()).inputs.items():
             task.context.set_wall_clock(wall_ms())
-            task.inputs.add(partition.topic, records)
+            for records in slices:
+                task.inputs.add(partition.topic, records)
             while task.inputs.ready:
                 task.process()
             task.commit()

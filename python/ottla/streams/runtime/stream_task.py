@@ -6,11 +6,11 @@ import logging
 import sqlite3
 import time
 from collections.abc import Callable, Mapping
-from itertools import chain
 from pathlib import Path
 from typing import Final
 
 from ottla._common.topic_partition import TopicPartition
+from ottla._native import source_records
 from ottla.client import Deliveries, OffsetAndMetadata
 from ottla.client.lowlevel import now_ms
 from ottla.streams.core.collector import RECORD_OVERHEAD_BYTES
@@ -18,7 +18,7 @@ from ottla.streams.core.task import Task
 from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
 from ottla.streams.queries import Query, Row, execute_query
 from ottla.streams.runtime.bridge import EventLoop
-from ottla.streams.runtime.client import Changelog, Polled, converted
+from ottla.streams.runtime.client import Changelog, Polled
 from ottla.streams.runtime.disk import TaskDatabase
 from ottla.streams.runtime.environment import Environment, Restoration
 from ottla.streams.runtime.layout import TaskId
@@ -196,7 +196,7 @@ class StreamTask:
                 slices = [each.split(offset=position)[0] for each in slices]
             elif self.is_standby and partition in polled.missing:
                 self.ends[partition] = position + polled.missing[partition]
-            for records in chain.from_iterable(map(converted, slices)):
+            for records in map(source_records, slices):
                 self.task.state.restore(partition.topic, records)
                 self._restored_records += len(records)
             self.positions[partition] = position

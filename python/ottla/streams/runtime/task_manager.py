@@ -149,8 +149,8 @@ class TaskManager:
         for task in self.tasks.values():
             if task.is_running:
                 for partition in task.inputs:
-                    if partition in polled.inputs:
-                        task.task.inputs.add(partition.topic, polled.inputs[partition])
+                    for records in polled.inputs.get(partition, ()):
+                        task.task.inputs.add(partition.topic, records)
                 task.task.inputs.lagging = {p.topic for p in task.inputs if waits and p in polled.lagging}
                 continue
             before = task.to_read().keys()

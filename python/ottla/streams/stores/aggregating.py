@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Protocol, TypeAlias
+from functools import partial
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
-from ottla.streams.records import NO_SOURCE, Headers
-from ottla.streams.stores.cache import Cache
-from ottla.streams.stores.timestamped import TimestampedStore, pack_time
+from ottla._native import CacheEntries, aggregate
+from ottla.streams import serdes
+from ottla.streams.records import Headers
+from ottla.streams.stores.cache import ENTRY_BYTES, Cache, CacheKey
+from ottla.streams.stores.timestamped import TimestampedStore
+
+_AFTER_ALL_TIMES: Final = 1 << 63
 
 Aggregate: TypeAlias = Callable[[Iterable[tuple[Any, Any, int, Headers]]], None]
 """Takes records as key, value, timestamp and headers."""
@@ -23,6 +28,30 @@ class Tumbling(Protocol):
     stream_time: int
 
 
+class Aggregation(NamedTuple):
+    """What the native loop needs. It reads these fields by position."""
+
+    entries: CacheEntries
+    write_key: Callable[[Any], bytes]
+    read: Callable[[bytes], Any]
+    write: Callable[[Any], bytes]
+    is_long: bool
+    is_json: bool
+    """With these two serdes, the loop converts integers itself."""
+    initializer: Callable[[], Any]
+    aggregator: Callable[[Any, Any, Any], Any]
+    get: Callable[..., bytes | None]
+    """Reads the engine, with the serialized key and, if there are windows, the start."""
+    reject: Reject
+    put: Callable[[CacheKey, int, bytes | None, int, Headers], None]
+    """Takes the updates that have to keep headers or a source. The loop writes the others to `entries` itself."""
+    on_resized: Callable[[CacheKey | None, int], None]
+    entry_bytes: int | None
+    """The size of an entry without key and value, or None if all updates keep their sources."""
+    windows: tuple[Tumbling, int, int] | None
+    """The node, the size of a window, and the time from its start until it closes."""
+
+
 def cached_aggregator(
     store: TimestampedStore,
     cache: Cache,
@@ -33,43 +62,32 @@ def cached_aggregator(
     reject: Reject,
     windows: Tumbling | None = None,
     window_bytes: int = 0,
-) -> Aggregate:
-    """Create the loop. `get` reads the engine, with the serialized key and, if there are windows, the start."""
-    write_key, read, write = store.key_serde.serialize, store.value_serde.deserialize, store.value_serde.serialize
-    entries, put = cache.entries, cache.put
-    size_ms, open_ms = (0, 0) if windows is None else (windows.size_ms, windows.size_ms + windows.grace_ms)
+) -> Aggregate | None:
+    """Create the loop, unless the cache is Kafka's. `Aggregation` describes the arguments."""
+    if cache.keeps_clean:
+        return None
 
-    def aggregate(records: Iterable[tuple[Any, Any, int, Headers]]) -> None:
-        cache_key: Any
-        is_light = not cache.keeps_sources
-        for key, value, timestamp, headers in records:
-            if key is None or value is None:
-                reject(key, value, timestamp, headers)
-                continue
-            if windows is None:
-                if (entry := entries.get(cache_key := (data := write_key(key)))) is not None:
-                    old = entry[0]
-                elif (old := get(data)) is not None and cache.keeps_clean:
-                    cache.put_clean(data, len(data), old)
-            else:
-                start = timestamp - timestamp % size_ms
-                if timestamp > windows.stream_time:
-                    windows.stream_time = timestamp
-                elif start + open_ms <= windows.stream_time:
-                    reject(key, value, timestamp, headers)
-                    continue
-                entry = entries.get(cache_key := (data := write_key(key), start))
-                old = get(data, start) if entry is None else entry[0]
-            time = pack_time(timestamp)  # big-endian bytes sort like the numbers
-            if old is None:
-                new = aggregator(key, value, initializer())
-            else:
-                new, time = aggregator(key, value, read(old[8:])), time if time > old else old[:8]
-            stored = None if new is None else time + write(new)
-            if entry and is_light and old and stored and len(stored) == len(old) and not (headers or entry[2]):
-                del entries[cache_key]  # `put`, inlined for an entry whose size stays the same
-                entries[cache_key] = (stored, timestamp, headers, NO_SOURCE, entry[4])
-            else:
-                put(cache_key, len(data) + window_bytes, stored, timestamp, headers, context.source)
+    def put(cache_key: CacheKey, key_bytes: int, value: bytes | None, timestamp: int, headers: Headers) -> None:
+        cache.put(cache_key, key_bytes + window_bytes, value, timestamp, headers, context.source)
 
-    return aggregate
+    serde, bounds = store.value_serde, None
+    if windows is not None:
+        open_ms = windows.size_ms + windows.grace_ms
+        bounds = windows, min(windows.size_ms, _AFTER_ALL_TIMES), min(open_ms, _AFTER_ALL_TIMES)
+    how = Aggregation(
+        entries=cache.pack(),
+        write_key=store.key_serde.serialize,
+        read=serde.deserialize,
+        write=serde.serialize,
+        is_long=serde == serdes.LONG,
+        is_json=serde == serdes.JSON,
+        initializer=initializer,
+        aggregator=aggregator,
+        get=get,
+        reject=reject,
+        put=put,
+        on_resized=cache.on_resized,
+        entry_bytes=None if cache.keeps_sources else ENTRY_BYTES + window_bytes,
+        windows=bounds,
+    )
+    return partial(aggregate, tuple(how))

@@ -8,10 +8,11 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left, insort
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import compress
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
+from ottla._native import CacheEntries
 from ottla.streams.records import NO_HEADERS, NO_SOURCE, NO_TIMESTAMP, Headers
 from ottla.streams.stores.changes import Changes, FlushListener
 
@@ -22,7 +23,7 @@ Entry: TypeAlias = tuple[bytes | None, int, Headers, Any, int]
 Write: TypeAlias = Callable[[list[CacheKey], list[Entry]], Changes | None]
 """Writes entries to the store, in the order of their last updates. Returns them for the listener, if there is one."""
 
-_ENTRY_BYTES: Final = 45
+ENTRY_BYTES: Final = 45
 """The size that Kafka counts for an entry, excluding key, value, topic and headers."""
 _SOURCE_BYTES: Final = 256
 """An entry references the input record that caused it. Records above this size count towards the entry's size."""
@@ -87,7 +88,7 @@ class Cache:
         self, cache_key: CacheKey, key_bytes: int, value: bytes | None, timestamp: int, headers: Headers, source: Any
     ) -> None:
         """Buffer an update until the next flush."""
-        size = _ENTRY_BYTES + key_bytes + len(value or b"")
+        size = ENTRY_BYTES + key_bytes + len(value or b"")
         if self.keeps_sources:
             size += len(source.topic or "")
             if (input_bytes := len(source.value or b"")) > _SOURCE_BYTES:
@@ -97,18 +98,33 @@ class Cache:
         if headers:
             for name, content in headers:
                 size += len(name) + len(content or b"")
-        entries, budget = self.entries, self._budget
-        old = entries.pop(cache_key, None)
-        entries[cache_key] = (value, timestamp, headers, source, size)
+        old = self.entries.pop(cache_key, None)
+        self.entries[cache_key] = (value, timestamp, headers, source, size)
         if old is None:
+            self.on_resized(cache_key, size)
+        elif size != old[4]:
+            self.on_resized(None, size - old[4])
+
+    def on_resized(self, added: CacheKey | None, grown_bytes: int) -> None:
+        """Count a change of `entries`, and evict if that exceeds the budget. `added` is the key of a new entry."""
+        budget = self._budget
+        if added is not None:
             budget.entries += 1
             if self._by_key is not None:
-                insort(self._by_key.setdefault(cache_key[0], []), cache_key)
-        elif not (size := size - old[4]):
-            return
-        budget.used_bytes += size
+                insort(self._by_key.setdefault(added[0], []), added)
+        budget.used_bytes += grown_bytes
         if budget.used_bytes > budget.max_bytes or budget.entries > budget.max_entries:
             self._evict()
+
+    def pack(self) -> CacheEntries:
+        """Move the entries to a native table, which an aggregation updates faster. Sessions cannot use one."""
+        if isinstance(entries := cast("object", self.entries), CacheEntries):
+            return entries  # the aggregations of a cogroup share their store
+        packed = CacheEntries(NO_SOURCE)
+        for cache_key, entry in self.entries.items():
+            packed[cache_key] = entry
+        self.entries = cast("dict[CacheKey, Entry]", packed)
+        return packed
 
     def extend_last_window(self, old_key: CacheKey, new_key: CacheKey, value: bytes, timestamp: int) -> None:
         """Give a key's last window a later end, and a value of the same size. The entry has no headers or source."""
@@ -139,7 +155,7 @@ class Cache:
     def flush(self) -> None:
         if self.entries:
             cache_keys, entries = list(self.entries), list(self.entries.values())
-            self.clear()
+            self._discard(entries)
             self._write_and_forward(cache_keys, entries)
 
     def _write_and_forward(self, cache_keys: list[CacheKey], entries: list[Entry]) -> None:
@@ -152,7 +168,10 @@ class Cache:
 
     def clear(self) -> None:
         """Discard all entries, including dirty ones."""
-        self._budget.used_bytes -= sum([entry[4] for entry in self.entries.values()])
+        self._discard(self.entries.values())
+
+    def _discard(self, entries: Iterable[Entry]) -> None:
+        self._budget.used_bytes -= sum([entry[4] for entry in entries])
         self._budget.entries -= len(self.entries)
         self.entries.clear()
         self._by_key = None
@@ -189,7 +208,7 @@ class LruCache(Cache):
 
     def put_clean(self, cache_key: CacheKey, key_bytes: int, value: bytes) -> None:
         if not (budget := self._budget).is_frozen:
-            size = _ENTRY_BYTES + key_bytes + len(value)
+            size = ENTRY_BYTES + key_bytes + len(value)
             self.entries[cache_key] = (value, NO_TIMESTAMP, NO_HEADERS, None, size)
             budget.entries += 1
             budget.used_bytes += size

@@ -15,8 +15,8 @@ class KeyValueEngine(Protocol):
     def put(self, key: bytes, value: bytes | None) -> None:
         """A value of None deletes the key."""
 
-    def put_all(self, rows: dict[bytes, bytes | None]) -> None:
-        """Like `put` for each row."""
+    def put_all(self, keys: list[bytes], values: list[bytes | None]) -> None:
+        """Like `put` for each row of these columns."""
 
     def prefetch(self, keys: Iterable[bytes | None]) -> None:
         """A hint that these keys will be read soon."""

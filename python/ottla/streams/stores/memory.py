@@ -33,8 +33,8 @@ class MemoryKeyValues:
         else:
             values[key] = value
 
-    def put_all(self, rows: dict[bytes, bytes | None]) -> None:
-        for key, value in rows.items():
+    def put_all(self, keys: list[bytes], values: list[bytes | None]) -> None:
+        for key, value in zip(keys, values, strict=True):
             self.put(key, value)
 
     def prefetch(self, keys: Iterable[bytes | None]) -> None:

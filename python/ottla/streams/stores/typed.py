@@ -119,17 +119,16 @@ class _KeyValues(CachingStore[K], Generic[K, V]):
             self.expiry.touch(key, None if value is None else timestamp)
 
     def restore_all(self, records: Sequence[SourceRecord]) -> bool:
-        """Apply only the last changelog record of each key, or return False if all are needed. For internal use."""
-        if self.expiry is not None:
+        """Like `restore` for each record, or return False if the store needs single records. For internal use."""
+        keys: list[Any] = [record.key for record in records]
+        if self.expiry is not None or None in keys:
             return False
-        rows = self._restored_rows(records)
-        rows.pop(None, None)
-        self._engine.put_all(rows)
+        self._engine.put_all(keys, self._restored_values(records))
         return True
 
-    def _restored_rows(self, records: Sequence[SourceRecord]) -> dict[Any, bytes | None]:
+    def _restored_values(self, records: Sequence[SourceRecord]) -> list[bytes | None]:
         restored = self._restored
-        return {r.key: None if r.value is None else restored(r.value, r.timestamp, r.headers) for r in records}
+        return [None if r.value is None else restored(r.value, r.timestamp, r.headers) for r in records]
 
     def prefetch(self, keys: Iterable[bytes | None]) -> None:
         """Load the rows of serialized keys that will be read soon. For internal use."""
@@ -322,10 +321,10 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
     def _restored(self, value: bytes, timestamp: int, headers: Headers) -> bytes:
         return join_timestamped(value, timestamp, headers) if self.keeps_headers else pack_time(timestamp) + value
 
-    def _restored_rows(self, records: Sequence[SourceRecord]) -> dict[Any, bytes | None]:
+    def _restored_values(self, records: Sequence[SourceRecord]) -> list[bytes | None]:
         if self.keeps_headers:
-            return super()._restored_rows(records)
-        return {r.key: None if r.value is None else pack_time(r.timestamp) + r.value for r in records}
+            return super()._restored_values(records)
+        return [None if r.value is None else pack_time(r.timestamp) + r.value for r in records]
 
     def get(self, key: K) -> ValueAndTimestamp[V] | None:
         """Return the value of a key with its timestamp, or `None` if the key is absent."""
@@ -360,7 +359,7 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         if send_old or not all(stored):
             olds = [get(key) if send_old or data is None else None for key, data in zip(keys, stored, strict=True)]
             keys, entries, stored, olds = without_absent_deletes(keys, entries, stored, olds)
-        self._engine.put_all(dict(zip(keys, stored, strict=True)))
+        self._engine.put_all(keys, stored)
         changes, kept = timestamped_changes(self, keys, None, entries, olds if send_old else None)
         if self._log is not None:
             self._log.extend(keys, changes.values, changes.timestamps, kept)
