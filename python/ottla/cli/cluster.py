@@ -10,7 +10,7 @@ import typer
 
 from ottla.cli import maintenance
 from ottla.cli.clients import open_admin
-from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
+from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
 from ottla.cli.output import print_cause, print_done, print_json, print_notice, print_rows, run
 from ottla.cli.reassignment.commands import decommission, rebalance
 from ottla.errors import ErrorCode, KafkaError
@@ -65,6 +65,9 @@ def up(
     secure: Annotated[
         bool, typer.Option("--secure", help="Enable TLS on all links, an admin user and ACLs, and write a client file.")
     ] = False,
+    overrides: Annotated[
+        list[str] | None, typer.Option("--set", metavar="KEY=VALUE", help="A setting for every node. Repeatable.")
+    ] = None,
 ) -> None:
     """Start a cluster on this machine, show it live, and kill or start its brokers at a prompt.
 
@@ -72,7 +75,7 @@ def up(
     """
     from ottla.cli.cluster_up import run as run_cluster
 
-    run_cluster(brokers=brokers, port=port, data_dir=data_dir, secure=secure)
+    run_cluster(brokers=brokers, port=port, data_dir=data_dir, secure=secure, settings=key_values(overrides or []))
 
 
 @app.command("log-dirs")

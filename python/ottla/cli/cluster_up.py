@@ -9,7 +9,7 @@ import signal
 import sys
 import termios
 import tty
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -94,25 +94,32 @@ def _signal(pid: int, number: signal.Signals) -> None:
     os.kill(pid, number)
 
 
-def run(*, brokers: int, port: int, data_dir: Path, secure: bool = False) -> None:
+def run(*, brokers: int, port: int, data_dir: Path, secure: bool, settings: Mapping[str, str]) -> None:
     """Start a cluster, display it and execute commands until `quit`, Ctrl-C or SIGTERM."""
     data_dir.mkdir(parents=True, exist_ok=True)
-    cluster = LocalCluster(data_dir, brokers=brokers, port=port)
+    cluster = LocalCluster(data_dir, brokers=brokers, port=port, settings=settings)
     client_file = _secure(cluster, data_dir) if secure else None
+    for key, value in settings.items():
+        if any(node.settings.get(key) != value for node in cluster.nodes.values()):
+            raise OSError(f"this command sets {key} itself: remove it from --set")
     console = Console()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the brokers are stopped too
+    # The handler only takes note. An exception could be raised inside Trio's scheduler, which then waits forever.
+    received: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, _: received.append(number))
     console.print(f"starting {brokers} brokers in {data_dir} ...")
     try:
         try:
             cluster.start()
         except BrokerFailed as error:
+            if received:  # a signal to the process group has ended the nodes
+                return
             hint = " Choose other ports with --port." if "already in use" in str(error) else ""
             raise OSError(f"{str(error).strip()}{hint}") from error
         console.print(f"bootstrap servers: {cluster.bootstrap_servers}")
         security: SecuritySettings = {"security_protocol": "PLAINTEXT"}
         if client_file is not None:
             security = _publish(client_file, cluster)
-        trio.run(_serve, cluster, console, security)
+        trio.run(_serve, cluster, console, security, received)
     except* KeyboardInterrupt:
         console.print()
     finally:
@@ -142,7 +149,7 @@ def _publish(client_file: Path, cluster: LocalCluster) -> SecuritySettings:
     return security_settings(parse_properties(decode_properties(client_file.read_bytes())))
 
 
-async def _serve(cluster: LocalCluster, console: Console, security: SecuritySettings) -> None:
+async def _serve(cluster: LocalCluster, console: Console, security: SecuritySettings, received: list[int]) -> None:
     state = ClusterState()
     async with trio.open_nursery() as nursery:
         prompt = Prompt(cluster, nursery.cancel_scope.cancel)
@@ -151,7 +158,7 @@ async def _serve(cluster: LocalCluster, console: Console, security: SecuritySett
             nonlocal state
             state = new
 
-        await nursery.start(_quit_on_signal, nursery.cancel_scope.cancel)
+        await nursery.start(_quit_on_signal, nursery.cancel_scope.cancel, received)
         if not sys.stdin.isatty() or not console.is_terminal:
             await _execute_lines(cluster, prompt, console, security)
             return
@@ -164,11 +171,14 @@ async def _serve(cluster: LocalCluster, console: Console, security: SecuritySett
                 await trio.sleep(0.1)
 
 
-async def _quit_on_signal(quit_: Callable[[], None], *, task_status: trio.TaskStatus[None]) -> None:
-    """Handle SIGTERM in a task. A `KeyboardInterrupt` from its handler could be raised inside Trio's scheduler."""
+async def _quit_on_signal(
+    quit_: Callable[[], None], received: list[int], *, task_status: trio.TaskStatus[None]
+) -> None:
+    """Quit on SIGTERM, or immediately if one was `received` during startup."""
     with trio.open_signal_receiver(signal.SIGTERM) as signals:
         task_status.started()
-        await anext(signals)
+        if not received:
+            await anext(signals)
         quit_()
 
 

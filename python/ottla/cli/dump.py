@@ -10,7 +10,7 @@ from typing import Annotated, Any
 from uuid import UUID
 
 import typer
-from msgspec import to_builtins
+from msgspec import structs, to_builtins
 
 from ottla.cli.consume import text_of
 from ottla.cli.output import print_json
@@ -136,6 +136,10 @@ def _offsets_record(key: bytes | None, value: bytes | None) -> Row:
             return row | text_of("value", value)
         content = formats.decode(key or b"", value)
         assert not isinstance(content, int)
+        if isinstance(content.value, formats.OffsetCommitValue):
+            fields = structs.asdict(content.value)
+            del fields["record_offset"]  # not in the log
+            return row | {"value": fields}
         return row | {"value": content.value}
     except MalformedRecord as error:
         return text_of("key", key) | text_of("value", value) | {"malformed": str(error)}
@@ -154,7 +158,7 @@ def _transaction_record(key: bytes | None, value: bytes | None) -> Row:
     row: Row = {"transactional_id": decoded.transactional_id}
     if decoded.transaction is None:
         return row | {"value": None, "tombstone": True}
-    fields = decoded.transaction._asdict()
+    fields = structs.asdict(decoded.transaction)
     del fields["last_producer_epoch"]  # not in the log
     partitions = [f"{topic}-{index}" for topic, index in sorted(decoded.transaction.partitions)]
     return row | fields | {"state": decoded.transaction.state.label, "partitions": partitions}

@@ -184,7 +184,7 @@ def ok_to_stop(
 
 
 async def _reasons_to_wait(admin: Admin, stopping: Collection[int], ignore_unreplicated: bool) -> list[str]:
-    from ottla.cli.reassignment.survey import registered_racks, require_all_topics, topic_settings
+    from ottla.cli.reassignment.survey import diskless_topics, registered_racks, require_all_topics, topic_settings
     from ottla.cli.stop_safety import MIN_ISR, endangered_partitions, endangered_quorum, following_voters
     from ottla.console.availability import check_availability
 
@@ -202,7 +202,10 @@ async def _reasons_to_wait(admin: Admin, stopping: Collection[int], ignore_unrep
     min_isr = {topic: int(value) for (topic, _), value in settings.items()}
     running = admin.network.view.brokers.keys() - found.unresponsive.keys()
     await require_all_topics(admin, running.intersection(stopping))
+    diskless = await diskless_topics(admin, topics)
     return [
         *endangered_quorum(voters, following, stopping),
-        *endangered_partitions(topics, min_isr, running, stopping, ignore_unreplicated=ignore_unreplicated),
+        *endangered_partitions(
+            topics, min_isr, running, stopping, ignore_unreplicated=ignore_unreplicated, diskless=diskless
+        ),
     ]

@@ -30,7 +30,10 @@ def restore(
     data_dir: Annotated[Path, typer.Option("--data-dir", "-d", help="The new node's data directory, empty or absent.")],
     at: Annotated[
         str | None,
-        typer.Option(metavar="TIME", help="Copy the state at this time (ISO 8601 or Unix ms) into a new cluster."),
+        typer.Option(
+            metavar="TIME",
+            help="Copy the state at this time (ISO 8601, by default local; or Unix ms) into a new cluster.",
+        ),
     ] = None,
     node_id: Annotated[int, typer.Option(min=0, help="The new node's id.")] = 1,
     as_json: AsJson = False,
@@ -50,10 +53,23 @@ def restore(
         print_json(asdict(restored))
         return
     print(f"Restored cluster {restored.cluster_id} into {data_dir}. Topics: {len(restored.topics)}.")
-    if restored.empty_topics:
-        print(f"Neither tiered nor diskless, and therefore empty: {', '.join(restored.empty_topics)}.")
+    lacking = *restored.empty_topics, *restored.tiered_topics, *restored.incomplete_topics
+    for text, topics in {
+        "Neither tiered nor diskless, and therefore empty": restored.empty_topics,
+        "Tiered, and therefore without the records that were not uploaded yet": restored.tiered_topics,
+        "May lack records that compaction, retention or deletion has removed since": restored.incomplete_topics,
+        "Streams applications compute wrong results from incomplete state. Run `ottla streams reset` for those of": (
+            sorted({topic for topic in lacking if topic.endswith("-changelog")})
+        ),
+    }.items():
+        if topics:
+            print(f"{text}: {', '.join(topics)}.")
+    if "__consumer_offsets" in restored.incomplete_topics:
+        print("A group that has committed since then may have no offsets: check `ottla groups list`.")
     if restored.lowered_offsets or restored.aborted_transactions:
         print(f"Group offsets lowered to the ends of their logs: {restored.lowered_offsets}.")
         print(f"Transactions aborted because no coordinator knows them: {restored.aborted_transactions}.")
+    if restored.acls:
+        print("The cluster has ACLs. To enforce them, add --secure, or the old security settings, to this command.")
     bucket = ["--set", f"ottla.remote.storage.url={url}", "--set", "remote.log.storage.system.enable=true"]
     print(f"Start it: {shlex.join(['ottla', 'serve', '--data-dir', str(data_dir), *(bucket if at is None else ())])}")

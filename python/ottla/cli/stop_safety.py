@@ -45,6 +45,7 @@ def endangered_partitions(
     stopping: Collection[int],
     *,
     ignore_unreplicated: bool,
+    diskless: Collection[str] = (),
 ) -> Iterator[str]:
     """Yield reasons for the partitions that would go offline, or would reject producers with acks=all.
 
@@ -54,9 +55,13 @@ def endangered_partitions(
         running: The brokers that respond.
         stopping: The brokers that would stop.
         ignore_unreplicated: Skip partitions with one replica.
+        diskless: The topics whose partitions any running broker can take over.
     """
     causes: dict[str, list[TopicPartition]] = {}
+    has_successor = bool(set(running) - set(stopping))
     for topic in topics:
+        if topic.name in diskless and has_successor:
+            continue
         for index, view in topic.partitions.items():
             in_sync = set(view.isr).intersection(running)
             left, needed = in_sync - set(stopping), min(min_isr.get(topic.name, 1), len(view.replicas))
@@ -67,6 +72,8 @@ def endangered_partitions(
             effect = f"would have fewer in-sync replicas than {MIN_ISR}={needed}" if left else "would be offline"
             if missing := sorted(set(view.replicas) - in_sync - set(stopping)):
                 effect += f" until broker {some(missing)} is in sync"
+            elif topic.name in diskless:
+                effect += ", because no other broker could take over"
             else:
                 effect += "; `ottla topics set-replicas` adds replicas"
                 effect += ", and --ignore-unreplicated accepts the outage" if len(view.replicas) == 1 else ""

@@ -53,10 +53,12 @@ def _watch(
                 raise admin.network.view.error_of(topic)
             is_late = any(g.lag_ms and g.state != "Empty" for g in watcher.snapshot.groups.values())
             watched_s = seconds if seconds is not None else LONG_S if is_late else SHORT_S
-            for _ in range(max(1, round(watched_s))):
-                if watcher.snapshot.no_controller:
-                    break
-                await anyio.sleep(min(1, watched_s))
+            # A round can take many seconds on a large cluster. The last one is the first that starts at the deadline.
+            deadline_s, is_last = anyio.current_time() + watched_s, False
+            while not (is_last or watcher.snapshot.no_controller):
+                left_s = max(0.0, deadline_s - anyio.current_time())
+                is_last = left_s <= 1
+                await anyio.sleep(min(1, left_s))
                 await watcher.poll()
             return watcher.snapshot
 

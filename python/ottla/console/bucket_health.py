@@ -40,12 +40,17 @@ def of_bucket(snapshot: ClusterSnapshot, topic: str | None = None, index: int | 
         yield _summary(snapshot, topic, list(chosen.values()), local_bytes)
 
 
+def stored_bytes(remote: RemotePartition) -> int:
+    """Return a partition's bytes in the bucket, with those in a write-ahead log."""
+    return remote.size_bytes + remote.upload_lag_bytes * remote.is_diskless
+
+
 def _summary(snapshot: ClusterSnapshot, topic: str, replicas: list[RemotePartition], local_bytes: int) -> Finding:
     kind = "diskless" if replicas[0].is_diskless else "tiered"
-    what = f"{topic} is {kind}: {size(sum(r.size_bytes for r in replicas))} in the bucket, {size(local_bytes)} local"
+    what = f"{topic} is {kind}: {size(sum(map(stored_bytes, replicas)))} in the bucket, {size(local_bytes)} local"
     lines = []
     if lag_bytes := sum(remote.upload_lag_bytes for remote in replicas):
-        where = "in the write-ahead log" if kind == "diskless" else "not uploaded yet"
+        where = "in the bucket's write-ahead log" if kind == "diskless" else "not uploaded yet"
         lines.append(f"{size(lag_bytes)} are {where}, for up to {duration(max(r.upload_lag_ms for r in replicas))}.")
     if read_bytes := sum(remote.read_bytes for remote in replicas):
         readers = ", ".join(sorted({remote.last_reader for remote in replicas if remote.read_bytes}))

@@ -6,11 +6,12 @@ import json
 import operator
 import re
 from collections.abc import Callable
-from datetime import UTC, datetime
+from datetime import UTC
 from functools import lru_cache
 from typing import Any, Final
 
 from ottla._common.expressions import InvalidExpression, compiled
+from ottla._common.iso_times import parse_datetime
 from ottla._schemas.framing import is_framed
 from ottla.client import ConsumerRecord
 
@@ -37,7 +38,7 @@ def parse_time(text: str, now_ms: int) -> int:
     if found := re.fullmatch(r"-([0-9]{1,9})([smhd])", text):
         return max(0, now_ms - int(found[1]) * _UNITS_MS[found[2]])
     try:
-        moment = datetime.fromisoformat(text)
+        moment = parse_datetime(text)
     except ValueError:
         raise BadInput(
             f"{text!r} is not latest, earliest, an offset, or a time like -15m or 2026-01-31T12:00Z."

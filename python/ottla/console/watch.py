@@ -24,6 +24,7 @@ from ottla.client import EARLIEST, LATEST, MAX_TIMESTAMP, Admin, ProducerState
 from ottla.client.lowlevel import fetch, list_offsets
 from ottla.console import health
 from ottla.console.availability import check_availability
+from ottla.console.bucket_health import stored_bytes
 from ottla.console.history import Series
 from ottla.console.snapshot import ClusterSnapshot, GroupState, OpenTransaction, TopicState
 from ottla.errors import ErrorCode, KafkaError
@@ -366,7 +367,7 @@ class Watcher:
         totals: Counter[str] = Counter()
         in_bucket: Counter[str] = Counter()
         for (partition, _), remote in snapshot.remote.items():
-            in_bucket[partition.topic] += remote.size_bytes
+            in_bucket[partition.topic] += stored_bytes(remote)
         for (partition, _), count in snapshot.sizes.items():
             totals[partition.topic] += count
         for name, state in snapshot.topics.items():

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import logging
+import threading
 import uuid
-from collections.abc import Collection, Iterator
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
 
 import trio
 
@@ -12,14 +16,18 @@ from ottla._native import RemoteChunk, RemoteUpload
 from ottla._objects.opening import open_store
 from ottla._objects.store import Listed, ObjectMissing, StoreError
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage
-from ottla.broker.remote.bucket import Bucket, concurrently
+from ottla.broker.remote.bucket import HUNG_S, Bucket, ObjectCorrupt, concurrently
 from ottla.broker.remote.core import layout
 from ottla.broker.remote.core.manifest import Aborted, Chunk, Row
 from ottla.broker.remote.core.snapshot import decode_snapshot
 from ottla.broker.remote.core.wal import continuation
-from ottla.broker.remote.folder import OBJECT_BYTES, Folder
+from ottla.broker.remote.folder import Folder, next_object
 from ottla.broker.remote.runtime import read_cluster
 from ottla.broker.remote.wal_reader import read_log
+
+log = logging.getLogger("ottla.client")
+
+T = TypeVar("T")
 
 ATTEMPTS: Final = 6
 
@@ -28,23 +36,45 @@ class NoCluster(StoreError):
     """The URL is not that of a cluster's bucket."""
 
 
+def _watched(url: str, request: Callable[[], T]) -> T:
+    """Make a request, and log a warning if it hangs. Blocking."""
+    timer = threading.Timer(HUNG_S, log.warning, ("%s has not responded for %g s; still waiting", url, HUNG_S))
+    timer.daemon = True
+    timer.start()
+    try:
+        return request()
+    finally:
+        timer.cancel()
+
+
+class _WatchedBucket(Bucket):
+    async def send(self, operation: str, key: str, request: Callable[[], T], is_long: bool = False) -> T:
+        return await super().send(operation, key, partial(_watched, f"{self.store.url}/{key}", request), is_long)
+
+
 def open_bucket(url: str) -> tuple[Bucket, layout.Cluster, str]:
     """Return the bucket with the content and tag of its `cluster.json`. Blocking. Raises `StoreError`."""
     try:
-        store = open_store(url)
+        store = open_store(url, timeout_s=30)
     except ValueError as error:
         raise NoCluster(str(error)) from None
     try:
-        return Bucket(store, attempts=ATTEMPTS), *read_cluster(store)
+        return _WatchedBucket(store, attempts=ATTEMPTS), *_watched(store.url, partial(read_cluster, store))
     except ObjectMissing:
         raise NoCluster(f"{store.url} has no {layout.CLUSTER_KEY}: use a cluster's ottla.remote.storage.url") from None
+
+
+def utc(unix_ms: int) -> str:
+    """Format a time as `ottla restore --at` takes it."""
+    return datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 async def read_snapshot(bucket: Bucket, at_ms: int | None = None) -> tuple[MetadataImage, int]:
     """Return the newest metadata, or the newest that was written by `at_ms`, with its time. It may be empty."""
     found = await bucket.list("metadata")
     if at_ms is not None and found and all(each.modified_ms > at_ms for each in found):
-        raise StoreError(f"{bucket.store.url} has no metadata from before that time: choose a later one")
+        first_ms = min(each.modified_ms for each in found)
+        raise StoreError(f"{bucket.store.url} has no metadata as of {utc(at_ms)}: choose {utc(first_ms)} or later")
     found = [each for each in found if at_ms is None or each.modified_ms <= at_ms]
     return (await bucket.get(found[-1].key, decode_snapshot), found[-1].modified_ms) if found else (EMPTY_IMAGE, -1)
 
@@ -59,7 +89,13 @@ async def read_folders(bucket: Bucket, until_ms: int | None = None) -> tuple[lis
 
     async def read(found: tuple[tuple[uuid.UUID, int], Listed]) -> tuple[Folder, int]:
         folder = Folder(bucket, *found[0])
-        await folder.read()
+        try:
+            await folder.read()
+        except ObjectCorrupt as error:
+            remedy = (
+                f"Put a good version back, or delete the folder {folder.path} to do without that partition's records"
+            )
+            raise ObjectCorrupt(f"{error}. {remedy}") from None
         return folder, found[1].modified_ms
 
     listed = ((layout.partition_of_manifest(each.key), each) for each in await bucket.list("topics"))
@@ -86,14 +122,14 @@ class StoredPartition:
     @classmethod
     async def read(cls, folder: Folder) -> StoredPartition:
         """Read the manifest and the write-ahead log, without disturbing a leader that is still writing."""
-        self, bucket, manifest = cls(folder), folder.bucket, await folder.read()
+        self, bucket, manifest = cls(folder), folder.bucket, await folder.read_unless_lost()
         while manifest.wal is not None:
             claim = folder.topic_id, folder.index, manifest.claim
             pieces = (await read_log(bucket, await bucket.list(f"wal/{manifest.wal}"), {claim}))[claim]
             # A leader trims the log only after it has written the manifest.
             before, manifest = manifest, await folder.read()
             if (manifest.wal, manifest.claim) == (before.wal, before.claim):
-                chunks = continuation(pieces, manifest.end_offset, f"{bucket.store.url}/wal/{manifest.wal}")
+                chunks, _ = continuation(pieces, manifest.end_offset, f"{bucket.store.url}/wal/{manifest.wal}")
                 upload = RemoteUpload.of_chunks(chunks, manifest.end_offset, manifest.producers)
                 await trio.to_thread.run_sync(self._index_tail, upload)
                 return self
@@ -101,12 +137,11 @@ class StoredPartition:
         return self
 
     def _index_tail(self, upload: RemoteUpload) -> None:
-        while (made := upload.next_object(OBJECT_BYTES)) is not None:
-            content, position = memoryview(made[0]), 0
-            for chunk in map(Chunk._make, made[1]):
-                self.tail.append(Part(chunk, content[position : chunk.end_position]))
-                position = chunk.end_position
-            self._tail_aborted += made[2]
+        while (made := next_object(upload)) is not None:
+            content = memoryview(bytes(made.content))  # the buffer is far larger than most tails
+            for number, chunk in enumerate(made.footer.chunks):
+                self.tail.append(Part(chunk, content[slice(*made.footer.span(number))]))
+            self._tail_aborted += made.footer.aborted
         self.open_from = upload.producers()[1]
 
     def rows_from(self, offset: int) -> Iterator[Row | None]:
@@ -144,7 +179,7 @@ def locate_topic(source: str) -> tuple[Bucket, str | None]:
         return open_bucket(url)[0], topic
 
 
-async def find_topic(bucket: Bucket, name: str | None, chosen: Collection[int] | None) -> tuple[str, list[Folder]]:
+async def find_topic(bucket: Bucket, name: str | None) -> tuple[str, list[Folder]]:
     """Return a topic's name and the folders of its partitions. Without a name, the bucket must have only one topic.
 
     Raises:
@@ -162,4 +197,4 @@ async def find_topic(bucket: Bucket, name: str | None, chosen: Collection[int] |
                 f"scan one of the bucket's topics as {bucket.store.url}/TOPIC: {', '.join(names) or 'none'}"
             )
         folders = sorted((each for each in everything if each.topic_id == ids[name]), key=lambda each: each.index)
-    return name or "", [folder for folder in folders if chosen is None or folder.index in chosen]
+    return name or "", folders

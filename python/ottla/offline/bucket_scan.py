@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from typing import TypeAlias
 
@@ -17,13 +17,18 @@ Bounds: TypeAlias = tuple[int | datetime | None, int | datetime | None]
 
 
 def scan_bucket(
-    source: str, partitions: Collection[int] | None, bounds_of: Callable[[int], Bounds], *, read_committed: bool
+    source: str,
+    choose: Callable[[Iterable[int]], list[int]],
+    bounds_of: Callable[[int], Bounds],
+    *,
+    read_committed: bool,
 ) -> Iterator[RecordSlice]:
-    """Yield the records of `URL/TOPIC` within each partition's bounds. Blocking."""
+    """Yield the records of `URL/TOPIC` in the chosen partitions, within their bounds. Blocking."""
     bucket, name = locate_topic(source)
     with start_blocking_portal("trio") as portal:
-        topic, folders = portal.call(find_topic, bucket, name, partitions)
-        for folder in folders:
+        topic, folders = portal.call(find_topic, bucket, name)
+        by_index = {folder.index: folder for folder in folders}
+        for folder in (by_index[index] for index in choose(by_index)):
             partition = portal.call(StoredPartition.read, folder)
             yield from _scan_partition(portal, topic, partition, bounds_of(folder.index), read_committed)
 

@@ -29,21 +29,28 @@ from ottla._objects.probe import probe
 from ottla._objects.store import StoreError
 from ottla.broker.clock import wall_ms
 from ottla.broker.config import ResourceType
-from ottla.broker.config.bucket import DISKLESS, TIERED, URL, is_backed_up, is_in_bucket
+from ottla.broker.config.bucket import DISKLESS, TIERED, URL, is_backed_up, is_diskless, is_in_bucket
+from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.broker.metadata.core.image import ConfigResource, MetadataImage, PartitionRegistration, TopicImage
 from ottla.broker.metadata.core.records import encode_record
 from ottla.broker.node import Server, unwrap_error
 from ottla.broker.remote.bucket import Bucket, Conflict, concurrently
 from ottla.broker.remote.core import layout
+from ottla.broker.remote.core.manifest import Manifest
 from ottla.broker.remote.folder import Folder
-from ottla.broker.storage.data_dirs import VOLUME_ENTRIES, DataDirs, kafka_uuid, open_data_dirs, sync_directory
+from ottla.broker.storage.data_dirs import (
+    UNFINISHED,
+    VOLUME_ENTRIES,
+    DataDirs,
+    kafka_uuid,
+    open_data_dirs,
+    sync_directory,
+)
 from ottla.client import LATEST, Admin, OffsetAndMetadata
 from ottla.errors import KafkaError
 from ottla.offline.bucket import StoredPartition, open_bucket, read_folders, read_snapshot
 from ottla.offline.recover_quorum import settle
 
-UNFINISHED: Final = "restore-unfinished"
-"""Marks a data directory whose restore was interrupted, and which another restore may therefore overwrite."""
 EPOCH_MARGIN: Final = 1000
 PRODUCER_ID_MARGIN: Final = 1 << 30
 """The old cluster may have used epochs and ids that the bucket does not know, and its clients may come back."""
@@ -60,6 +67,12 @@ class Restored:
     topics: list[str] = field(default_factory=list)
     empty_topics: list[str] = field(default_factory=list)
     """Those of `topics` whose records were not in the bucket."""
+    tiered_topics: list[str] = field(default_factory=list)
+    """Those of `topics` that lack the records that were not uploaded yet."""
+    incomplete_topics: list[str] = field(default_factory=list)
+    """With a time, those of `topics` from which compaction, retention or deletion may have removed records since."""
+    acls: int = 0
+    """The number of ACLs. The bucket does not hold the static settings that enforce them."""
     lowered_offsets: int = 0
     aborted_transactions: int = 0
 
@@ -105,15 +118,15 @@ async def _restore(
 ) -> Restored:
     generation = cluster.generation + 1 if at_ms is None else None
     if generation is not None:
+        await _read_topics(bucket, None)  # a bucket that cannot be restored must not cost the old cluster too
         await trio.to_thread.run_sync(probe, bucket.store)
         content = layout.seal(replace(cluster, generation=generation))
         try:
             await bucket.replace(layout.CLUSTER_KEY, content, tag, len)
         except Conflict:
             raise StoreError(f"another restore from {bucket.store.url} is running") from None
-    image, snapshot_ms = await read_snapshot(bucket, at_ms)
-    found, deleted = await read_folders(bucket, at_ms)
-    topics = _topics(bucket, image, snapshot_ms, found, deleted, is_past=at_ms is not None)
+    image, topics = await _read_topics(bucket, at_ms)
+    tiered = {name for name, topic in topics.items() if is_in_bucket(topic.config) and not is_diskless(topic.config)}
     stored = [folder for topic in topics.values() if topic.is_stored for folder in topic.folders]
     if at_ms is None:
         await concurrently(partial(_fence, cluster.generation + 1), stored, 16)
@@ -124,6 +137,9 @@ async def _restore(
         await _copy_topics(topics, directory, at_ms)
     _write_metadata(_restored_image(image, topics, dirs, generation), directory, dirs.node_id)
     restored = Restored(dirs.cluster_id, sorted(topics), sorted(n for n, t in topics.items() if not t.is_stored))
+    restored.tiered_topics = sorted(tiered & topics.keys())
+    restored.incomplete_topics = sorted(name for name, topic in topics.items() if topic.is_incomplete)
+    restored.acls = len(image.records_by_key(AccessControlEntryRecord))
     # The bucket does not hold the brokers' static settings, and the default retention could delete what they kept.
     settings = {"log.dirs": str(directory), "log.retention.ms": "-1", "log.cleaner.enable": "false"}
     await _repair(settings | ({URL: bucket.store.url} if at_ms is None else {}), restored)
@@ -139,6 +155,16 @@ class _Topic:
     is_in_snapshot: bool
     is_stored: bool
     """Whether the bucket has its records."""
+    is_incomplete: bool = False
+
+
+async def _read_topics(bucket: Bucket, at_ms: int | None) -> tuple[MetadataImage, dict[str, _Topic]]:
+    image, snapshot_ms = await read_snapshot(bucket, at_ms)
+    found, deleted = await read_folders(bucket, at_ms)
+    topics = _topics(bucket, image, snapshot_ms, found, deleted, is_past=at_ms is not None)
+    stored = (folder for topic in topics.values() if topic.is_stored for folder in topic.folders)
+    await concurrently(_check_is_new, [folder for folder in stored if not folder.manifest.counter], 16)
+    return image, topics
 
 
 def _topics(
@@ -186,6 +212,12 @@ def _topics(
     return topics
 
 
+async def _check_is_new(folder: Folder) -> None:
+    """Raise `StoreError` if a partition has lost its manifest. Its next leader would delete the objects."""
+    topic = folder.manifest.topic
+    folder.manifest = replace(await folder.read_unless_lost(), topic=topic)
+
+
 async def _fence(generation: int, folder: Folder) -> None:
     """Raise a manifest's generation, so that the old cluster can never write it again."""
     topic = folder.manifest.topic
@@ -205,7 +237,10 @@ async def _copy_topics(topics: dict[str, _Topic], directory: Path, at_ms: int) -
         paths = [directory / f"{name}-{folder.index}" for folder in topic.folders]
         pairs = list(zip(topic.folders, paths, strict=True)) if topic.is_stored else []
         copied = await concurrently(lambda pair: _copy_partition(pair[0], pair[1], at_ms), pairs, 4)
-        if any(copied) or topic.is_in_snapshot:
+        if any(has_records for has_records, _ in copied) or topic.is_in_snapshot:
+            topic.is_incomplete = any(
+                _has_shrunk(f.manifest, at_ms, *each) for (f, _), each in zip(pairs, copied, strict=True)
+            )
             starts += [f"{name} {folder.index} {folder.manifest.start_offset}\n" for folder, _ in pairs]
             topic.config = {key: value for key, value in topic.config.items() if key not in (TIERED, DISKLESS)}
         else:
@@ -215,8 +250,23 @@ async def _copy_topics(topics: dict[str, _Topic], directory: Path, at_ms: int) -
     _append(directory / "log-start-offset-checkpoint", f"0\n{len(starts)}\n{''.join(starts)}".encode())
 
 
-async def _copy_partition(folder: Folder, path: Path, at_ms: int) -> bool:
-    """Write a log that ends before the first batch with a timestamp after `at_ms`. Return whether it has any."""
+def _has_shrunk(manifest: Manifest, at_ms: int, has_records: bool, later_offset: int | None) -> bool:
+    """Return whether there is a sign that records were removed from a partition after `at_ms`."""
+    if not manifest.counter:
+        return True  # the topic's objects were deleted, or no leader has ever reached the bucket
+    if later_offset is not None and later_offset < manifest.clean_offset:
+        return True  # later records have replaced earlier ones
+    if manifest.start_offset and not has_records:
+        return True
+    return bool(manifest.start_offset) and any(since_ms > at_ms for _, since_ms in manifest.garbage)
+
+
+async def _copy_partition(folder: Folder, path: Path, at_ms: int) -> tuple[bool, int | None]:
+    """Write a log that ends before the first batch with a timestamp after `at_ms`.
+
+    Returns:
+        Whether the log has any batch, and the offset of that later batch, if there is one.
+    """
     partition = await StoredPartition.read(folder)
     await trio.Path(path).mkdir()
     _append(path / "partition.metadata", f"version: 0\ntopic_id: {kafka_uuid(folder.topic_id)}".encode())
@@ -235,10 +285,10 @@ async def _copy_partition(folder: Folder, path: Path, at_ms: int) -> bool:
                 await trio.to_thread.run_sync(_append, segment, batches)
             if len(batches) < len(whole):
                 sync_directory(path)
-                return segment is not None
+                return segment is not None, int.from_bytes(whole[len(batches) :][:8])
             offset, segment_bytes = part.chunk.end_offset, segment_bytes + len(batches)
     sync_directory(path)
-    return segment is not None
+    return segment is not None, None
 
 
 def _bytes_until(batches: bytes, at_ms: int) -> int:
@@ -324,7 +374,8 @@ async def _repair(settings: Mapping[str, str], restored: Restored) -> None:
         "listener.name.restore.sasl.enabled.mechanisms": "PLAIN",
         "listener.name.restore.plain.sasl.jaas.config": f'{PLAIN_MODULE} required user_restore="{password}";',
     }
-    server, until_s, delays_s = Server({**settings, **listener}), trio.current_time() + REPAIR_S, backoff(0.1, 2)
+    settings = {**settings, **listener}
+    server, until_s, delays_s = Server(settings, is_restoring=True), trio.current_time() + REPAIR_S, backoff(0.1, 2)
     async with trio.open_nursery() as nursery:
         ready = await nursery.start(server.run)
         try:

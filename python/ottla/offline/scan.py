@@ -6,7 +6,7 @@ import errno
 import os
 import struct
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -92,8 +92,8 @@ class Scan:
 
         Raises:
             KafkaError: The topic does not exist, a broker does not respond in time, or a batch is corrupt.
-            ValueError: The source is a data directory that does not have exactly one user topic, or a value
-                does not match `schema`.
+            ValueError: The source is a data directory that does not have exactly one user topic, the source lacks
+                one of `partitions`, or a value does not match `schema`.
             OSError: The source is a path without partition directories, or a file cannot be read.
         """
         if isinstance(self._source, str) and "://" in self._source:
@@ -108,8 +108,16 @@ class Scan:
             if records:
                 yield record_batch(records, self._value_schema)
 
-    def _chosen(self, partition: int) -> bool:
-        return self._partitions is None or partition in self._partitions
+    def _choose(self, indexes: Iterable[int]) -> list[int]:
+        """Return the partitions to read in order, given those of the source."""
+        found = set(indexes)
+        chosen = found if self._partitions is None else set(self._partitions)
+        if missing := chosen - found:
+            raise ValueError(
+                f"partitions: {self._source} has no partition {min(missing)!r}. "
+                f"It has {len(found)}, from {min(found)} to {max(found)}"
+            )
+        return sorted(chosen)
 
     # Reading from brokers
 
@@ -121,7 +129,7 @@ class Scan:
         settings = {name: value for name, value in self._client.items() if name != "servers"}
         with Admin(servers, **settings) as admin:
             (view,) = admin.topics.describe(topic)
-            chosen = [TopicPartition(topic, index) for index in sorted(view.partitions) if self._chosen(index)]
+            chosen = [TopicPartition(topic, index) for index in self._choose(view.partitions)]
             ends = admin.offsets.list_offsets(dict.fromkeys(chosen, LATEST), read_committed=self._read_committed)
             last = {at: end.offset for at, end in ends.items()}
             first = {at: at_.offset for at, at_ in admin.offsets.list_offsets(dict.fromkeys(chosen, EARLIEST)).items()}
@@ -148,7 +156,8 @@ class Scan:
                     if consumer.position(at) != position:
                         moved_s = time.monotonic()
                     elif time.monotonic() - moved_s > settings.get("request_timeout_ms", 30_000) / 1000:
-                        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{at}: no broker returned offset {position}")
+                        text = f"{at}: no broker returned offset {position}: `ottla why topic {topic}` shows the cause"
+                        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text)
 
     # Reading from a bucket
 
@@ -159,14 +168,14 @@ class Scan:
             first, last = (b.get(index) if isinstance(b, Mapping) else b for b in (self._from, self._to))
             return first, last
 
-        return scan_bucket(url, self._partitions, bounds, read_committed=self._read_committed)
+        return scan_bucket(url, self._choose, bounds, read_committed=self._read_committed)
 
     # Reading from a data directory
 
     def _from_directories(self, directories: Mapping[TopicPartition, Path]) -> Iterator[RecordSlice]:
-        for at, directory in sorted(directories.items()):
-            if self._chosen(at.partition):
-                yield from self._from_directory(at, directory)
+        by_index = {at.partition: at for at in directories}
+        for at in (by_index[index] for index in self._choose(by_index)):
+            yield from self._from_directory(at, directories[at])
 
     def _from_directory(self, at: TopicPartition, directory: Path) -> Iterator[RecordSlice]:
         first, last = (

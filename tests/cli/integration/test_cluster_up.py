@@ -1,6 +1,7 @@
 """The live view and the shutdown of `ottla cluster up`."""
 
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -60,3 +61,32 @@ def test_sigterm_stops_the_cluster_quietly(tmp_path: Path) -> None:
     assert process.returncode == 0
     assert "Warning" not in output.read_text()
     assert "Traceback" not in output.read_text()
+
+
+def test_sigterm_during_startup_is_not_lost_where_exceptions_are(tmp_path: Path) -> None:
+    script = """
+import pathlib, signal
+from ottla.cli import cluster_up
+class Start:
+    def __del__(self): signal.raise_signal(signal.SIGTERM)
+cluster_up.LocalCluster.start = Start
+cluster_up.run(brokers=1, port=0, data_dir=pathlib.Path("data"), secure=False, settings={})
+"""
+    command = [sys.executable, "-c", script]
+    done = subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, capture_output=True, check=True, timeout=120)
+    assert (done.stdout.splitlines()[-1], done.stderr) == (b"stopping ...", b"")
+
+
+def test_the_nodes_get_the_settings_of_the_command(tmp_path: Path) -> None:
+    command = [*OTTLA, "cluster", "up", "--brokers", "1", "--port", "0", "--data-dir", str(tmp_path / "data")]
+    command += ["--secure", "--set", f"ottla.remote.storage.url=file://{tmp_path}/bucket"]
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as process:
+        try:
+            wait_until((tmp_path / "bucket/cluster.json").exists, timeout_s=120)
+        finally:
+            process.terminate()
+    assert (tmp_path / "bucket").stat().st_mode & 0o777 == 0o700
+    replaced = subprocess.run(
+        [*command, "--set", "inter.broker.listener.name=X"], capture_output=True, check=False, timeout=120
+    )
+    assert b"sets inter.broker.listener.name itself" in replaced.stderr

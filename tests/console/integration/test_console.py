@@ -16,6 +16,7 @@ import termios
 from collections.abc import Iterator
 from pathlib import Path
 
+import anyio
 import httpx
 import psutil
 import pytest
@@ -26,6 +27,7 @@ from ottla.cli.plain import parse
 from ottla.cli.why import cluster as why_cluster
 from ottla.client import NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
+from ottla.console.watch import Watcher
 from ottla.streams import Streams
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster
@@ -153,6 +155,21 @@ def test_why_cluster_checks_more_groups_and_transactions_than_fit_in_one_round(
         why_cluster(broker.bootstrap_servers, watch=0, as_json=True)
     found = json.loads(capsys.readouterr().out)
     assert {finding["group"] or finding["topic"] for finding in found} >= {"billing", *"xyz", "payments"}
+
+
+def test_why_watches_for_a_time_and_not_for_a_number_of_rounds(servers: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    poll, rounds = Watcher.poll, 0
+
+    async def slow_poll(watcher: Watcher) -> None:
+        nonlocal rounds
+        rounds += 1
+        await poll(watcher)
+        if rounds == 2:
+            await anyio.sleep(3)
+
+    monkeypatch.setattr(Watcher, "poll", slow_poll)
+    why_cluster(servers, watch=4, as_json=True)
+    assert rounds == 3
 
 
 def test_why_gives_the_command_that_ends_a_transaction(servers: str) -> None:

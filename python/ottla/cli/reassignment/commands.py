@@ -177,6 +177,7 @@ def set_replicas(
     Example: ottla topics set-replicas clicks --replication-factor 3 --execute
     """
     from ottla.cli.reassignment import plans, runs
+    from ottla.cli.reassignment.survey import diskless_topics
 
     options = _options(execute, cancel, throttle, max_moves, 0 if replicas else sample, as_json)
 
@@ -201,4 +202,9 @@ def set_replicas(
             return plans.set_brokers(found, name, partition or indexes, brokers)
         return plans.set_factor(found, name, partition or indexes, replication_factor)
 
-    _run(bootstrap_server, options, lambda admin: runs.carry_out(admin, options, plan, selects=selects), [name])
+    async def work(admin: Admin) -> dict[str, Any]:
+        if (replication_factor or len(brokers)) > 1 and await diskless_topics(admin, await admin.topics.describe(name)):
+            raise plans.rejected(f"{name} is diskless, so each partition has one replica: the bucket holds its records")
+        return await runs.carry_out(admin, options, plan, selects=selects)
+
+    _run(bootstrap_server, options, work, [name])

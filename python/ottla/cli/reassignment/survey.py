@@ -16,7 +16,7 @@ from ottla._protocol.messages.describe_cluster import DescribeClusterRequest
 from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest
 from ottla._protocol.versions import ApiKey
-from ottla.client import EARLIEST, LATEST, Admin, ConfigSource, Reassignment, ResourceType, TopicPartition
+from ottla.client import EARLIEST, LATEST, Admin, ConfigSource, Reassignment, ResourceType, TopicPartition, TopicView
 from ottla.client.lowlevel import list_offsets
 from ottla.errors import ErrorCode, KafkaError
 
@@ -59,6 +59,13 @@ async def topic_settings(admin: Admin, topics: Iterable[str], keys: Collection[s
         if result.error_code not in (ErrorCode.NONE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION):
             raise KafkaError(result.error_code, f"topic {result.resource_name!r}: {result.error_code.name}")
     return {(r.resource_name, entry.name): entry.value for r in response.results for entry in r.configs if entry.value}
+
+
+async def diskless_topics(admin: Admin, topics: Iterable[TopicView]) -> frozenset[str]:
+    """Return the names of the diskless topics among these."""
+    names = [topic.name for topic in topics if all(len(view.replicas) == 1 for view in topic.partitions.values())]
+    settings = await topic_settings(admin, names, ["diskless.enable"]) if names else {}
+    return frozenset(topic for (topic, _), value in settings.items() if value == "true")
 
 
 async def log_dirs(admin: Admin, broker: int) -> list[Any]:
