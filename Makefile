@@ -92,11 +92,13 @@ MAY_BE_NONE := $(if $(PYTEST_ARGS),|| [ $$? -eq 5 ])
 ORDINARY := not soak and not seeds and not check$(if $(SLOW),, and not slow)
 OURS := --ignore tests/compat --ignore tests/docs --ignore tests/systems --ignore tests/wheel
 SLOWEST := --durations 15 --durations-min 1
+# A test that hangs prints the stacks of its threads and ends its process, and the summary names it.
+HANGS := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true --max-worker-restart 0
 
 test-python: $(NATIVE) $(TEST_DEPS)
 	$(BIN)/python -m pytest -m "$(ORDINARY) and not alone" $(OURS) --numprocesses $(TEST_WORKERS) \
-	  $(SLOWEST) $(PYTEST_ARGS) $(MAY_BE_NONE)
-	$(if $(SLOW),$(BIN)/python -m pytest -m alone $(OURS) $(SLOWEST) $(PYTEST_ARGS) $(MAY_BE_NONE))
+	  $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(MAY_BE_NONE)
+	$(if $(SLOW),$(BIN)/python -m pytest -m alone $(OURS) $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(MAY_BE_NONE))
 
 # The one wheel is built from the source distribution, so both are checked. It shares compiled dependencies with .venv.
 DIST := target/dist
@@ -129,7 +131,7 @@ test-wheel-%: wheel .tools/python-%/bin/python
 	@$(BIN)/uv venv --quiet --clear --python .tools/python-$*/bin/python .tools/test-$*
 	$(STEP) "Installing the wheel on Python $*" $(INSTALL) .tools/test-$* --group test $(WHEEL)
 	.tools/test-$*/bin/python -m pytest -m "not soak and not check and not alone" --numprocesses $(TEST_WORKERS) \
-	  $(SLOWEST) $(PYTEST_ARGS) $(WHEEL_TESTS)
+	  $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(WHEEL_TESTS)
 	.tools/test-$*/bin/python -m pytest -m alone $(PYTEST_ARGS) $(WHEEL_TESTS) || [ $$? -eq 5 ]
 
 # conda-forge's build installs in seconds. Without micromamba, cargo compiles it, which takes some minutes once.
