@@ -175,7 +175,8 @@ class TransactionVerifier:
                 added = self._local.add(*asked, client_version=ADDED_BY_BROKERS)
 
                 def for_all(get: Get) -> Results:
-                    return dict.fromkeys(partitions, get())
+                    code: ErrorCode = get()
+                    return dict.fromkeys(partitions, code)
 
                 return finished(lambda: added, for_all)
             except KafkaError as error:
