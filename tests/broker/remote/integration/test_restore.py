@@ -92,15 +92,17 @@ def test_segment_ms_bounds_the_wait_for_an_upload_whatever_the_task_interval(tmp
 
 def test_why_names_a_corrupt_object_and_a_corrupt_manifest(tmp_path: Path, command: Ottla) -> None:  # noqa: F811
     with ottla.embedded(settings=bucket_settings(tmp_path)) as broker:
-        produce(broker.bootstrap_servers, broker.create_topic("t", configs=TIERED), numbered(10))
-        wait_offloaded(broker.admin, "t", 6)
+        broker.create_topic("t", configs=TIERED)
+        for start in (0, 5):  # in two steps, because one object takes all segments that are waiting
+            produce(broker.bootstrap_servers, "t", numbered(5, start))
+            wait_offloaded(broker.admin, "t", start + 1)
         (first := min(tmp_path.glob("topics/*/0/*.log"))).write_bytes(bytes(first.stat().st_size))
 
         def run(*words: str) -> str:
             return command(*words, "-b", broker.bootstrap_servers).out.decode()
 
         run("consume", "t", "-p", "0", "-o", "0", "--timeout-ms", "1500")
-        assert run("consume", "t", "-p", "0", "-o", "5", "-n", "1")
+        assert run("consume", "t", "-p", "0", "-o", "5", "-n", "1", "--timeout-ms", "60000")
         assert f"{first.name} is corrupt" in run("why", "topic", "t")
         broker.stop()
         first.with_name("manifest").write_bytes(b"{}")
