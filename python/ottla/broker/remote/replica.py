@@ -99,6 +99,7 @@ class Replica:
         """A manifest, the records that continue it, and the high watermark at which they end."""
         self._is_frozen = False
         self._deletes_at_s = -math.inf
+        self._cleanup_due_s = math.inf
         self.wants_tail = False
         """Whether to upload all committed records now, and not only closed segments."""
 
@@ -342,10 +343,10 @@ class Replica:
         sweep_s = trio.current_time() + context.delete_delay_ms / 1000 if self.folder.manifest.claim > 1 else math.inf
         while True:
             try:
-                while await self._maintain():
-                    await trio.lowlevel.checkpoint()
+                has_changed = await self._maintain()
                 if trio.current_time() >= sweep_s:
-                    sweep_s = math.inf if await self._delete_orphans() else trio.current_time() + context.interval_s
+                    sweep_s = trio.current_time() + context.interval_s  # also after an error
+                    sweep_s = math.inf if await self._delete_orphans() else sweep_s
             except (KafkaError, OSError) as error:
                 self._report(error)
                 await trio.sleep(next(delays_s))
@@ -353,7 +354,8 @@ class Replica:
             delays_s, manifest, status = backoff(RETRY_S, RETRY_MAX_S), self.folder.manifest, self.remote.status()
             has_work = manifest.garbage or status.pending_bytes or status.high_watermark > manifest.start_offset
             rest_s = context.interval_s if has_work else max(sweep_s - trio.current_time(), 0)
-            await self._rest(min(rest_s, max(self._tail_due_s - trio.current_time(), TAIL_REST_S)))
+            rest_s = min(rest_s, max(self._tail_due_s - trio.current_time(), TAIL_REST_S))
+            await self._rest(0 if has_changed else rest_s)
 
     async def _read_for_claim(self, epoch: int) -> Manifest:
         """Read the manifest, and return it as this leader will write it."""
@@ -479,18 +481,21 @@ class Replica:
         manifest = before = folder.manifest
         wants_tail = self._wants_tail(status, config)
         target = policy.upload_target(manifest, status, is_diskless=self.is_diskless, wants_tail=wants_tail)
-        if target > manifest.end_offset and not config.remote_log_copy_disable:
+        can_upload = target > manifest.end_offset and not config.remote_log_copy_disable
+        # Uploads come first, but a steady producer must not hold retention and compaction back for ever.
+        if not can_upload or trio.current_time() >= self._cleanup_due_s:
+            self._cleanup_due_s = math.inf
+            manifest = manifest.starting_at(policy.retained_from(manifest, status, config, wall_ms()), wall_ms())
+            manifest = await self._compacted(manifest, config) if manifest is before else manifest
+        if can_upload and manifest is before:
+            self._cleanup_due_s = min(self._cleanup_due_s, trio.current_time() + context.interval_s)
             registration = context.metadata.image.partition(self.topic, self.index)
             if not self.is_diskless and registration is not None and len(registration.isr) == 1:
                 await in_thread(self._partition.flush)  # after a power failure, this log must not end before the bucket
             upload = await in_thread(partial(self.remote.upload, manifest.end_offset, target, manifest.producers))
             manifest = await folder.append(manifest, upload, context.upload_slots, OBJECTS_PER_WRITE)
-        if manifest is not before:
             # The bytes that were just uploaded must not count twice, so only DeleteRecords applies in this round.
             manifest = manifest.starting_at(min(status.log_start_offset, manifest.end_offset), wall_ms())
-        else:
-            manifest = manifest.starting_at(policy.retained_from(manifest, status, config, wall_ms()), wall_ms())
-            manifest = await self._compacted(manifest, config) if manifest is before else manifest
         due = [name for name, since_ms in before.garbage if wall_ms() - since_ms >= context.delete_delay_ms]
         if deleted := await self._delete(due):
             manifest = replace(manifest, garbage=tuple(each for each in manifest.garbage if each[0] not in deleted))

@@ -7,13 +7,17 @@ import threading
 import time
 from itertools import product
 from pathlib import Path
+from typing import Any
 
 import pytest
+import trio
 
 import ottla
 from ottla._objects.directory import DirectoryStore
 from ottla._objects.store import Fetched, StoreError
 from ottla.broker.remote import janitor
+from ottla.broker.remote.core.manifest import Manifest
+from ottla.broker.remote.folder import Folder
 from ottla.broker.remote.replica import Replica
 from ottla.client import EARLIEST, LATEST, MAX_TIMESTAMP, ResourceType, TopicPartition
 from ottla.client.sync import Producer
@@ -264,6 +268,34 @@ def test_uploads_continue_while_deletions_are_denied(
             wait_logged(caplog, "the store denied access")
             offload(broker, 2, 2)
         wait_until(lambda: not any(path.exists() for path in expired))
+
+
+@pytest.mark.parametrize(
+    "limit", [{"retention.bytes": "3000"}, {"cleanup.policy": "compact"}], ids=["retention", "compaction"]
+)
+def test_old_records_leave_the_bucket_while_uploads_never_pause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: dict[str, str]
+) -> None:
+    append, manifests = Folder.append, [Manifest()]
+
+    def close_a_segment() -> None:
+        for _ in range(2):
+            producer.send_and_wait("t", bytes(600), key=b"key")
+
+    async def append_while_records_arrive(folder: Folder, manifest: Manifest, *arguments: Any) -> Manifest:
+        manifests.append(manifest)
+        if not has_shrunk():
+            await trio.to_thread.run_sync(close_a_segment)
+        return await append(folder, manifest, *arguments)
+
+    def has_shrunk() -> bool:
+        return manifests[-1].start_offset > 0 or manifests[-1].clean_offset > 0
+
+    monkeypatch.setattr(Folder, "append", append_while_records_arrive)
+    with ottla.embedded(settings=bucket_settings(tmp_path)) as broker, Producer(broker.bootstrap_servers) as producer:
+        broker.create_topic("t", configs=TIERED | limit)
+        close_a_segment()
+        wait_until(has_shrunk)
 
 
 def test_a_missing_object_is_explained_although_other_reads_succeed(tmp_path: Path, command: Ottla) -> None:  # noqa: F811
