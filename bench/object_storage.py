@@ -6,6 +6,7 @@ python -m bench.object_storage [--mib 1024] [--rounds 3] [NAME...]
 from __future__ import annotations
 
 import argparse
+import math
 import multiprocessing
 import os
 import socket
@@ -15,6 +16,7 @@ import tempfile
 import threading
 import time
 import uuid
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -45,6 +47,7 @@ BATCH_HEAD: Final = struct.Struct(">qi11xi")
 """A batch's base offset, length and last offset delta."""
 CACHE_MIB: Final = 64
 """Smaller than any topic that is read, so that each pass is cold."""
+TURNS: Final = 5
 SEGMENTS: Final = {"segment.bytes": str(16 * MIB)}
 OFFLOADED: Final = {"remote.storage.enable": "true", "local.retention.bytes": "1"}
 TIERING: Final = "remote.log.storage.system.enable=true\nremote.log.manager.task.interval.ms=1000\n"
@@ -109,9 +112,9 @@ def read(servers: str, topic: str, mib: int) -> tuple[float, float]:
     return times_s[0], times_s[-1]
 
 
-def fetch_all(port: int, topic: str, mib: int) -> None:
+def fetch_all(port: int, topic: str, mib: int, mib_per_s: float = math.inf) -> None:
     """Fetch a partition as obstore reads an object: into memory, without decoding the records."""
-    buffer, offset = memoryview(bytearray(8 * MIB)), 0
+    buffer, offset, began_s = memoryview(bytearray(8 * MIB)), 0, time.monotonic()
     with socket.create_connection(("127.0.0.1", port)) as connection:
 
         def fetch(offset: int, max_wait_ms: int) -> int:
@@ -129,6 +132,8 @@ def fetch_all(port: int, topic: str, mib: int) -> None:
                 base_offset, length, last_offset_delta = BATCH_HEAD.unpack_from(buffer, position)
                 if (position := position + 12 + length) <= end:
                     offset = base_offset + last_offset_delta + 1
+            if (early_s := began_s + offset * len(VALUE) / MIB / mib_per_s - time.monotonic()) > 0:
+                time.sleep(early_s)
 
 
 def download_all(url: str, mib: int) -> None:
@@ -239,18 +244,30 @@ class Bench:
         keys = [str(number) for number in range(self.mib // 8)]
         with ThreadPoolExecutor(4) as pool:
             put_s = timed(lambda: list(pool.map(lambda key: store.put(key, content), keys)))
-        download_all(self._plain_url, 128)
-        before_s = time.process_time(), self.minio.cpu_seconds()
-        get_s = timed(lambda: download_all(self._plain_url, self.mib))
-        used_s = time.process_time() - before_s[0], self.minio.cpu_seconds() - before_s[1]
         one_s = statistics.median(timed(lambda: store.get("0", (0, 2 * MIB))) for _ in range(9))
-        return {
-            "obstore PUT MiB/s": self.mib / put_s,
-            "obstore GET MiB/s": self.mib / get_s,
-            "obstore GET: CPU s per GiB of obstore": used_s[0] * 1024 / self.mib,
-            "obstore GET: CPU s per GiB of MinIO": used_s[1] * 1024 / self.mib,
-            "one GET ms": one_s * 1000,
+        return {"obstore PUT MiB/s": self.mib / put_s, "one GET ms": one_s * 1000}
+
+    def _cold_reads(self, server: Server) -> dict[str, float]:
+        """Let obstore alone and the broker take turns, because the host's speed drifts. Return the medians."""
+        clocks = {"the broker": server.cpu_seconds, "MinIO": self.minio.cpu_seconds, "the reader": time.process_time}
+        loads: dict[str, Callable[[], None]] = {
+            "obstore GET": partial(download_all, self._plain_url, self.mib),
+            "cold read": partial(fetch_all, server.port, "cold", self.mib),
         }
+        found: defaultdict[str, list[float]] = defaultdict(list)
+        for load in loads.values():
+            load()  # the store's page cache is warm for both
+        for _ in range(TURNS):
+            for what, load in loads.items():
+                before_s = {name: clock() for name, clock in clocks.items()}
+                found[f"{what} MiB/s"].append(self.mib / timed(load))
+                for name, clock in clocks.items():
+                    found[f"{what}: CPU s per GiB of {name}"].append((clock() - before_s[name]) * 1024 / self.mib)
+        ratios = [
+            cold / plain for cold, plain in zip(found["cold read MiB/s"], found["obstore GET MiB/s"], strict=True)
+        ]
+        found["cold read / obstore GET"] = ratios
+        return {figure: statistics.median(values) for figure, values in found.items()}
 
     def tiered(self) -> dict[str, float]:
         found = self._obstore()
@@ -265,15 +282,7 @@ class Bench:
             wait_uploaded(admin, "cold", self.mib, EARLIEST_LOCAL)
             first_s, last_s = read(servers, "cold", self.mib)
             found |= {"first cold record ms": first_s * 1000, "cold read by a Consumer MiB/s": self.mib / last_s}
-            clocks = {
-                "the broker": server.cpu_seconds,
-                "MinIO": self.minio.cpu_seconds,
-                "the reader": time.process_time,
-            }
-            before_s = {name: clock() for name, clock in clocks.items()}
-            found["cold read MiB/s"] = self.mib / timed(lambda: fetch_all(server.port, "cold", self.mib))
-            for name, clock in clocks.items():
-                found[f"cold read: CPU s per GiB of {name}"] = (clock() - before_s[name]) * 1024 / self.mib
+            found |= self._cold_reads(server)
 
             def produce(when: str) -> None:
                 found[f"p50 {when} ms"], found[f"p99 {when} ms"] = latencies_ms(servers, "hot", 2000)
@@ -283,6 +292,7 @@ class Bench:
             # The last two are controls: they take the same cores, without the bucket and without the broker.
             loads: dict[str, Callable[[], None]] = {
                 "a cold reader": partial(fetch_all, server.port, "cold", self.mib),
+                "a cold reader at 50 MiB/s": partial(fetch_all, server.port, "cold", self.mib, 50),
                 "a reader of local records": partial(fetch_all, server.port, "local", 128),
                 "obstore alone": partial(download_all, self._plain_url, self.mib),
             }
