@@ -180,8 +180,11 @@ def test_loading_keeps_the_last_value_of_a_repeated_key(is_deleted: bool, commit
     run(test)
 
 
-@pytest.mark.parametrize("error", [KafkaError(ErrorCode.KAFKA_STORAGE_ERROR), OSError("dead"), ValueError("bad crc")])
-def test_an_unreadable_log_is_not_served_until_it_is_readable(error: Exception) -> None:
+MOVED = KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+
+
+@pytest.mark.parametrize("error", [KafkaError(ErrorCode.KAFKA_STORAGE_ERROR), OSError(), ValueError("bad crc"), MOVED])
+def test_an_unreadable_log_is_not_served_until_it_is_readable(error: Exception, caplog: Any) -> None:
     async def test(shell: Shell) -> None:
         shell.log.records = [offset_commit(1)]
         shell.log.high_watermark = 1
@@ -189,6 +192,7 @@ def test_an_unreadable_log_is_not_served_until_it_is_readable(error: Exception) 
         shell.runtime.start(0, shell.log)
         await trio.sleep(1)
         assert shell.error() is ErrorCode.COORDINATOR_NOT_AVAILABLE
+        assert ("coordinator_load_failed" in caplog.text) == (error is not MOVED)
         shell.log.read_error = None
         await trio.sleep(LOAD_RETRY_S)
         is_damaged = isinstance(error, ValueError)

@@ -267,7 +267,11 @@ class CoordinatorRuntime(Generic[M]):
                 except (KafkaError, OSError, ValueError) as error:
                     served.is_broken = True
                     read_to = served.shard.end_offset
-                    log.error("coordinator_load_failed", **where, read_to=read_to, reason=str(error))
+                    if isinstance(error, KafkaError) and error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
+                        # The data plane learns of a new leader before the shard is stopped.
+                        log.info("coordinator_load_interrupted", **where, read_to=read_to, reason=str(error))
+                    else:
+                        log.error("coordinator_load_failed", **where, read_to=read_to, reason=str(error))
                     if isinstance(error, ValueError):
                         break  # retrying does not fix corruption: the partition must be repaired
                     served.settled.set()
