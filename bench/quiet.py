@@ -72,25 +72,31 @@ def costs_us(server: Server, step: Callable[[], object]) -> tuple[float, float]:
     return statistics.median(broker[1:]), statistics.median(client[1:])
 
 
-def deliveries(server: Server, connection: Connection, consumer: Any, topic: str) -> tuple[float, float]:
-    """Measure the delivery of one record at a time from partition 0."""
+def deliveries(
+    server: Server, connection: Connection, consumer: Any, topic: str, *, commits: bool = False
+) -> tuple[float, float]:
+    """Measure the delivery of one record at a time from partition 0, optionally with its commit."""
     frame = produce_frame(topic, 0, b"v" * 100)
 
     def deliver() -> None:
         connection.ask(frame)
         while not consumer.poll(1_000):
             pass
+        if commits:
+            consumer.commit()
 
     return costs_us(server, deliver)
 
 
 def consumers(server: Server, connection: Connection) -> Iterator[tuple[str, list[float]]]:
-    plain, shared = [], []
+    plain, committing, shared = [], [], []
     for topic, count in (("narrow", 1), ("wide", 1 + PARTITIONS)):
         create_topic(server.port, topic, partitions=count)
-        with Consumer(server.bootstrap, auto_offset_reset="earliest") as consumer:
+        settings: Any = {"group_id": f"{topic}-plain", "auto_offset_reset": "earliest", "enable_auto_commit": False}
+        with Consumer(server.bootstrap, **settings) as consumer:
             consumer.assign([TopicPartition(topic, index) for index in range(count)])
             plain.append(deliveries(server, connection, consumer, topic))
+            committing.append(deliveries(server, connection, consumer, topic, commits=True))
         alter_group(server.port, topic, "share.auto.offset.reset", "earliest")
         with ShareConsumer(server.bootstrap, group_id=topic) as member:
             member.subscribe(topic)
@@ -99,9 +105,13 @@ def consumers(server: Server, connection: Connection) -> Iterator[tuple[str, lis
             while member.poll(1_000):  # the backlog; after it, a fetch loads all other partitions
                 pass
             shared.append(deliveries(server, connection, member, topic))
-    for kind, (alone, beside) in (("consumer", plain), ("share consumer", shared)):
-        yield f"a record for a {kind} with {PARTITIONS} quiet partitions: broker", [alone[0], beside[0]]
-        yield f"a record for a {kind} with {PARTITIONS} quiet partitions: `ottla.client`", [alone[1], beside[1]]
+    for load, (alone, beside) in (
+        ("a record for a consumer", plain),
+        ("a record and its commit for a consumer", committing),
+        ("a record for a share consumer", shared),
+    ):
+        yield f"{load} with {PARTITIONS} quiet partitions: broker", [alone[0], beside[0]]
+        yield f"{load} with {PARTITIONS} quiet partitions: `ottla.client`", [alone[1], beside[1]]
 
 
 def beside(server: Server, step: Callable[[], object], neighbours: Iterable[object]) -> tuple[list[float], float]:

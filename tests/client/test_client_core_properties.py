@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from ottla._native import FetchedRecords, RecordSlice, build_batch
 from ottla._protocol.header import encode_response_frame
@@ -35,6 +35,10 @@ class Consuming(RuleBasedStateMachine):
         self.safe: dict[TopicPartition, int] = {}
         self.under_way: list[tuple[TopicPartition, int]] = []
         self.routed: dict[TopicPartition, int] = {}
+        self.stored: dict[TopicPartition, int] = {}
+        """The offsets that the coordinator has."""
+        self.commits: list[tuple[dict[TopicPartition, OffsetAndMetadata], dict[TopicPartition, int]]] = []
+        """The commits in flight, each with the offsets that the coordinator must have after it."""
         for at in PARTITIONS:
             self.seek(at, 0)
         self.fetch(answers=True)
@@ -77,13 +81,44 @@ class Consuming(RuleBasedStateMachine):
             assert (record.offset, subscription.partitions[at].paused) == (self.next[at], False)
             self.next[at] += 1
 
+    @precondition(lambda self: self.subscription.unread)
+    @rule()
+    def iterate(self) -> None:
+        record = self.subscription.unread.pop()
+        self.next[TopicPartition(record.topic, record.partition)] += 1
+
     @rule(at=partitions, paused=st.booleans())
     def pause(self, at: TopicPartition, paused: bool) -> None:
         self.subscription.set_paused([at], paused)
 
+    @rule()
+    def begin_commit(self) -> None:
+        self.commits.append((self.subscription.take_uncommitted(), dict(self.next)))
+
+    @rule(at=partitions, offset=st.integers(0, 8))
+    def begin_commit_of_another_offset(self, at: TopicPartition, offset: int) -> None:
+        self.subscription.mark_uncommitted([at])
+        self.commits.append(({at: OffsetAndMetadata(offset)}, {at: offset}))
+
+    @precondition(lambda self: self.commits)
+    @rule(is_stored=st.booleans(), is_confirmed=st.booleans())
+    def end_commit(self, is_stored: bool, is_confirmed: bool) -> None:
+        offsets, expected = self.commits.pop(0)
+        if is_stored:
+            self.stored |= {at: one.offset for at, one in offsets.items()}
+            assert expected.items() <= self.stored.items()
+        if is_stored and is_confirmed:
+            self.subscription.on_committed(offsets)
+            self.safe |= {at: one.offset for at, one in offsets.items()}
+
     @rule(is_committed=st.booleans(), is_known=st.booleans())
     def end_transaction(self, is_committed: bool, is_known: bool) -> None:
-        offsets = self.subscription.positions()
+        while self.commits:
+            self.end_commit(is_stored=True, is_confirmed=True)
+        offsets = self.subscription.take_uncommitted()
+        if is_committed:
+            self.stored |= {at: one.offset for at, one in offsets.items()}
+            assert self.stored == self.next
         if is_committed and is_known:
             self.subscription.on_committed(offsets)
         else:
@@ -96,8 +131,9 @@ class Consuming(RuleBasedStateMachine):
     @rule(at=partitions)
     def lose_and_regain(self, at: TopicPartition) -> None:
         self.subscription.has_lost_work = False
+        has_taken = self.subscription.partitions[at].taken_offset >= 0
         self.subscription.revoke([at])
-        assert self.subscription.has_lost_work == (self.next[at] != self.safe[at])
+        assert self.subscription.has_lost_work == (self.next[at] > self.safe[at] and has_taken)
         self.subscription.assign(PARTITIONS)
         self.subscription.on_committed_found(at, OffsetAndMetadata(self.safe[at]), OffsetReset.NONE)
         self.next[at] = self.safe[at]
@@ -108,6 +144,25 @@ class Consuming(RuleBasedStateMachine):
 
 
 TestConsuming = Consuming.TestCase
+
+
+def test_a_commit_covers_what_an_iteration_returned_after_the_last_one() -> None:
+    model = Consuming()
+    model.take(4, kept=1, raw=False)
+    for _ in range(4):
+        model.begin_commit()
+        model.end_commit(is_stored=True, is_confirmed=True)
+        if model.subscription.unread:
+            model.iterate()
+    assert model.stored[PARTITIONS[0]] == 4
+
+
+def test_a_rewind_drops_unread_records_that_are_committed() -> None:
+    model = Consuming()
+    model.take(4, kept=0, raw=False)
+    model.begin_commit_of_another_offset(PARTITIONS[0], 4)
+    model.end_transaction(is_committed=False, is_known=True)
+    assert model.subscription.positions()[PARTITIONS[0]].offset == 4
 
 
 @given(st.permutations(range(0, 16, 2)))

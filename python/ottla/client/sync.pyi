@@ -413,7 +413,8 @@ class Consumer(Generic[K, V]):
         """Commit offsets for the group (OffsetCommit). Commits are sent in call order.
 
         Args:
-            offsets: The next offset to read, by partition. The default is `positions()`.
+            offsets: The next offset to read, by partition. The default is `positions()`, of which only the changed ones
+                are sent. At most every 30 seconds all are sent, so that those of quiet partitions do not expire.
 
         Raises:
             FencedError: The group has evicted this member.
@@ -440,7 +441,7 @@ class Consumer(Generic[K, V]):
             KeyError: The partition is not assigned.
         """
     def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return what `commit` would commit: the offset after the last returned record, by partition."""
+        """Return what the group has after a `commit`: the offset after the last returned record, by partition."""
     def high_watermark(self, partition: TopicPartition) -> int:
         """Return the partition's high watermark as of the last fetch, or -1 before the first.
 

@@ -237,7 +237,7 @@ class ConsumerBase(Client):
 
     @locked
     def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return what `commit` would commit: the offset after the last returned record, by partition."""
+        """Return what the group has after a `commit`: the offset after the last returned record, by partition."""
         return self._subscription.positions()
 
     @locked
@@ -254,7 +254,8 @@ class ConsumerBase(Client):
         """Commit offsets for the group (OffsetCommit). Commits are sent in call order.
 
         Args:
-            offsets: The next offset to read, by partition. The default is `positions()`.
+            offsets: The next offset to read, by partition. The default is `positions()`, of which only the changed ones
+                are sent. At most every 30 seconds all are sent, so that those of quiet partitions do not expire.
 
         Raises:
             FencedError: The group has evicted this member.
@@ -267,16 +268,19 @@ class ConsumerBase(Client):
         """Like `commit`, but in the background. A failure is logged."""
         self._open_reader.commit_soon(self._to_commit(offsets))
 
+    @locked
     def _to_commit(
         self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         _ = self.group_id  # raises if the consumer has no group id
         if offsets is None:
-            return self.positions()
-        return {
+            return self._open_reader.positions_to_commit()
+        checked = {
             at: offset if isinstance(offset, OffsetAndMetadata) else OffsetAndMetadata(checked_offset(offset))
             for at, offset in zip(topic_partitions(offsets), offsets.values(), strict=True)
         }
+        self._subscription.mark_uncommitted(checked)
+        return checked
 
     @on_client_thread
     async def committed(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
@@ -296,6 +300,12 @@ class ConsumerBase(Client):
     @locked
     def on_committed(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
         """Record that a producer's transaction committed these offsets, so that `rewind` stops at them."""
+        self._subscription.mark_uncommitted(offsets)  # they may differ from the positions
+        self._subscription.on_committed(offsets)
+
+    @locked
+    def _on_transaction_committed(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
+        """Record that the result of `_offsets_for_transaction` is committed."""
         self._subscription.on_committed(offsets)
 
     def _enter_transaction(self) -> None:
@@ -310,4 +320,4 @@ class ConsumerBase(Client):
         if self._subscription.has_lost_work:
             text = f"group {self.group_id!r} took partitions whose records were not committed; poll and try again"
             raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS, text)
-        return self.positions(), self.identity()
+        return self._open_reader.positions_to_commit(), self.identity()

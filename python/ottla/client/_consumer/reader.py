@@ -34,6 +34,8 @@ from ottla.errors import ErrorCode, FencedError, KafkaError
 CLOSE_TIMEOUT_MS = 5_000
 CLOSE_TIMEOUT_AFTER_ERROR_MS = 1_000
 """The shorter limit for closing after an exception, or while brokers are unreachable."""
+RECOMMIT_INTERVAL_MS = 30_000
+"""How often unchanged positions are committed again. It is shorter than any `offsets.retention.minutes`."""
 
 Offsets = Mapping[TopicPartition, OffsetAndMetadata]
 
@@ -92,7 +94,7 @@ class Reader:
         self._is_joining = False
         self._committing = asyncio.Lock()
         self._work = Signal()
-        self._metadata_due_ms = self._refreshed_ms = self._commit_due_ms = 0
+        self._metadata_due_ms = self._refreshed_ms = self._commit_due_ms = self._recommit_due_ms = 0
         self._last_poll_ms = now_ms()
         self._thread = client_thread()
         self._thread.call_soon(partial(tasks.start_soon, self._run))
@@ -149,9 +151,16 @@ class Reader:
         if self.auto_commit and at_ms >= self._commit_due_ms and not self._is_joining:
             self._commit_due_ms = at_ms + self._options.auto_commit_interval_ms
             if not self._committing.locked():
-                self.commit_soon(self._subscription.positions())
+                self.commit_soon(self.positions_to_commit())
         self.wants_poll = self._is_joining
         return not self._is_joining
+
+    def positions_to_commit(self) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Return the positions that are not committed yet, and regularly all of them, so that none expires."""
+        if (at_ms := now_ms()) >= self._recommit_due_ms:
+            self._recommit_due_ms = at_ms + RECOMMIT_INTERVAL_MS
+            self._subscription.mark_uncommitted(self._subscription.partitions)
+        return self._subscription.take_uncommitted()
 
     def after_poll(self) -> None:
         """Wake the client thread if it has something new to fetch or to look up."""

@@ -338,7 +338,7 @@ class Transaction:
             elif kind is None and consumer is not None:
                 offsets, identity = consumer._offsets_for_transaction()
                 await self._commit(consumer.group_id, offsets, identity)
-                consumer.on_committed(offsets)
+                consumer._on_transaction_committed(offsets)
             is_committed = kind is None
         finally:
             if not is_committed:

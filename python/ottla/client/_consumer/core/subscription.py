@@ -1,16 +1,18 @@
 """A consumer's assigned partitions: their positions, buffered records and pending fetches.
 
 Polling and fetching visit only the partitions that have records or have changed. Every change that can affect what is
-fetched from a partition must call `Subscription.touch`.
+fetched from a partition must call `Subscription.touch`. Commits visit only the partitions in `_uncommitted`, which
+every change of a position must update.
 """
 
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
+from itertools import islice
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord, FetchedRecords, RecordSlice
@@ -92,6 +94,12 @@ class Subscription:
     """The partitions that have buffered records."""
     _touched: dict[TopicPartition, None] = field(default_factory=dict)
     _may_lack_position: set[TopicPartition] = field(default_factory=set)
+    _uncommitted: dict[TopicPartition, OffsetAndMetadata | None] = field(default_factory=dict)
+    """The partitions whose position may differ from the committed offset.
+
+    The value is what `take_uncommitted` has returned since the last change, if anything. It is compared by identity,
+    because a commit of an equal offset may be followed by a commit of another one that is still in flight.
+    """
     _last_rank: int = 0
 
     def touch(self, partition: TopicPartition) -> None:
@@ -119,6 +127,7 @@ class Subscription:
             state.rank = self._last_rank = rank
         for at in before | self.partitions:
             if before.get(at) is not self.partitions.get(at):
+                self._uncommitted.pop(at, None)
                 self.touch(at)
         self.revoked -= set(partitions)
 
@@ -148,9 +157,32 @@ class Subscription:
             for p, s in self.partitions.items()
             if s.position is not None
         }
+        return known | self._unread_positions()
+
+    def _unread_positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
         # `unread` is in reverse order, so this keeps the earliest unread record of each partition.
         following = {(record.topic, record.partition): record for record in self.unread}
-        return known | {TopicPartition(*at): OffsetAndMetadata(record.offset) for at, record in following.items()}
+        return {TopicPartition(*at): OffsetAndMetadata(record.offset) for at, record in following.items()}
+
+    def mark_uncommitted(self, partitions: Iterable[TopicPartition]) -> None:
+        """Include these partitions in the next `take_uncommitted`. Call it before committing other offsets for them."""
+        self._uncommitted.update((at, None) for at in partitions if at in self.partitions)
+
+    def take_uncommitted(self) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Return the positions that may not be committed. Each is returned until it is passed to `on_committed`.
+
+        If all are committed, return one anyway, so that the coordinator still rejects a member that it has evicted.
+        """
+        states, offsets = self.partitions, {}
+        if all(states[at].position is None for at in self._uncommitted):
+            self.mark_uncommitted(islice((at for at, state in states.items() if state.position is not None), 1))
+        for at, taken in self._uncommitted.items():
+            if (position := (state := states[at]).position) is not None:
+                offsets[at] = taken or OffsetAndMetadata(position, state.leader_epoch)
+        self._uncommitted |= offsets
+        unread = self._unread_positions()
+        self.mark_uncommitted(unread)  # iteration advances these positions without notice
+        return offsets | unread
 
     def seek(self, partition: TopicPartition, offset: int, *, leader_epoch: int = -1) -> None:
         """Set a partition's position and drop its buffered records. Raise `KeyError` if it is not assigned."""
@@ -158,6 +190,7 @@ class Subscription:
         state.leader_epoch, state.taken_offset = leader_epoch, -1
         state.position = state.fetch_offset = state.safe_offset = offset
         state.reset = state.buffered = state.in_doubt = None
+        self.mark_uncommitted([partition])
         self.touch(partition)
         self._drop_unread({partition})
         self.is_changed = True
@@ -166,6 +199,7 @@ class Subscription:
         """Discard the position and the records of a partition whose topic was deleted and created again."""
         state = self.partitions[partition]
         self.partitions[partition] = PartitionState(reset=reset, paused=state.paused, deleted_topic_id=state.topic_id)
+        self._uncommitted.pop(partition, None)
         self.touch(partition)
         self._drop_unread({partition})
         self.is_changed = True
@@ -181,7 +215,7 @@ class Subscription:
                 state = self.partitions[at]
                 if state.paused and state.position != position.offset:
                     state.position = state.fetch_offset = position.offset
-                    state.buffered, state.leader_epoch = None, -1
+                    state.buffered, state.leader_epoch, self._uncommitted[at] = None, -1, None
                     self.touch(at)
             self._drop_unread(set(partitions))
 
@@ -202,12 +236,14 @@ class Subscription:
         for partition, offset in offsets.items():
             if (state := self.partitions.get(partition)) is not None:
                 state.safe_offset = offset.offset
+            if self._uncommitted.get(partition) is offset:
+                del self._uncommitted[partition]
 
     def rewind(self, in_doubt: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
         """Seek back to each `safe_offset`. Partitions in `in_doubt` have no position until `on_committed_found`."""
-        self.has_lost_work = False
+        self.has_lost_work, unread = False, self._unread_positions()
         for at, state in self.partitions.items():
-            if state.safe_offset is not None and state.position not in (None, state.safe_offset):
+            if state.safe_offset is not None and (at in unread or state.position not in (None, state.safe_offset)):
                 self.seek(at, state.safe_offset)
                 if in_doubt and at in in_doubt:
                     state.position, state.in_doubt = None, in_doubt[at].offset
@@ -263,10 +299,10 @@ class Subscription:
         state.high_watermark = high_watermark
         state.end_offset = high_watermark if end_offset is None else end_offset
         state.fetch_offset = records.next_offset
-        if records.is_empty and records.error is None:
-            state.position = state.fetch_offset
-        else:
+        if not records.is_empty or records.error is not None:
             state.buffered = records
+        elif state.position != state.fetch_offset:
+            state.position, self._uncommitted[partition] = state.fetch_offset, None
         self.touch(partition)
 
     def on_validated(self, partition: TopicPartition, leader_epoch: int, end_offset: int, reset: OffsetReset) -> None:
@@ -344,6 +380,7 @@ class Subscription:
             left -= len(taken)
             left_bytes -= records.expanded_bytes - before_bytes
             state.position = state.taken_offset = records.position
+            self._uncommitted[partition] = None
             if taken:
                 state.leader_epoch = records.leader_epoch
             if records.is_empty and records.error is None:
