@@ -11,11 +11,12 @@ import pytest
 import trio
 
 from ottla._common.topic_partition import TopicPartition
+from ottla.client._admin.cluster import QuorumDescription, QuorumReplica
 from ottla.client._admin.group_descriptions import GroupDescription, GroupMember
 from ottla.client._admin.groups import PartitionLag
 from ottla.client._admin.replicas import Reassignment
 from ottla.client._network.core.cluster import Broker, PartitionView, TopicView
-from ottla.console.health import of_group, of_topic
+from ottla.console.health import of_brokers, of_group, of_topic
 from ottla.console.history import KEPT_MS, POINTS_MAX, Series
 from ottla.console.server import application
 from ottla.console.site import Options, Site
@@ -109,6 +110,22 @@ def test_each_missing_replica_has_its_own_cause() -> None:
         "Broker 4 runs but is out of sync: it has 300 B of the leader's 900 B.",
         "A reassignment copies to broker 5, which has 0 B of the leader's 900 B.",
     ]
+
+
+@pytest.mark.parametrize(
+    ("end", "heard_ms", "why"),
+    [(-1, -1, "since its election."), (998, START_MS - 40_000, "for 40 s. It lacks 2 metadata records.")],
+)
+def test_a_controllers_lag_is_reported_only_if_the_leader_knows_it(end: int, heard_ms: int, why: str) -> None:
+    voters = tuple(
+        QuorumReplica(node_id=node, directory_id=None, log_end_offset=at, last_fetch_ms=ms, last_caught_up_ms=ms)
+        for node, at, ms in ((1, 1000, START_MS), (2, end, heard_ms))
+    )
+    snapshot = ClusterSnapshot("host:1")
+    snapshot.quorum = QuorumDescription(
+        leader_id=1, leader_epoch=2, high_watermark=1000, voters=voters, observers=(), listeners={}
+    )
+    assert [found.why for found in of_brokers(snapshot, START_MS)] == [f"The leader has not heard from it {why}"]
 
 
 def test_a_series_keeps_half_an_hour_in_bounded_memory() -> None:

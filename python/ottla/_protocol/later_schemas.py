@@ -211,16 +211,21 @@ _REMOTE_PARTITION: Final = _make_class(
 _BUCKET_USE: Final = _make_class(
     "BucketUse", {"requests": _field("int64"), "failed_requests": _field("int64"), "error": _field("string")}
 )
-_WANTS_REMOTE: Final = {
-    "DescribeLogDirsRequest": _append(include_remote=_custom_field(0, bool, False, kafka_type="bool"))
+_STRAYS: Final = _make_class("StrayPartitions", {"count": _field("int32"), "size_bytes": _field("int64")})
+_LOG_DIRS_REQUEST: Final = {
+    "DescribeLogDirsRequest": _append(
+        include_remote=_custom_field(0, bool, False, kafka_type="bool"),
+        include_strays=_custom_field(1, bool, False, kafka_type="bool"),
+    )
 }
-_WITH_REMOTE: Final = {
+_LOG_DIRS_RESPONSE: Final = {
+    "DescribeLogDirsResult": _append(strays=_custom_field(0, _struct(_STRAYS, is_array=True)[0], ())),
     "DescribeLogDirsPartition": _append(remote=_custom_field(0, _struct(_REMOTE_PARTITION, is_array=True)[0], ())),
     "DescribeLogDirsResponse": _append(bucket=_custom_field(0, _struct(_BUCKET_USE, is_array=True)[0], ())),
 }
 _EXTENDED: Final[Mapping[tuple[ApiKey, int, Side], Mapping[str, Change]]] = {
-    **{(ApiKey.DESCRIBE_LOG_DIRS, version, "request"): _WANTS_REMOTE for version in (4, 5)},
-    **{(ApiKey.DESCRIBE_LOG_DIRS, version, "response"): _WITH_REMOTE for version in (4, 5)},
+    **{(ApiKey.DESCRIBE_LOG_DIRS, version, "request"): _LOG_DIRS_REQUEST for version in (4, 5)},
+    **{(ApiKey.DESCRIBE_LOG_DIRS, version, "response"): _LOG_DIRS_RESPONSE for version in (4, 5)},
     (ApiKey.DESCRIBE_GROUPS, 6, "request"): {
         "DescribeGroupsRequest": _append(include_member_events=_custom_field(0, bool, False, kafka_type="bool"))
     },

@@ -79,7 +79,7 @@ def of_controller(snapshot: ClusterSnapshot) -> Iterator[Finding]:
 
 
 def of_brokers(snapshot: ClusterSnapshot, now_ms: int) -> Iterator[Finding]:
-    """Yield findings for a lost quorum, unresponsive brokers, offline or full disks, and lagging controllers."""
+    """Yield findings for a lost quorum, unresponsive brokers, disks that need attention, and lagging controllers."""
     yield from of_controller(snapshot)
     for broker_id, error in snapshot.unresponsive.items():
         remedy = "Check the process, and whether its advertised.listeners can be reached from here."
@@ -93,13 +93,23 @@ def of_brokers(snapshot: ClusterSnapshot, now_ms: int) -> Iterator[Finding]:
             elif 0 <= disk.usable_bytes < disk.total_bytes * (1 - DISK_FULL_SHARE):
                 why = f"{size(disk.usable_bytes)} of {size(disk.total_bytes)} are free."
                 yield Finding("warning", f"{name} is nearly full", why, "Lower the retention of the largest topics.")
+            for strays in disk.strays:
+                yield Finding(
+                    "warning",
+                    f"{name} has {counted(strays.count, 'stray partition')} with {size(strays.size_bytes)}",
+                    "They were deleted or replaced while the broker or the disk was offline. Retention ignores them.",
+                    "If their records are not needed, run this on the broker's host. It notices within a minute:",
+                    f"find {shlex.quote(disk.log_dir)}/ -maxdepth 1 -name '*-stray' -exec rm -r {{}} +",
+                )
     if (quorum := snapshot.quorum) is not None:
         newest_ms = max((voter.last_fetch_ms for voter in quorum.voters), default=now_ms)
         for voter in quorum.voters:
             behind, heard_ms = quorum.high_watermark - voter.log_end_offset, voter.last_fetch_ms
             if behind > 0 and newest_ms - heard_ms > LATE_MS:
                 heard = "since its election" if heard_ms < 0 else f"for {duration(newest_ms - heard_ms)}"
-                why = f"It lacks {counted(behind, 'metadata record')}, and the leader has not heard from it {heard}."
+                why = f"The leader has not heard from it {heard}."
+                if voter.log_end_offset >= 0:  # a new leader does not know it
+                    why += f" It lacks {counted(behind, 'metadata record')}."
                 remedy = "Start it again: metadata can change only while a majority of the voters runs."
                 yield Finding("warning", f"Controller {voter.node_id} is behind", why, remedy)
 

@@ -345,8 +345,8 @@ class Watcher:
             return
         log_dirs = {}
         buckets: dict[int, Any] = {}
-        # Only Ottla knows the tagged field. Other brokers skip it.
-        request = DescribeLogDirsRequest(topics=None, include_remote=True)
+        # Only Ottla knows the tagged fields. Other brokers skip them.
+        request = DescribeLogDirsRequest(topics=None, include_remote=True, include_strays=True)
         for broker_id in sorted(snapshot.brokers.keys() - snapshot.unresponsive.keys()):
             response = await self._network.send(broker_id, ApiKey.DESCRIBE_LOG_DIRS, request)
             if response.error_code is not ErrorCode.NONE:

@@ -193,7 +193,8 @@ def described_quorum(_lab: Lab, _name: str) -> Any:
     return DescribeQuorumRequest(topics=(topic,))
 
 
-@odd(ApiKey.DESCRIBE_LOG_DIRS, leave_out=["topics null", "include_remote True"])  # only Ottla has that field
+# Only Ottla has the `include_` fields.
+@odd(ApiKey.DESCRIBE_LOG_DIRS, leave_out=["topics null", "include_remote True", "include_strays True"])
 def log_dirs(lab: Lab, _name: str) -> Any:
     topic = lab.topic("odd-sized", partitions=2)
     return DescribeLogDirsRequest(topics=(DescribableLogDirTopic(topic=topic, partitions=(0, 1)),))

@@ -18,6 +18,7 @@ class DescribableLogDirTopic(Struct, frozen=True, kw_only=True):
 class DescribeLogDirsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[DescribableLogDirTopic, ...] | None = ()
     include_remote: Annotated[bool, Wire(tag=20000, since=4)] = False
+    include_strays: Annotated[bool, Wire(tag=20001, since=4)] = False
 
 
 class RemotePartition(Struct, frozen=True, kw_only=True):
@@ -44,6 +45,11 @@ class DescribeLogDirsTopic(Struct, frozen=True, kw_only=True):
     partitions: tuple[DescribeLogDirsPartition, ...] = ()
 
 
+class StrayPartitions(Struct, frozen=True, kw_only=True):
+    count: Int32 = 0
+    size_bytes: Int64 = 0
+
+
 class DescribeLogDirsResult(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     log_dir: str = ""
@@ -51,6 +57,7 @@ class DescribeLogDirsResult(Struct, frozen=True, kw_only=True):
     total_bytes: Annotated[Int64, Wire(since=4)] = -1
     usable_bytes: Annotated[Int64, Wire(since=4)] = -1
     is_cordoned: Annotated[bool, Wire(since=5)] = False
+    strays: Annotated[tuple[StrayPartitions, ...], Wire(tag=20000, since=4)] = ()
 
 
 class BucketUse(Struct, frozen=True, kw_only=True):

@@ -36,12 +36,14 @@ from ottla._protocol.messages.describe_log_dirs import (
     DescribeLogDirsResult,
     DescribeLogDirsTopic,
     RemotePartition,
+    StrayPartitions,
 )
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.time_slices import map_in_slices, pause
 from ottla.broker.storage.data_dirs import same_directory
 from ottla.broker.storage.log_moves import LogMoves
+from ottla.broker.storage.strays import StrayCounts
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
 
@@ -71,6 +73,7 @@ class LogApi:
     space_threads: Sequence[trio.CapacityLimiter]
     """One thread per log directory for free-space queries, so that they do not queue behind disk reads."""
     on_log_start: Callable[[str, int], None]
+    strays: StrayCounts
     bucket: BucketReport | None = None
 
     async def handle_delete_records(
@@ -178,7 +181,10 @@ class LogApi:
         described: dict[str, DescribeLogDirsResult] = {}
 
         async def describe(log_dir: str, threads: trio.CapacityLimiter) -> None:
-            described[log_dir] = await in_thread(partial(_describe, log_dir, found[log_dir]), limiter=threads)
+            result = await in_thread(partial(_describe, log_dir, found[log_dir]), limiter=threads)
+            count, size_bytes = self.strays.by_log_dir[log_dir]
+            strays = (StrayPartitions(count=count, size_bytes=size_bytes),) if count and request.include_strays else ()
+            described[log_dir] = replace(result, strays=strays)
 
         # A stalled disk may block, so query each directory concurrently in its own thread.
         async with trio.open_nursery() as nursery:

@@ -1,8 +1,8 @@
 """Stray partitions: directories of partitions that are not in the metadata.
 
-They remain if a crash interrupts a topic's deletion, or if the topic is deleted while their disk is offline, and would
-conflict with a new topic of the same name. As in Kafka, they are renamed rather than deleted, because the disk may have
-been installed in the wrong host.
+They remain if a crash interrupts a topic's deletion, or if the topic is deleted while their broker or disk is offline,
+and would conflict with a new topic of the same name. As in Kafka, they are renamed rather than deleted, because the
+disk may have been installed in the wrong host.
 """
 
 from __future__ import annotations

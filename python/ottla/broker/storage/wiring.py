@@ -68,6 +68,7 @@ class Storage:
                 self.disk_threads,
                 space_threads,
                 on_log_start,
+                self.strays,
                 self.bucket,
             )
 

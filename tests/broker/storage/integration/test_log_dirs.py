@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -354,3 +355,9 @@ def test_the_loss_of_one_partition_is_accepted_and_its_old_copy_becomes_a_stray(
         with Wire(broker.port) as wire:
             assert (wire.values(lost), wire.values(kept)) == ([b"new"], [kept.encode()])
         assert f"stray_partitions log_dir={disks.dirs['b']} count=1" in disks.log()
+        (found,) = json.loads(ottla("why", "cluster", "--json", "--watch", 0, "-b", broker.bootstrap_servers))
+        assert found["what"].startswith(f"Log directory {disks.dirs['b']} of broker 1 has 1 stray partition with ")
+        before = set(disks.dirs["b"].glob("*-0*"))
+        subprocess.run(["sh", "-c", found["command"]], check=True)
+        (removed,) = before - set(disks.dirs["b"].glob("*-0*"))
+        assert removed.match(f"{lost}-0.*-stray")
