@@ -12,7 +12,7 @@ import typer
 from ottla.cli.clients import open_admin
 from ottla.cli.completion import complete_groups, complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_json, run
+from ottla.cli.output import print_json, print_notice, run
 from ottla.console.formatting import printable
 from ottla.errors import ErrorCode
 
@@ -53,6 +53,8 @@ def _watch(
                 raise admin.network.view.error_of(topic)
             is_late = any(g.lag_ms and g.state != "Empty" for g in watcher.snapshot.groups.values())
             watched_s = seconds if seconds is not None else LONG_S if is_late else SHORT_S
+            if watched_s > SHORT_S and sys.stderr.isatty():
+                print_notice(f"watching for {watched_s:g} s; --watch 0 is faster, but shows no trends")
             # A round can take many seconds on a large cluster. The last one is the first that starts at the deadline.
             deadline_s, is_last = anyio.current_time() + watched_s, False
             while not (is_last or watcher.snapshot.no_controller):

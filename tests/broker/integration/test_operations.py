@@ -79,6 +79,18 @@ def test_a_node_that_lost_its_disk_is_rejected_and_then_replaced(tmp_path: Path)
 
 
 @pytest.mark.slow
+def test_a_new_leader_does_not_know_the_log_end_of_a_stopped_voter(tmp_path: Path) -> None:
+    """Kafka reports -1. With 0, tools would show the whole metadata log as the voter's lag."""
+    with LocalCluster(tmp_path, settings=PATIENT) as cluster:
+        with Admin(cluster.nodes[1].bootstrap_servers) as admin:
+            stopped = admin.cluster.describe_quorum().leader_id
+        cluster.nodes[stopped].kill()
+        with Admin(cluster.nodes[stopped % 3 + 1].bootstrap_servers) as admin:
+            found = admin.cluster.describe_quorum()
+        assert {voter.node_id: voter.log_end_offset for voter in found.voters}[stopped] == -1
+
+
+@pytest.mark.slow
 def test_a_standalone_broker_grows_into_a_cluster_and_its_controller_is_replaced_under_load(tmp_path: Path) -> None:
     cluster = LocalCluster(
         tmp_path, brokers=1, settings=PATIENT | {"metadata.log.max.record.bytes.between.snapshots": "200"}

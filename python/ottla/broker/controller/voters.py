@@ -203,7 +203,8 @@ class VoterControl:
     def _describe(self) -> DescribeQuorumResponse:
         status, known = self._quorum.status(), self.controllers()
         voters = {voter.node_id: voter for voter in self._quorum.voters()}
-        end_offsets = self._broker_end_offsets | status.voter_end_offsets
+        # A new leader starts each voter at 0. Kafka reports -1 until the offset is known.
+        end_offsets = self._broker_end_offsets | {node: end or -1 for node, end in status.voter_end_offsets.items()}
         self._heard_ms[status.leader_id] = self._caught_up_ms[status.leader_id] = self._wall_ms()
 
         def state(node: Voter | Hello) -> ReplicaState:
