@@ -157,6 +157,16 @@ def test_a_commit_covers_what_an_iteration_returned_after_the_last_one() -> None
     assert model.stored[PARTITIONS[0]] == 4
 
 
+def test_a_late_commit_that_overwrites_a_transactions_offset_is_corrected() -> None:
+    model = Consuming()
+    model.begin_commit()
+    late, model.commits = model.commits, []
+    model.take(4, kept=4, raw=False)
+    model.end_transaction(is_committed=True, is_known=True)
+    model.subscription.on_committed(late[0][0])
+    assert {at: one.offset for at, one in model.subscription.take_uncommitted().items()} == {PARTITIONS[0]: 4}
+
+
 def test_a_rewind_drops_unread_records_that_are_committed() -> None:
     model = Consuming()
     model.take(4, kept=0, raw=False)
@@ -172,8 +182,7 @@ def test_progress_never_passes_an_unfinished_record(order: list[int]) -> None:
         progress.begin(offset)
     for done, offset in enumerate(order, 1):
         progress.end(offset)
-        first_open = min(order[done:], default=16)
-        assert progress.next_offset == (first_open - 1 if first_open else None)
+        assert progress.first_unhandled == min(order[done:], default=None)
 
 
 @given(st.lists(st.integers(0, 40_000), max_size=5), st.integers(50, 50_000))
@@ -218,12 +227,15 @@ def test_arrow_columns_hold_what_was_written(rows: list[Any], cut: int) -> None:
     ]
 
 
-def test_offsets_from_before_a_reset_are_not_committed() -> None:
+def test_after_a_reset_no_unfinished_record_is_committed() -> None:
     progress = Progress()
     for offset in (1, 14, 0, 1):
         progress.begin(offset)
     for offset in (1, 1, 14):
         progress.end(offset)
-    assert progress.next_offset is None
+    assert progress.first_unhandled == 0
     progress.end(0)
-    assert progress.next_offset == 2
+    assert progress.first_unhandled is None
+    for offset in (10, 11, 11):
+        progress.begin(offset)
+    assert progress.first_unhandled == 10

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from ottla._common.topic_partition import TopicPartition
+from ottla.client._records import OffsetAndMetadata
 
 
 def topic_names(names: str | Collection[str]) -> list[str]:
@@ -38,3 +39,13 @@ def checked_offset(offset: int) -> int:
     if not 0 <= offset < 2**63:
         raise ValueError(f"offset {offset}: it must be between 0 and 2**63 - 1")
     return offset
+
+
+def checked_offsets(
+    offsets: Mapping[TopicPartition, OffsetAndMetadata | int],
+) -> dict[TopicPartition, OffsetAndMetadata]:
+    """Normalize offsets to commit, which may be plain integers. Raises `TypeError` or `ValueError`."""
+    return {
+        at: offset if isinstance(offset, OffsetAndMetadata) else OffsetAndMetadata(checked_offset(offset))
+        for at, offset in zip(topic_partitions(offsets), offsets.values(), strict=True)
+    }

@@ -234,7 +234,7 @@ class Producer(Generic[K, V]):
     def commit_transaction(
         self,
         group_id: str = "",
-        offsets: Mapping[TopicPartition, OffsetAndMetadata] | None = None,
+        offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None = None,
         identity: tuple[int, str, str | None] = (-1, "", None),
     ) -> None:
         """Wait for all records of the open transaction, and commit it (EndTxn).
@@ -441,7 +441,7 @@ class Consumer(Generic[K, V]):
             KeyError: The partition is not assigned.
         """
     def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return what the group has after a `commit`: the offset after the last returned record, by partition."""
+        """Return the offset after the last returned record, by partition. This is what `commit` saves."""
     def high_watermark(self, partition: TopicPartition) -> int:
         """Return the partition's high watermark as of the last fetch, or -1 before the first.
 
@@ -815,7 +815,7 @@ class Offsets:
             ConnectionLost: A leader did not respond.
         """
     def committed(
-        self, group_id: str, partitions: Collection[TopicPartition] | None, *, require_stable: bool = True
+        self, group_id: str, partitions: Collection[TopicPartition] | None = None, *, require_stable: bool = True
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return a group's committed offsets (OffsetFetch). Partitions without one are omitted.
 
@@ -880,7 +880,7 @@ class Groups:
         Raises:
             KafkaError: The offsets could not be read.
         """
-    def set_offsets(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
+    def set_offsets(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata | int]) -> None:
         """Overwrite the committed offsets of an empty group (OffsetCommit).
 
         Raises:

@@ -32,6 +32,16 @@ def codes(caught: pytest.ExceptionInfo[KafkaError]) -> dict[object, str]:
     return {resource: error.code.name for resource, error in caught.value.errors.items()}
 
 
+def test_offsets_may_be_integers_wherever_they_are_committed(broker: Inspector, topic: str) -> None:
+    at = TopicPartition(topic, 0)
+    broker.admin.groups.set_offsets(topic, {at: 1})
+    assert broker.admin.offsets.committed(topic)[at].offset == 1
+    with Producer(broker.bootstrap_servers, transactional_id=topic) as producer:
+        producer.begin_transaction()
+        producer.commit_transaction(topic, {at: 2})
+    assert broker.admin.offsets.committed(topic)[at].offset == 2
+
+
 def test_each_resource_has_its_own_error(broker: Inspector, topic: str) -> None:
     with pytest.raises(KafkaError, match=r"\(and 1 more\)") as caught:
         broker.admin.topics.create([NewTopic(name=name) for name in (topic, "no name", f"{topic}-new")])

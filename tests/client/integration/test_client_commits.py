@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -14,6 +17,7 @@ from ottla.client import NewTopic, TopicPartition
 from ottla.client._consumer import reader
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.errors import KafkaError
+from tests.kit.waiting import wait_until
 
 PARTITIONS = 40
 
@@ -36,14 +40,31 @@ class Wide:
         self.consumer: Consumer[Any, Any] = Consumer(servers, **settings)
 
     def read_one(self, index: int) -> None:
-        with Producer(self.servers) as producer:
-            producer.send_and_wait(self.topic, b"v", partition=index)
+        self.send(index)
         while not self.consumer.poll(100):
             pass
 
-    def committed(self) -> list[int]:
+    def committed(self) -> list[int | None]:
         found = self.consumer.committed(self.partitions)
-        return [found[at].offset for at in self.partitions]
+        return [found[at].offset if at in found else None for at in self.partitions]
+
+    def wait_committed(self, *first: int) -> None:
+        """Wait until the first partitions have these offsets, and all others 0."""
+        wait_until(lambda: self.committed() == [*first] + [0] * (PARTITIONS - len(first)), self.committed)
+
+    def send(self, index: int) -> None:
+        with Producer(self.servers) as producer:
+            producer.send_and_wait(self.topic, b"v", partition=index)
+
+    @contextmanager
+    def running(self, handler: Callable[[Any], object] = lambda _: None) -> Iterator[None]:
+        with ThreadPoolExecutor(1) as thread:
+            run = thread.submit(self.consumer.run, handler)
+            try:
+                yield
+            finally:
+                self.consumer.request_stop()
+                run.result()
 
     def written_by(self, action: Callable[[], object]) -> int:
         """Return the number of records that an action adds to `__consumer_offsets`."""
@@ -116,3 +137,74 @@ def test_a_commit_without_changes_is_still_checked_by_the_coordinator(servers: s
             member.poll(50)
         with pytest.raises(KafkaError, match="UNKNOWN_MEMBER_ID"):
             consumer.commit()
+
+
+def test_a_transaction_is_not_overtaken_by_earlier_commits(servers: str) -> None:
+    wide = Wide(servers)
+    with wide.consumer as consumer, Producer(servers, transactional_id=wide.topic) as producer:
+        consumer.assign([tuple(at) for at in wide.partitions])  # type: ignore[misc]
+        producer.init_transactions()
+        wide.read_one(0)
+        for _ in range(100):
+            consumer.commit_nowait({wide.partitions[1]: 0})
+        consumer.pause()
+        consumer.seek((wide.topic, 1), 5)  # type: ignore[arg-type]
+        with producer.transaction(consumer):
+            pass
+        consumer.commit({})
+        assert wide.committed()[:2] == [1, 5]
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_run_commits_where_it_starts_so_that_a_successor_skips_nothing(servers: str, protocol: str) -> None:
+    wide = Wide(servers, group_protocol=protocol, auto_offset_reset="latest", auto_commit_interval_ms=20)
+    wide.send(0)
+    with wide.consumer as consumer:
+        consumer.subscribe(wide.topic)
+        with wide.running():
+            wide.wait_committed(1)
+
+
+def test_run_commits_quiet_partitions_before_it_loses_them(servers: str) -> None:
+    wide = Wide(servers, auto_commit_interval_ms=600_000, group_protocol="classic", heartbeat_interval_ms=50)
+    other = Consumer(servers, group_id=wide.topic, group_protocol="classic", enable_auto_commit=False)
+    with wide.consumer as consumer, other:
+        consumer.subscribe(wide.topic)
+        with wide.running():
+            wait_until(lambda: len(consumer.positions()) == PARTITIONS)
+            other.subscribe(wide.topic)
+            while not other.assignment():
+                other.poll(50)
+            assert wide.committed() == [0] * PARTITIONS
+
+
+def test_run_commits_markers_and_seeks_but_no_unhandled_record(servers: str, monkeypatch: Any) -> None:
+    monkeypatch.setattr(reader, "RECOMMIT_INTERVAL_MS", 100)
+    wide, released = Wide(servers, auto_commit_interval_ms=20), threading.Event()
+    with Producer(servers, transactional_id=wide.topic) as producer, producer.transaction():
+        producer.send(wide.topic, b"v", partition=0)
+        producer.send(wide.topic, b"v", partition=1)
+    with wide.consumer as consumer, Admin(servers) as admin:
+        consumer.assign(wide.partitions)
+        with wide.running(lambda record: record.partition == 0 or released.wait(60)):
+            wide.wait_committed(2, 0)
+            released.set()
+            wide.wait_committed(2, 2)
+            consumer.pause(wide.partitions[0])
+            consumer.seek(wide.partitions[0], 1)
+            wide.wait_committed(1, 2)
+            admin.groups.delete(wide.topic)  # as an expiry does
+            wide.wait_committed(1, 2)
+
+
+def test_run_commits_the_same_offset_again_for_a_recreated_topic(servers: str) -> None:
+    wide = Wide(servers, auto_commit_interval_ms=20, allow_auto_create_topics=False)
+    wide.send(0)
+    with wide.consumer as consumer, Admin(servers) as admin:
+        consumer.assign(wide.partitions)
+        with wide.running():
+            wide.wait_committed(1)
+            admin.topics.delete([wide.topic])
+            admin.topics.create([NewTopic(name=wide.topic, partitions=PARTITIONS)])
+            wide.send(0)
+            wide.wait_committed(1)

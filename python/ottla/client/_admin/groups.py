@@ -29,7 +29,7 @@ from ottla._protocol.messages.offset_delete import (
 from ottla._protocol.versions import ApiKey
 from ottla.client._admin.group_descriptions import SHARE, GroupDescription, GroupMember, describe_group
 from ottla.client._admin.offsets import EARLIEST, LATEST, OffsetsClient
-from ottla.client._names import topic_names
+from ottla.client._names import checked_offsets, topic_names
 from ottla.client._network.network import Network
 from ottla.client._records import OffsetAndMetadata
 from ottla.client._results import check_each
@@ -171,13 +171,14 @@ class GroupsClient:
         done = {at: ends[at].offset - p.start_offset - p.lag for at, p in begun.items() if p.lag >= 0}
         return {at: p.start_offset for at, p in begun.items()}, done
 
-    async def set_offsets(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
+    async def set_offsets(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata | int]) -> None:
         """Overwrite the committed offsets of an empty group (OffsetCommit).
 
         Raises:
             KafkaError: `UNKNOWN_MEMBER_ID` while the group has members. `errors` has the error of each partition.
         """
-        await self._network.retrying(lambda: self._offsets.commit(group_id, offsets))
+        checked = checked_offsets(offsets)
+        await self._network.retrying(lambda: self._offsets.commit(group_id, checked))
 
     async def set_share_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Set the start offsets of an empty share group (AlterShareGroupOffsets, KIP-932).

@@ -153,7 +153,7 @@ class OffsetsClient:
         return found, failed
 
     async def committed(
-        self, group_id: str, partitions: Collection[TopicPartition] | None, *, require_stable: bool = True
+        self, group_id: str, partitions: Collection[TopicPartition] | None = None, *, require_stable: bool = True
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return a group's committed offsets (OffsetFetch). Partitions without one are omitted.
 
@@ -169,8 +169,8 @@ class OffsetsClient:
         topics: tuple[OffsetFetchRequestTopics, ...] | None = None
         if partitions is not None:
             by_topic: dict[str, list[int]] = {}
-            for partition in partitions:
-                by_topic.setdefault(partition.topic, []).append(partition.partition)
+            for topic, index in partitions:
+                by_topic.setdefault(topic, []).append(index)
             topics = tuple(OffsetFetchRequestTopics(name=t, partition_indexes=tuple(i)) for t, i in by_topic.items())
         request = OffsetFetchRequest(
             groups=(OffsetFetchRequestGroup(group_id=group_id, topics=topics, member_epoch=-1),),

@@ -14,7 +14,7 @@ from ottla.client._base import Client
 from ottla.client._consumer.core.subscription import Subscription
 from ottla.client._consumer.partition_scopes import PartitionScopes
 from ottla.client._consumer.reader import Reader, ReaderOptions
-from ottla.client._names import checked_offset, topic_names, topic_partitions
+from ottla.client._names import checked_offset, checked_offsets, topic_names, topic_partitions
 from ottla.client._network.thread import client_thread, locked, on_client_thread
 from ottla.client._records import OffsetAndMetadata
 from ottla.client._security_settings import SecuritySettings
@@ -154,6 +154,7 @@ class ConsumerBase(Client):
             KeyError: The partition is not assigned.
             ValueError: The offset is negative or exceeds 63 bits.
         """
+        (partition,) = topic_partitions([partition])
         self._subscription.seek(partition, checked_offset(offset))
         self._subscription.state(partition).topic_id = None  # the offset refers to the topic that exists now
 
@@ -237,7 +238,7 @@ class ConsumerBase(Client):
 
     @locked
     def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return what the group has after a `commit`: the offset after the last returned record, by partition."""
+        """Return the offset after the last returned record, by partition. This is what `commit` saves."""
         return self._subscription.positions()
 
     @locked
@@ -274,11 +275,8 @@ class ConsumerBase(Client):
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         _ = self.group_id  # raises if the consumer has no group id
         if offsets is None:
-            return self._open_reader.positions_to_commit()
-        checked = {
-            at: offset if isinstance(offset, OffsetAndMetadata) else OffsetAndMetadata(checked_offset(offset))
-            for at, offset in zip(topic_partitions(offsets), offsets.values(), strict=True)
-        }
+            return self._open_reader.positions_to_commit(at_least_one=True)
+        checked = checked_offsets(offsets)
         self._subscription.mark_uncommitted(checked)
         return checked
 
@@ -300,13 +298,7 @@ class ConsumerBase(Client):
     @locked
     def on_committed(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
         """Record that a producer's transaction committed these offsets, so that `rewind` stops at them."""
-        self._subscription.mark_uncommitted(offsets)  # they may differ from the positions
-        self._subscription.on_committed(offsets)
-
-    @locked
-    def _on_transaction_committed(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
-        """Record that the result of `_offsets_for_transaction` is committed."""
-        self._subscription.on_committed(offsets)
+        self._subscription.on_committed(checked_offsets(offsets))
 
     def _enter_transaction(self) -> None:
         """Disable automatic commits, which would include the records of an aborted transaction."""
@@ -320,4 +312,4 @@ class ConsumerBase(Client):
         if self._subscription.has_lost_work:
             text = f"group {self.group_id!r} took partitions whose records were not committed; poll and try again"
             raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS, text)
-        return self._open_reader.positions_to_commit(), self.identity()
+        return self._open_reader.positions_to_commit(at_least_one=True), self.identity()

@@ -93,6 +93,7 @@ class Reader:
         """False after `assign` or an error, until the next `poll`, so that the application can seek before a fetch."""
         self._is_joining = False
         self._committing = asyncio.Lock()
+        self._has_background_commits = False
         self._work = Signal()
         self._metadata_due_ms = self._refreshed_ms = self._commit_due_ms = self._recommit_due_ms = 0
         self._last_poll_ms = now_ms()
@@ -155,12 +156,12 @@ class Reader:
         self.wants_poll = self._is_joining
         return not self._is_joining
 
-    def positions_to_commit(self) -> dict[TopicPartition, OffsetAndMetadata]:
+    def positions_to_commit(self, *, at_least_one: bool = False) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the positions that are not committed yet, and regularly all of them, so that none expires."""
         if (at_ms := now_ms()) >= self._recommit_due_ms:
             self._recommit_due_ms = at_ms + RECOMMIT_INTERVAL_MS
             self._subscription.mark_uncommitted(self._subscription.partitions)
-        return self._subscription.take_uncommitted()
+        return self._subscription.take_uncommitted(at_least_one=at_least_one)
 
     def after_poll(self) -> None:
         """Wake the client thread if it has something new to fetch or to look up."""
@@ -171,6 +172,10 @@ class Reader:
     @property
     def is_subscribed(self) -> bool:
         return self._topics is not None
+
+    @property
+    def is_joining(self) -> bool:
+        return self._is_joining
 
     def identity(self) -> tuple[int, str, str | None]:
         return self._member.identity if self._member is not None else (-1, "", None)
@@ -296,8 +301,9 @@ class Reader:
             if self._topics is not None and self._topics != topics:
                 self._member.subscribe(self._topics)
         member = self._member
-        if self.auto_commit and not self._has_lost():
-            await self._commit_quietly(subscription.positions())
+        if (self.auto_commit or subscription.first_unhandled is not None) and not self._has_lost():
+            subscription.mark_uncommitted(subscription.partitions)
+            await self._commit_quietly(subscription.take_uncommitted())
         await member.join()
         if self._has_lost():
             # Restart from committed offsets, even for regained partitions: others may have advanced them.
@@ -406,7 +412,14 @@ class Reader:
 
     def commit_soon(self, offsets: Offsets) -> None:
         if offsets:
+            self._has_background_commits = True
             self._thread.call_soon(partial(self._tasks.start_soon, self._commit_quietly, offsets))
+
+    async def wait_for_commits(self) -> None:
+        """Wait until all commits that were started before this call have ended."""
+        if self._has_background_commits or self._committing.locked():
+            await self.commit({})
+            self._has_background_commits = False
 
     async def _commit_quietly(self, offsets: Offsets) -> None:
         """Commit, and only log a failure: the next commit covers these records, or another member rereads them."""

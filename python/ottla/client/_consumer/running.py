@@ -74,7 +74,6 @@ class _Partition:
     def __init__(self, partition: TopicPartition) -> None:
         self.partition = partition
         self.progress = Progress()
-        self.committed: int | None = None
         self.highest_started = -1
         self.waiting = 0
         """The number of polled but unhandled records."""
@@ -128,7 +127,8 @@ class Runner:
 
     async def run(self) -> None:
         """Run until stopped or cancelled. Raises a handler's final error, or `KafkaError`."""
-        self._consumer._subscription.capacity = self._capacity
+        subscription = self._consumer._subscription
+        subscription.capacity, subscription.first_unhandled = self._capacity, self._first_unhandled
         try:
             with self._scope:
                 async with anyio.create_task_group() as tasks:
@@ -141,7 +141,8 @@ class Runner:
                     except Exception as error:
                         self._fail(error)
         finally:
-            self._consumer._subscription.capacity = None
+            with client_thread().lock:
+                subscription.capacity = subscription.first_unhandled = None
         if self._error is not None:
             raise self._error
 
@@ -171,14 +172,17 @@ class Runner:
 
     async def _take_records(self, tasks: anyio.abc.TaskGroup) -> None:
         while True:
+            # No checkpoint may come between the poll and the last `add`, or a commit would cover unhandled records.
+            new: list[_Partition] = []
             for record in await self._poll(max_records=WAITING_MAX):
                 at = TopicPartition(record.topic, record.partition)
                 if (partition := self._partitions.get(at)) is None:
                     partition = self._partitions[at] = _Partition(at)
-                    # Wait for the task to start, so that its cancel scope exists before a poll can revoke the
-                    # partition.
-                    await tasks.start(self._serve, partition)
+                    new.append(partition)
                 partition.add(record, self._order)
+            for partition in new:
+                # Wait for the task to start, so that its cancel scope exists before a poll can revoke the partition.
+                await tasks.start(self._serve, partition)
 
     async def _serve(self, partition: _Partition, *, task_status: anyio.abc.TaskStatus[None]) -> None:
         """Handle the records of a partition for as long as this member owns it."""
@@ -196,9 +200,8 @@ class Runner:
                     RuntimeError(f"a handler of {partition.partition} raised CancelledError without being cancelled")
                 )
             finally:
-                self._partitions.pop(partition.partition, None)
                 with anyio.CancelScope(shield=True), anyio.move_on_after(COMMIT_TIMEOUT_S):
-                    await self._commit([partition])
+                    await self._commit(self._release(partition.partition))
 
     async def _count_lane(self, partition: _Partition, lane: bytes | None) -> None:
         self._lanes += 1
@@ -255,32 +258,47 @@ class Runner:
             if self._stop.is_set:
                 return False
 
-    def _is_stale(self, at: TopicPartition, offset: int) -> bool:
-        """Whether an offset to commit comes from before the topic was recreated."""
-        state = self._consumer._subscription.partitions.get(at)
-        return state is not None and state.deleted_topic_id is not None and offset > (state.position or 0)
+    def _first_unhandled(self, at: TopicPartition) -> int | None:
+        return None if (partition := self._partitions.get(at)) is None else partition.progress.first_unhandled
+
+    def _release(self, at: TopicPartition) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Stop tracking a partition, seek back to its first unhandled record, and return the offset to commit."""
+        subscription = self._consumer._subscription
+        with client_thread().lock:
+            first = self._partitions.pop(at).progress.first_unhandled
+            if at not in subscription.partitions or (position := self._consumer.position(at)) is None:
+                return {}
+            if first is not None and first < position:
+                subscription.seek(at, position := first)
+            return {at: OffsetAndMetadata(position)}
 
     async def _commit_regularly(self) -> None:
-        while True:
-            await anyio.sleep(self._commit_interval_s)
-            await self._commit(list(self._partitions.values()))
+        """Commit at intervals and at the end. That includes seeks, markers, and the positions of quiet partitions."""
+        try:
+            while True:
+                await anyio.sleep(self._commit_interval_s)
+                await self._commit(self._uncommitted())
+        finally:
+            with anyio.CancelScope(shield=True), anyio.move_on_after(COMMIT_TIMEOUT_S):
+                await self._commit(self._uncommitted())
 
-    async def _commit(self, partitions: list[_Partition]) -> None:
+    def _uncommitted(self) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Return the offsets to commit. A rebalance commits them itself, before others may own their partitions."""
+        reader = self._consumer._reader
+        with client_thread().lock:
+            return {} if reader.is_joining else reader.positions_to_commit()
+
+    async def _commit(self, offsets: dict[TopicPartition, OffsetAndMetadata]) -> None:
         """Commit progress. After a failure, the next commit covers it, or another member repeats the records."""
-        done = {p.partition: p.progress.next_offset for p in partitions if p.progress.next_offset != p.committed}
-        offsets = {at: OffsetAndMetadata(n) for at, n in done.items() if n is not None and not self._is_stale(at, n)}
         if not offsets:
             return
         if self._consumer._options.group_id is None:
             self._consumer.on_committed(offsets)  # a later `run` resumes from these offsets
             return
         try:
-            await self._consumer.commit(offsets)
+            await self._consumer._open_reader.commit(offsets)
         except (KafkaError, ClosedClient) as error:
             log.warning("handled records were not committed: %s", error)
-        else:
-            for partition in partitions:
-                partition.committed = done.get(partition.partition, partition.committed)
 
 
 async def run(

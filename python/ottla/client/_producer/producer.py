@@ -20,6 +20,7 @@ from ottla._schemas.pending import DEFERS, SchemaPending
 from ottla.client._base import Client
 from ottla.client._configuration import PRODUCER, accepts_config
 from ottla.client._deferred import wait_for_schema
+from ottla.client._names import checked_offsets
 from ottla.client._network.network import ClosedClient
 from ottla.client._network.signal import checkpoint, is_blocking
 from ottla.client._network.thread import call, check_may_wait, client_thread, log
@@ -454,7 +455,7 @@ class Producer(Client, Generic[K, V]):
     async def commit_transaction(
         self,
         group_id: str = "",
-        offsets: Mapping[TopicPartition, OffsetAndMetadata] | None = None,
+        offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None = None,
         identity: tuple[int, str, str | None] = (-1, "", None),
     ) -> None:
         """Wait for all records of the open transaction, and commit it (EndTxn).
@@ -471,7 +472,7 @@ class Producer(Client, Generic[K, V]):
         transactions = self._transactional()
         self._append = _closed_append
         if offsets:
-            await transactions.add_offsets(group_id, offsets, identity)
+            await transactions.add_offsets(group_id, checked_offsets(offsets), identity)
         await transactions.commit()
 
     async def abort_transaction(self) -> None:

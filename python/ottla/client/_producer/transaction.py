@@ -320,6 +320,8 @@ class Transaction:
         if self._consumer is not None:
             self._consumer._enter_transaction()
         try:
+            if self._consumer is not None:
+                await self._consumer._open_reader.wait_for_commits()  # they must not overwrite this one's offsets
             await self._begin()
         except BaseException:
             if self._consumer is not None:
@@ -338,7 +340,7 @@ class Transaction:
             elif kind is None and consumer is not None:
                 offsets, identity = consumer._offsets_for_transaction()
                 await self._commit(consumer.group_id, offsets, identity)
-                consumer._on_transaction_committed(offsets)
+                consumer.on_committed(offsets)
             is_committed = kind is None
         finally:
             if not is_committed:

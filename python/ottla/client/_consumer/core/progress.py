@@ -13,13 +13,15 @@ class Progress:
     _begun: deque[int] = field(default_factory=deque)
     _done: Counter[int] = field(default_factory=Counter)
     _stale: int = 0
-    """How many of `_begun` precede a reset of the position. Their offsets must not be committed."""
-    next_offset: int | None = None
-    """The offset to commit: all earlier records are complete. `None` until the first completes."""
+    """How many of `_begun` precede a reset of the position. While there are any, it is not sorted."""
+    first_unhandled: int | None = None
+    """The highest offset that may be committed, or `None` if all records are complete. Any thread may read it."""
 
     def begin(self, offset: int) -> None:
-        if offset < (self._begun[-1] + 1 if self._begun else self.next_offset or 0):  # the position was reset
-            self.next_offset, self._stale = None, len(self._begun)
+        if self._begun and offset <= self._begun[-1]:  # the position was reset
+            self._stale = len(self._begun)
+        if self.first_unhandled is None or offset < self.first_unhandled:
+            self.first_unhandled = offset
         self._begun.append(offset)
 
     def end(self, offset: int) -> None:
@@ -29,7 +31,5 @@ class Progress:
             self._done[first] -= 1
             if not self._done[first]:
                 del self._done[first]
-            if self._stale:
-                self._stale -= 1
-            else:
-                self.next_offset = first + 1
+            self._stale = max(0, self._stale - 1)
+        self.first_unhandled = min(self._begun) if self._stale else next(iter(self._begun), None)

@@ -90,6 +90,8 @@ class Subscription:
     """Whether a partition may need a new fetch."""
     capacity: Callable[[TopicPartition], int] | None = None
     """How many buffered records of a partition may be taken now; None: all."""
+    first_unhandled: Callable[[TopicPartition], int | None] | None = None
+    """During `Consumer.run`: the offset of a partition's first record that was returned but is not handled, if any."""
     buffered: dict[TopicPartition, PartitionState] = field(default_factory=dict)
     """The partitions that have buffered records."""
     _touched: dict[TopicPartition, None] = field(default_factory=dict)
@@ -168,21 +170,26 @@ class Subscription:
         """Include these partitions in the next `take_uncommitted`. Call it before committing other offsets for them."""
         self._uncommitted.update((at, None) for at in partitions if at in self.partitions)
 
-    def take_uncommitted(self) -> dict[TopicPartition, OffsetAndMetadata]:
+    def take_uncommitted(self, *, at_least_one: bool = False) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the positions that may not be committed. Each is returned until it is passed to `on_committed`.
 
-        If all are committed, return one anyway, so that the coordinator still rejects a member that it has evicted.
+        Args:
+            at_least_one: If all are committed, return one anyway, so that the coordinator checks the membership.
         """
         states, offsets = self.partitions, {}
-        if all(states[at].position is None for at in self._uncommitted):
+        if at_least_one and all(states[at].position is None for at in self._uncommitted):
             self.mark_uncommitted(islice((at for at, state in states.items() if state.position is not None), 1))
         for at, taken in self._uncommitted.items():
             if (position := (state := states[at]).position) is not None:
                 offsets[at] = taken or OffsetAndMetadata(position, state.leader_epoch)
         self._uncommitted |= offsets
-        unread = self._unread_positions()
-        self.mark_uncommitted(unread)  # iteration advances these positions without notice
-        return offsets | unread
+        behind = self._unread_positions()
+        if self.first_unhandled is not None:
+            for at, returned in (offsets | behind).items():
+                if (first := self.first_unhandled(at)) is not None and first < returned.offset:
+                    behind[at] = OffsetAndMetadata(first)
+        self.mark_uncommitted(behind)  # iteration and handlers advance these offsets without notice
+        return offsets | behind
 
     def seek(self, partition: TopicPartition, offset: int, *, leader_epoch: int = -1) -> None:
         """Set a partition's position and drop its buffered records. Raise `KeyError` if it is not assigned."""
@@ -236,8 +243,10 @@ class Subscription:
         for partition, offset in offsets.items():
             if (state := self.partitions.get(partition)) is not None:
                 state.safe_offset = offset.offset
-            if self._uncommitted.get(partition) is offset:
-                del self._uncommitted[partition]
+                if self._uncommitted.get(partition) is offset:
+                    del self._uncommitted[partition]
+                elif state.position != offset.offset:  # it may have overwritten a transaction's newer offset
+                    self._uncommitted.setdefault(partition)
 
     def rewind(self, in_doubt: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
         """Seek back to each `safe_offset`. Partitions in `in_doubt` have no position until `on_committed_found`."""
