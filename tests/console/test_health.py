@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Callable
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import httpx
 import pytest
 import trio
+from msgspec.structs import replace
 
 from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsResult, StrayPartitions
 from ottla.client._admin.cluster import QuorumDescription, QuorumReplica
 from ottla.client._admin.group_descriptions import GroupDescription, GroupMember
 from ottla.client._admin.groups import PartitionLag
 from ottla.client._admin.replicas import Reassignment
 from ottla.client._network.core.cluster import Broker, PartitionView, TopicView
-from ottla.console.health import of_brokers, of_group, of_topic
+from ottla.console.health import of_brokers, of_group, of_strays, of_topic
 from ottla.console.history import KEPT_MS, POINTS_MAX, Series
 from ottla.console.server import application
 from ottla.console.site import Options, Site
@@ -126,6 +130,19 @@ def test_a_controllers_lag_is_reported_only_if_the_leader_knows_it(end: int, hea
         leader_id=1, leader_epoch=2, high_watermark=1000, voters=voters, observers=(), listeners={}
     )
     assert [found.why for found in of_brokers(snapshot, START_MS)] == [f"The leader has not heard from it {why}"]
+
+
+@pytest.mark.parametrize("name", ["disk-stray", "it's $HOME"])
+def test_the_command_for_stray_partitions_deletes_nothing_else(tmp_path: Path, name: str) -> None:
+    for directory in ("stray-0", "gone-0.1-stray"):
+        (tmp_path / name / directory).mkdir(parents=True)
+    disk = DescribeLogDirsResult(log_dir=str(tmp_path / name), strays=(StrayPartitions(count=1),))
+    snapshot = ClusterSnapshot("host:1")
+    snapshot.log_dirs = {1: (disk,), 2: (replace(disk, log_dir=""),)}
+    found, without_path = of_strays(snapshot)
+    subprocess.run(["sh", "-c", found.command], check=True)
+    assert [path.name for path in (tmp_path / name).iterdir()] == ["stray-0"]
+    assert without_path.command.startswith("find LOG_DIR ")
 
 
 def test_a_series_keeps_half_an_hour_in_bounded_memory() -> None:

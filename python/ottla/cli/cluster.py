@@ -59,7 +59,10 @@ def describe(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = 
 def up(
     brokers: Annotated[int, typer.Option("--brokers", min=1, help="The number of brokers.")] = 3,
     port: Annotated[
-        int, typer.Option("--port", "-p", help="The first of consecutive broker ports. 0 picks free ones.")
+        int,
+        typer.Option(
+            "--port", "-p", help="The first of consecutive broker ports; 0: free ones. Controllers use free ones."
+        ),
     ] = 9092,
     data_dir: Annotated[Path, typer.Option("--data-dir", "-d", help="The data directory.")] = Path("./ottla-cluster"),
     secure: Annotated[
@@ -111,6 +114,8 @@ NodeId = Annotated[int, typer.Argument(help="The node's id.")]
 def quorum(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
     """Show the active controller, the other voters, and how far each node lags behind the metadata.
 
+    "silent s" is the time since the active controller heard from a node. It is empty if it has not since its election.
+
     Example: ottla cluster quorum
     """
     from ottla.console.availability import REMEDY, check_availability
@@ -125,6 +130,7 @@ def quorum(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = Fa
             known = dict.fromkeys(state.round_trips_ms, "no leader") | dict.fromkeys(state.unresponsive, "unreachable")
             return [dict.fromkeys(columns) | {"id": node, "status": text} for node, text in sorted(known.items())]
         status = {voter.node_id: "follower" for voter in found.voters} | {found.leader_id: "leader"}
+        newest_ms = max(voter.last_fetch_ms for voter in found.voters)  # the leader's clock
         return [
             {
                 "id": node.node_id,
@@ -134,11 +140,12 @@ def quorum(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = Fa
                 "endpoints": ",".join(
                     f"{host}:{port}" for host, port in found.listeners.get(node.node_id, {}).values()
                 ),
+                "silent_s": max(0, newest_ms - node.last_fetch_ms) // 1000 if node.last_fetch_ms >= 0 else None,
             }
             for node in found.voters + found.observers
         ]
 
-    columns = ["id", "status", "lag", "directory_id", "endpoints"]
+    columns = ["id", "status", "lag", "directory_id", "endpoints", "silent_s"]
     print_rows(rows := run(main), columns, as_json=as_json, empty="There are no controllers.")
     if all(row["status"] != "leader" for row in rows):
         raise typer.Exit(1)

@@ -56,6 +56,7 @@ def of_cluster(snapshot: ClusterSnapshot, now_ms: int) -> list[Finding]:
         *of_partitions(snapshot, snapshot.degraded, now_ms),
         *(of_transaction(snapshot, transaction, now_ms) for transaction in snapshot.transactions.values()),
         *(finding for group in snapshot.groups.values() for finding in group.findings if finding.group is not None),
+        *of_strays(snapshot),
     ]
     return worst_first(finding for finding in found if finding.severity in ("bad", "warning"))
 
@@ -79,7 +80,7 @@ def of_controller(snapshot: ClusterSnapshot) -> Iterator[Finding]:
 
 
 def of_brokers(snapshot: ClusterSnapshot, now_ms: int) -> Iterator[Finding]:
-    """Yield findings for a lost quorum, unresponsive brokers, disks that need attention, and lagging controllers."""
+    """Yield findings for a lost quorum, unresponsive brokers, offline or full disks, and lagging controllers."""
     yield from of_controller(snapshot)
     for broker_id, error in snapshot.unresponsive.items():
         remedy = "Check the process, and whether its advertised.listeners can be reached from here."
@@ -93,14 +94,6 @@ def of_brokers(snapshot: ClusterSnapshot, now_ms: int) -> Iterator[Finding]:
             elif 0 <= disk.usable_bytes < disk.total_bytes * (1 - DISK_FULL_SHARE):
                 why = f"{size(disk.usable_bytes)} of {size(disk.total_bytes)} are free."
                 yield Finding("warning", f"{name} is nearly full", why, "Lower the retention of the largest topics.")
-            for strays in disk.strays:
-                yield Finding(
-                    "warning",
-                    f"{name} has {counted(strays.count, 'stray partition')} with {size(strays.size_bytes)}",
-                    "They were deleted or replaced while the broker or the disk was offline. Retention ignores them.",
-                    "If their records are not needed, run this on the broker's host. It notices within a minute:",
-                    f"find {shlex.quote(disk.log_dir)}/ -maxdepth 1 -name '*-stray' -exec rm -r {{}} +",
-                )
     if (quorum := snapshot.quorum) is not None:
         newest_ms = max((voter.last_fetch_ms for voter in quorum.voters), default=now_ms)
         for voter in quorum.voters:
@@ -112,6 +105,26 @@ def of_brokers(snapshot: ClusterSnapshot, now_ms: int) -> Iterator[Finding]:
                     why += f" It lacks {counted(behind, 'metadata record')}."
                 remedy = "Start it again: metadata can change only while a majority of the voters runs."
                 yield Finding("warning", f"Controller {voter.node_id} is behind", why, remedy)
+
+
+def of_strays(snapshot: ClusterSnapshot) -> Iterator[Finding]:
+    """Yield a finding for each log directory that has stray partitions."""
+    for broker_id, directories in snapshot.log_dirs.items():
+        for path, strays in ((disk.log_dir, strays) for disk in directories for strays in disk.strays):
+            found = f"{counted(strays.count, 'stray partition')} with {size(strays.size_bytes)}"
+            yield Finding(
+                "warning",
+                f"Log directory {path} of broker {broker_id} has {found}",
+                "They were deleted or replaced while the broker or the disk was offline. Retention ignores them.",
+                "If their records are not needed, run this on the broker's host. It notices within a minute:",
+                _stray_removal(path),
+            )
+
+
+def _stray_removal(log_dir: str) -> str:
+    """Return the command that deletes stray partitions. It has a placeholder if the path cannot be shown as it is."""
+    path = shlex.quote(f"{log_dir}/") if log_dir.startswith("/") and log_dir.isprintable() else "LOG_DIR"
+    return f"find {path} -mindepth 1 -maxdepth 1 -type d -name '*-stray' -exec rm -r {{}} +"
 
 
 def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int]], now_ms: int) -> Iterator[Finding]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import shutil
 import subprocess
 import uuid
@@ -88,6 +89,8 @@ def test_a_new_leader_does_not_know_the_log_end_of_a_stopped_voter(tmp_path: Pat
         with Admin(cluster.nodes[stopped % 3 + 1].bootstrap_servers) as admin:
             found = admin.cluster.describe_quorum()
         assert {voter.node_id: voter.log_end_offset for voter in found.voters}[stopped] == -1
+        rows = json.loads(ottla("cluster", "quorum", "--json", "-b", cluster.nodes[stopped % 3 + 1].bootstrap_servers))
+        assert [row["id"] for row in rows if row["silent_s"] is None] == [stopped]
 
 
 @pytest.mark.slow

@@ -42,7 +42,8 @@ class StrayCounts:
     def count(self, log_dir: str) -> None:
         """Update one directory's figures, and warn if there are more strays. Blocking. An error keeps the old ones."""
         with contextlib.suppress(OSError):
-            strays = [Path(log_dir, name) for name in os.listdir(log_dir) if name.endswith("-stray")]  # glob is slow
+            with os.scandir(log_dir) as entries:  # glob is slow
+                strays = [Path(e) for e in entries if e.name.endswith("-stray") and e.is_dir(follow_symlinks=False)]
             size_bytes = sum(file.stat().st_size for stray in strays for file in stray.glob("*"))
             if len(strays) > self.by_log_dir[log_dir][0]:
                 remedy = "delete the directories *-stray if their records are not needed"

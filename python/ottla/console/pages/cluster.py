@@ -32,6 +32,7 @@ async def overview(site: Site, request: Request) -> Response:
 async def brokers(site: Site, request: Request) -> Response:
     snapshot = site.snapshot
     found = [*health.of_brokers(snapshot, now_ms()), *health.of_partitions(snapshot, snapshot.degraded, now_ms())]
+    found += health.of_strays(snapshot)
     disks = [
         (node, disk, [partition.partition_size for topic in disk.topics for partition in topic.partitions])
         for node, directories in snapshot.log_dirs.items()
