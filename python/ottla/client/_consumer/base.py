@@ -208,6 +208,8 @@ class ConsumerBase(Client):
     def pause(self, *partitions: TopicPartition) -> None:
         """Stop returning records of these partitions, or of all currently assigned ones, until `resume`.
 
+        A rebalance that revokes a partition also ends its pause, even if the partition is assigned again.
+
         Raises:
             KeyError: A partition is not assigned.
         """
