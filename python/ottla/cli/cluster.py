@@ -114,7 +114,7 @@ NodeId = Annotated[int, typer.Argument(help="The node's id.")]
 def quorum(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
     """Show the active controller, the other voters, and how far each node lags behind the metadata.
 
-    "silent s" is the time since the active controller heard from a node. It is empty if it has not since its election.
+    "silent s" is the time since the active controller heard from a node, or "-" if it has not since its election.
 
     Example: ottla cluster quorum
     """

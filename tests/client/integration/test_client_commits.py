@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +13,7 @@ import pytest
 
 import ottla
 from ottla.client import NewTopic, TopicPartition
-from ottla.client._consumer import reader
+from ottla.client._consumer import member, reader
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.errors import KafkaError
 from tests.kit.waiting import wait_until
@@ -116,25 +115,25 @@ def test_automatic_commits_leave_quiet_partitions_out(servers: str) -> None:
 
 
 def test_all_positions_are_committed_regularly_so_that_none_expires(servers: str, monkeypatch: Any) -> None:
-    monkeypatch.setattr(reader, "RECOMMIT_INTERVAL_MS", 50)
     wide = Wide(servers)
     with wide.consumer as consumer:
         consumer.assign(wide.partitions)
         wide.read_one(0)
         consumer.commit()
-        time.sleep(0.06)
+        assert wide.written_by(consumer.commit) == 1
+        monkeypatch.setattr(reader, "now_ms", lambda: member.now_ms() + reader.RECOMMIT_INTERVAL_MS)
         assert wide.written_by(consumer.commit) == PARTITIONS
 
 
 def test_a_commit_without_changes_is_still_checked_by_the_coordinator(servers: str) -> None:
     wide = Wide(servers)
-    with wide.consumer as consumer, Consumer(servers, group_id=wide.topic, auto_offset_reset="earliest") as member:
+    with wide.consumer as consumer, Consumer(servers, group_id=wide.topic, auto_offset_reset="earliest") as other:
         consumer.assign(wide.partitions)
         wide.read_one(0)
         consumer.commit()
-        member.subscribe(wide.topic)
-        while not member.assignment():
-            member.poll(50)
+        other.subscribe(wide.topic)
+        while not other.assignment():
+            other.poll(50)
         with pytest.raises(KafkaError, match="UNKNOWN_MEMBER_ID"):
             consumer.commit()
 
@@ -162,7 +161,12 @@ def test_run_commits_where_it_starts_so_that_a_successor_skips_nothing(servers: 
     with wide.consumer as consumer:
         consumer.subscribe(wide.topic)
         with wide.running():
-            wide.wait_committed(1)
+            wide.wait_committed(1)  # while it still runs, so that a crash would leave these offsets
+    wide.send(7)
+    with Consumer(servers, group_id=wide.topic, group_protocol=protocol, auto_offset_reset="latest") as successor:
+        successor.subscribe(wide.topic)
+        records = wait_until(lambda: successor.poll(50))
+    assert [(record.partition, record.offset) for record in records] == [(7, 0)]
 
 
 def test_run_commits_quiet_partitions_before_it_loses_them(servers: str) -> None:
