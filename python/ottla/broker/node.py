@@ -210,7 +210,13 @@ class BrokerServer:
         if config.text(URL):
             from ottla.broker.remote import wiring
 
-            self._remote = wiring.Remote(plane, publisher, cluster_id=dirs.cluster_id, on_log_start=self._on_log_start)
+            self._remote = wiring.Remote(
+                plane,
+                publisher,
+                cluster_id=dirs.cluster_id,
+                catch_up=controller.catch_up,
+                on_log_start=self._on_log_start,
+            )
             self._replication.manager.before_deletion = self._remote.runtime.before_deletion
             self._metadata.wait_taken_over = self._remote.runtime.wait_taken_over
             self._storage.bucket = self._remote
@@ -302,6 +308,8 @@ class BrokerServer:
         await services.start(self._controller.follow, publisher)
         if self._remote is None:
             check_needs_no_bucket(publisher.committed_configs)
+        else:
+            await self._remote.runtime.on_replayed()
         had = () if publisher.registration is None else publisher.registration.log_dirs
         added = {str(Path(path)) for path, directory_id in self._dirs.directory_ids.items() if directory_id not in had}
         await in_thread(

@@ -120,7 +120,7 @@ async def _restore(
     if generation is not None:
         await _read_topics(bucket, None)  # a bucket that cannot be restored must not cost the old cluster too
         await trio.to_thread.run_sync(probe, bucket.store)
-        content = layout.seal(replace(cluster, generation=generation))
+        content = layout.seal(replace(cluster, generation=generation, term=""))
         try:
             await bucket.replace(layout.CLUSTER_KEY, content, tag, len)
         except Conflict:

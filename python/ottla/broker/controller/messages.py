@@ -16,6 +16,7 @@ from msgspec import Struct
 from ottla._protocol.errors import MalformedMessage
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.controller.quorum import Voter
+from ottla.broker.metadata.core.history import Position
 from ottla.broker.metadata.core.records import FeatureRange
 from ottla.errors import ErrorCode, KafkaError
 
@@ -69,6 +70,8 @@ class MetadataRequest(Struct, frozen=True, kw_only=True):
 
     offset: int
     wait_max_ms: int
+    position: Position | None = None
+    """The sender's position. A controller that has not passed through it responds with a snapshot, for comparison."""
 
 
 _HEAD: Final = struct.Struct(">hq")

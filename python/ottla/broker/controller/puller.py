@@ -16,6 +16,7 @@ from ottla.broker.controller.quorum import Voter
 from ottla.broker.controller.runtime import MetadataFollower
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.difference import records_between
+from ottla.broker.metadata.core.history import check_same_history, position_of
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.core.records import decode_record
 from ottla.broker.observability.event_log import EventLog
@@ -50,14 +51,17 @@ class MetadataPuller:
         """Fetch until cancelled.
 
         Raises:
-            InconsistentMetadata: The records contradict each other.
+            InconsistentMetadata: The records contradict each other, or are of another history.
             MalformedRecord: A record cannot be decoded.
         """
         turns = itertools.count()
         is_lost, timeout_s = False, REQUEST_TIMEOUT_S
         while True:
             peer = self._peers.get(self._leader.node_id) or list(self._peers.values())[next(turns) % len(self._peers)]
-            request = MetadataRequest(offset=self._image.offset, wait_max_ms=WAIT_MS)
+            position = position_of(self._image)
+            request = MetadataRequest(
+                offset=self._image.offset, wait_max_ms=WAIT_MS, position=position if position.term else None
+            )
             try:
                 part = decode_part(await peer.call(messages.METADATA, encode_value(request), timeout_s=timeout_s))
                 # Offsets without a record are the quorum's control records, which may change the voters.
@@ -79,13 +83,16 @@ class MetadataPuller:
                 log.info("metadata_fetch_resumed", controller=peer.node_id)
                 is_lost = False
             self._leader.set(part.leader_id)
-            if part.last_offset > self._image.offset:
+            if part.is_snapshot or part.last_offset > self._image.offset:
                 self._apply(part)
 
     def _apply(self, part: messages.MetadataPart) -> None:
         records = [decode_record(value) for value in part.records]
         if part.is_snapshot:
             after = MetadataDelta().replay_all(records).image(offset=part.last_offset, epoch=part.epoch)
+            check_same_history(self._image, after)
+            if after.offset <= self._image.offset:
+                return  # from a controller that does not know yet that it was replaced
             records = list(records_between(self._image, after))
             self._image = after
         else:

@@ -21,8 +21,10 @@ import trio
 
 from ottla._native import QuorumNotLeaderError
 from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
+from ottla._protocol.messages.broker_registration import BrokerRegistrationRequest
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import BrokerConfig
+from ottla.broker.config.bucket import URL
 from ottla.broker.controller.core.controller import Controller
 from ottla.broker.controller.core.feature_control import bootstrap_records
 from ottla.broker.controller.core.result import RandomSource, random_topic_id
@@ -35,6 +37,7 @@ from ottla.broker.controller.quorum import (
     fits_batch,
 )
 from ottla.broker.controller.voters import VOTER_REQUESTS, VoterControl
+from ottla.broker.metadata.core import history
 from ottla.broker.metadata.core.delta import InconsistentMetadata, MetadataDelta
 from ottla.broker.metadata.core.difference import records_between
 from ottla.broker.metadata.core.features import readable_levels, unimplemented_features
@@ -208,6 +211,8 @@ class ControllerRuntime:
             if isinstance(request, VOTER_REQUESTS):
                 cluster_id = controller.metadata.cluster_id or self._cluster_id
                 return await self.voters.handle(request, cluster_id=cluster_id), -1
+            if isinstance(request, (BrokerRegistrationRequest, BrokerHeartbeatRequest)):
+                self._record_term(controller)
             result = controller.handle(
                 request,
                 now_ms=self._monotonic_ms(),
@@ -219,6 +224,14 @@ class ControllerRuntime:
         except QuorumNotLeaderError as error:
             raise self._not_controller() from error
         return result.response, last_offset if result.records else -1
+
+    def _record_term(self, controller: Controller) -> None:
+        """Give this term an id, if it has none and the cluster has or had a bucket."""
+        configs = controller.metadata.configs
+        if history.TERMS in configs or self._config.text(URL):
+            epoch = self.quorum.status().epoch
+            if not history.has_term(configs, epoch):
+                self._decide(controller, history.begin_term(configs, epoch, self._random.getrandbits(64)))
 
     def _not_controller(self) -> KafkaError:
         return KafkaError(ErrorCode.NOT_CONTROLLER, "This node is not the active controller.")
@@ -386,6 +399,7 @@ class ControllerRuntime:
         if self._offset >= 0:
             # The other voters deleted this part of the log before this node had fetched it.
             after = MetadataDelta().replay_all(records).image(offset=snapshot.end_offset - 1, epoch=snapshot.epoch)
+            history.check_same_history(self.committed_image(), after)
             records = list(records_between(self.committed_image(), after))
         if not snapshot.end_offset:
             self._bootstrap = records
@@ -439,7 +453,8 @@ class ControllerRuntime:
             controller.cluster.sessions.backdate(node_id, heard_ms=heard_ms, left_ms_min=left_ms_min)
         self._controller = controller
         self._claimed.set()
-        records: list[MetadataRecord] = []
+        # The image ends with the control record that begins this epoch.
+        records: list[MetadataRecord] = [*history.end_term(image.configs, image.offset - 1)]
         if METADATA_VERSION_FEATURE not in controller.metadata.features:
             records += self._bootstrap or bootstrap_records(self._config)
         if self._registration is not None:
@@ -460,6 +475,10 @@ class ControllerRuntime:
     def snapshot_records(self) -> Iterator[bytes]:
         image = self.committed_image()
         return (encode_record(record, image.metadata_version) for record in image.records())
+
+    def continues(self, position: history.Position) -> bool:
+        """Return whether the committed metadata has passed through a position."""
+        return history.continues(self._committed.configs, self._offset, position)
 
     def committed_image(self) -> MetadataImage:
         """Return the committed metadata. The image is rebuilt only if the log has advanced."""

@@ -115,9 +115,7 @@ class ControllerService:
         if request.key == messages.VOTERS:
             return encode_value(Welcome(node_id=self._node_id, voters=self._runtime.quorum.voters()))
         if request.key == messages.METADATA:
-            wanted = decode_value(MetadataRequest, request.body)
-            self._runtime.voters.on_heard(caller.node_id, wanted.offset + 1)
-            return encode_part(await self._tail.read(wanted.offset, wait_max_ms=min(wanted.wait_max_ms, WAIT_MAX_MS)))
+            return encode_part(await self._read_metadata(caller, decode_value(MetadataRequest, request.body)))
         try:
             if request.key == messages.COMMITTED:
                 return encode_outcome(await self._runtime.committed_offset(), b"")
@@ -128,6 +126,14 @@ class ControllerService:
         except KafkaError as error:
             return encode_failure(error, leader_id=self._leader_id())
         raise MalformedMessage(f"request {request.key} is unknown")
+
+    async def _read_metadata(self, caller: Caller, wanted: MetadataRequest) -> messages.MetadataPart:
+        self._runtime.voters.on_heard(caller.node_id, wanted.offset + 1)
+        part = await self._tail.read(wanted.offset, wait_max_ms=min(wanted.wait_max_ms, WAIT_MAX_MS))
+        is_lagging = part.last_offset <= wanted.offset and not self._runtime.is_active
+        if wanted.position is None or is_lagging or self._runtime.continues(wanted.position):
+            return part
+        return self._tail.snapshot()
 
     async def _decide(self, caller: Caller, body: bytes) -> bytes:
         """Decode, authorize and execute a controller request. May raise `KafkaError` or `MalformedMessage`."""

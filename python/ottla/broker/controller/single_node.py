@@ -59,6 +59,10 @@ class SingleNode:
     def is_alone(self, image: MetadataImage) -> bool:
         return True
 
+    async def catch_up(self) -> bool:
+        """Return True: the publisher gets each record as it is committed."""
+        return True
+
     async def handle(self, request: Any) -> Any:
         return await self._runtime.handle(request)
 

@@ -71,10 +71,13 @@ class MetadataTail:
         if self.last_offset <= offset:
             return self._part(offset, [], is_snapshot=False)
         if offset + 1 < self._base_offset:
-            return self._part(self.last_offset, list(self._snapshot()), is_snapshot=True)
+            return self.snapshot()
         missed = list(itertools.takewhile(lambda batch: batch.base_offset > offset, reversed(self._batches)))
         records = [record for batch in reversed(missed) for record in batch.records]
         return self._part(self.last_offset, records, is_snapshot=False)
+
+    def snapshot(self) -> MetadataPart:
+        return self._part(self.last_offset, list(self._snapshot()), is_snapshot=True)
 
     def _part(self, last_offset: int, records: Sequence[bytes], *, is_snapshot: bool) -> MetadataPart:
         return MetadataPart(

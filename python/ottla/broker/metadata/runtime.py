@@ -100,6 +100,11 @@ class MetadataPublisher:
         return self._delta.configs
 
     @property
+    def committed_offset(self) -> int:
+        """The last offset of the latest committed metadata, published or not."""
+        return self._offset
+
+    @property
     def registration(self) -> BrokerRegistration | None:
         """This broker's latest committed registration, published or not. It may belong to an earlier run."""
         return self._delta.brokers.get(self.node_id)

@@ -17,6 +17,7 @@ import trio
 
 from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
+from ottla.broker.metadata.core.history import continues, position_of
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
 from ottla.broker.observability.event_log import EventLog
@@ -35,6 +36,14 @@ HISTORY_MS: Final = 7 * 24 * 3600 * 1000
 PRUNE_S: Final = 3600.0
 SWEEP_PAUSE_S: Final = 1.0
 """The minimum time between two sweeps."""
+
+
+def _is_past(key: str, image: MetadataImage) -> bool:
+    """Return whether a snapshot is of this image's own past, or of a cluster that it was restored from."""
+    if (snapshot := layout.parse_snapshot_key(key)) is None:
+        return False
+    (generation, position), own = snapshot, layout.generation_of(image.configs)
+    return generation < own or (generation == own and continues(image.configs, image.offset, position))
 
 
 class Janitor:
@@ -97,14 +106,15 @@ class Janitor:
             if not self._is_in_charge(image):
                 self._saved_state, self._removed = None, {}
                 return
-            state, key = restorable_state(image), layout.snapshot_key(layout.generation_of(image), image.offset)
-            if state == self._saved_state and not removed:
-                return
+            state, position = restorable_state(image), position_of(image)
+            if position.offset < 0 or (state == self._saved_state and not removed):
+                return  # between two terms, the record that begins the next one wakes this task
+            generation = layout.generation_of(image.configs)
             self._removed = {}
             if self._saved_state is None:
-                # Take over. A topic counts as deleted only if an earlier snapshot has it, never if it is just unknown.
+                # Take over. A topic counts as deleted only if this history once had it, never if it is just unknown.
                 self._has_garbage.set()
-                if earlier := [found.key for found in await self._bucket.list("metadata") if found.key <= key]:
+                if earlier := [each.key for each in await self._bucket.list("metadata") if _is_past(each.key, image)]:
                     with suppress(StoreError):  # a corrupt snapshot must not keep the next from being written
                         before = await Bucket(self._bucket.store, attempts=5, like=self._bucket).get(
                             earlier[-1], decode_snapshot
@@ -112,11 +122,12 @@ class Janitor:
                         removed |= {topic_id: None for topic_id in before.topics if topic_id not in image.topics}
             if removed:
                 cluster = await self._bucket.get(layout.CLUSTER_KEY, layout.decode_cluster)
-                if cluster.generation != layout.generation_of(image):
+                if cluster.generation != generation:
                     return  # a restored cluster owns the bucket, and may still have these topics
             for topic_id in removed:
                 await self._bucket.put(layout.tombstone_key(topic_id), b"")
                 self._has_garbage.set()
+            key = layout.snapshot_key(generation, position)
             await self._bucket.put(key, await in_thread(partial(encode_snapshot, image, wall_ms())))
             self._saved_state = state
             if trio.current_time() >= self._pruned_s + PRUNE_S:
@@ -174,7 +185,7 @@ class Janitor:
                 is_done = False
             elif mark.key not in self._emptied and topic_id not in self._metadata.image.topics:
                 cluster = await self._bucket.get(layout.CLUSTER_KEY, layout.decode_cluster)
-                if cluster.generation != layout.generation_of(self._metadata.image):
+                if cluster.generation != layout.generation_of(self._metadata.image.configs):
                     return True  # a restored cluster owns the bucket, and may still have this topic
                 keys = [found.key for found in await self._bucket.list(layout.topic_folder(topic_id))]
                 await self._bucket.delete(filter(layout.partition_of_manifest, keys))  # before what they name

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
 
 import trio
 
@@ -17,16 +17,27 @@ from ottla._objects.probe import probe
 from ottla._objects.store import ConditionFailed, ObjectMissing, Store, StoreError, StoreRejected
 from ottla.broker.config import InvalidConfig, ResourceType
 from ottla.broker.config.bucket import UNCLEAN, URL, accepts_loss, is_backed_up, is_in_bucket
+from ottla.broker.metadata.core.history import Position, continues, latest_term
 from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.metadata.runtime import Published
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.remote.bucket import RETRY_MAX_S, concurrently
 from ottla.broker.remote.context import Context
-from ottla.broker.remote.core.layout import CLUSTER_KEY, FORMAT, Cluster, decode_cluster, generation_of, seal
+from ottla.broker.remote.core.layout import (
+    CLUSTER_KEY,
+    FORMAT,
+    Cluster,
+    decode_cluster,
+    generation_of,
+    latest_position,
+    seal,
+)
 from ottla.broker.remote.replica import RELEASE_S, Replica
 from ottla.broker.tasks import start_unless_stopped
 
 log = EventLog("bucket")
+
+T = TypeVar("T")
 
 STARTUP_WAIT_S: Final = 15.0
 """How long startup waits for an unavailable store. The broker then serves the partitions that do not need it."""
@@ -47,17 +58,24 @@ def read_cluster(store: Store) -> tuple[Cluster, str]:
     return cluster, fetched.tag
 
 
-def _owner(store: Store, *, tests: bool = False, claimant: Cluster | None = None) -> Cluster | None:
-    """Return the store's owner, which becomes `claimant` if it had none. With `tests`, test it first. Blocking."""
-    if tests:
-        probe(store)
-    with suppress(ObjectMissing):
-        return read_cluster(store)[0]
-    if claimant is None:
-        return None
-    with suppress(ConditionFailed):
-        store.replace(CLUSTER_KEY, seal(claimant), None)
-    return read_cluster(store)[0]
+class _Owner(NamedTuple):
+    """The cluster that owns a bucket, and the latest position of its metadata that the bucket knows."""
+
+    cluster: Cluster
+    position: Position
+
+
+def _read_owner(store: Store, claimant: Cluster | None = None) -> _Owner | None:
+    """Return the store's owner, which becomes `claimant` if it had none. Blocking."""
+    try:
+        cluster = read_cluster(store)[0]
+    except ObjectMissing:
+        if claimant is None:
+            return None
+        with suppress(ConditionFailed):
+            store.replace(CLUSTER_KEY, seal(claimant), None)
+        cluster = read_cluster(store)[0]
+    return _Owner(cluster, latest_position(cluster, (found.key for found in store.list("metadata"))))
 
 
 async def _keep_releasing_buffers() -> None:
@@ -67,10 +85,17 @@ async def _keep_releasing_buffers() -> None:
 
 
 class RemoteRuntime:
-    def __init__(self, plane: DataPlane, context: Context, cluster_id: str) -> None:
+    def __init__(
+        self, plane: DataPlane, context: Context, cluster_id: str, catch_up: Callable[[], Awaitable[bool]]
+    ) -> None:
+        """Create the runtime. `catch_up` waits for all committed metadata, or returns False without a controller."""
         self.replicas: dict[tuple[str, int], Replica] = {}
-        self._plane, self._context, self._cluster_id = plane, context, cluster_id
+        self._plane, self._context, self._cluster_id, self._catch_up = plane, context, cluster_id, catch_up
         self._running: dict[Replica, None] = {}
+        self._is_late = False
+        """Whether startup has continued without a response of the store."""
+        self._replayed = trio.Event()
+        self._accepted = trio.Event()
         self._registered = trio.Event()
         self._earlier_topics: list[uuid.UUID] = []
         """The topics that were tiered or diskless when this broker registered."""
@@ -79,38 +104,80 @@ class RemoteRuntime:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. The task counts as started when the store has responded, or after a timeout.
 
+        The caller then replays the metadata, and calls `on_replayed`. Nothing is written to a bucket that has an owner,
+        not even the store's test, until that owner is known to be this cluster.
+
         Raises:
-            InvalidConfig: The store rejects this broker, fails its test, or belongs to another cluster.
+            InvalidConfig: The store rejects this broker, fails its test, or belongs to another cluster or history.
         """
-        context, answered = self._context, trio.Event()
+        context, responded = self._context, trio.Event()
 
         async def report_started() -> None:
             with trio.move_on_after(STARTUP_WAIT_S):
-                await answered.wait()
+                await responded.wait()
+            self._is_late = not responded.is_set()
             task_status.started()
 
         async with trio.open_nursery() as context.nursery:
             context.nursery.start_soon(report_started)
-            cluster = await self._open(tests=True)
-            answered.set()
+            owner = await self._until_available(_read_owner)
+            responded.set()
+            await self._replayed.wait()
+            if owner is not None:
+                await self._check(owner, may_be_ahead=self._is_late)
+            await self._until_available(probe)
+            self._accepted.set()
             await self._registered.wait()
-            cluster = cluster or await self._claim()
-            if cluster.generation != (generation := generation_of(context.metadata.image)):
-                reason = "Another cluster was restored from it, and has replaced this one."
-                if cluster.generation < generation:
-                    reason = "It is a copy from before this cluster was restored: use the current bucket."
-                raise InvalidConfig(
-                    f"{URL}: {context.bucket.store.url} has generation {cluster.generation}, and this cluster has "
-                    f"{generation}. {reason}"
-                )
-            context.generation = generation
+            if owner is None:
+                await self._check(await self._claim(), may_be_ahead=True)
+            context.generation = generation_of(context.metadata.committed_configs)
             context.is_open.set()
-            log.info("bucket_opened", url=context.bucket.store.url, generation=generation)
+            log.info("bucket_opened", url=context.bucket.store.url, generation=context.generation)
             context.nursery.start_soon(context.cache.run)
             context.nursery.start_soon(_keep_releasing_buffers)
             await context.janitor.run()
 
-    async def _claim(self) -> Cluster:
+    async def on_replayed(self) -> None:
+        """Compare the replayed metadata with the bucket, and test the store. Return early if that is unavailable."""
+        self._replayed.set()
+        with trio.move_on_after(0 if self._is_late else STARTUP_WAIT_S):
+            await self._accepted.wait()
+
+    async def _check(self, owner: _Owner, *, may_be_ahead: bool) -> None:
+        """Raise `InvalidConfig` unless the committed metadata continues the owner's.
+
+        Args:
+            may_be_ahead: Whether `owner` was read after the metadata, so that it may know what this broker has not
+                received yet.
+        """
+        if may_be_ahead and self._conflict_with(owner):
+            while not await self._catch_up():  # noqa: ASYNC110  # each call waits for a controller
+                await trio.sleep(RETRY_MAX_S)
+        if problem := self._conflict_with(owner):
+            raise InvalidConfig(f"{URL}: {self._context.bucket.store.url} {problem}")
+
+    def _conflict_with(self, owner: _Owner) -> str | None:
+        metadata, cluster = self._context.metadata, owner.cluster
+        generation = generation_of(metadata.committed_configs)
+        remedy = (
+            "Start on that cluster's current data directories. If they are lost, rebuild it in an empty directory with "
+            f"`ottla restore {self._context.bucket.store.url} --data-dir DIR`. For a new cluster, use another prefix."
+        )
+        if cluster.cluster_id != self._cluster_id:
+            return f"belongs to cluster {cluster.cluster_id}, not to {self._cluster_id}. {remedy}"
+        if cluster.generation != generation:
+            reason = f"Another cluster was restored from it, and has replaced this one. {remedy}"
+            if cluster.generation < generation:
+                reason = "It is a copy from before this cluster was restored: use the current bucket."
+            return f"has generation {cluster.generation}, and this cluster has {generation}. {reason}"
+        if not continues(metadata.committed_configs, metadata.committed_offset, owner.position):
+            return (
+                f"has a history of cluster {cluster.cluster_id} that this cluster's metadata does not continue: the "
+                f"metadata directory is new, or older than the bucket. The bucket was not changed. {remedy}"
+            )
+        return None
+
+    async def _claim(self) -> _Owner:
         """Claim a bucket without an owner, or wait for the right one to appear if topics should have records in it."""
         bucket, delays_s = self._context.bucket, backoff(0.2, RETRY_MAX_S)
         while True:
@@ -118,9 +185,11 @@ class RemoteRuntime:
             names = (image.topics[each].name for each in self._earlier_topics if each in image.topics)
             configs = {name: image.config(ResourceType.TOPIC, name) for name in names}
             stranded = sorted(name for name, own in configs.items() if is_in_bucket(own) and not accepts_loss(own))
-            claimant = None if stranded else Cluster(cluster_id=self._cluster_id, generation=generation_of(image))
-            if (cluster := await self._open(claimant=claimant)) is not None:
-                return cluster
+            own = Cluster(
+                cluster_id=self._cluster_id, generation=generation_of(image.configs), term=latest_term(image.configs)
+            )
+            if owner := await self._until_available(partial(_read_owner, claimant=None if stranded else own)):
+                return owner
             bucket.usage.error = (
                 f"{bucket.store.url} has no {CLUSTER_KEY}, so it lacks the records of {', '.join(stranded[:5])}"
                 f"{' and more' * (len(stranded) > 5)}. Correct {URL}, mount the directory, or copy the old bucket "
@@ -129,12 +198,12 @@ class RemoteRuntime:
             log.error("bucket_unavailable", setting=URL, reason=bucket.usage.error)
             await trio.sleep(next(delays_s))
 
-    async def _open(self, *, tests: bool = False, claimant: Cluster | None = None) -> Cluster | None:
-        """Call `_owner` until the store responds."""
+    async def _until_available(self, work: Callable[[Store], T]) -> T:
+        """Call a blocking function until the store responds."""
         bucket, delays_s = self._context.bucket, backoff(0.2, RETRY_MAX_S)
         while True:
             try:
-                cluster = await bucket.send("probe", "", partial(_owner, bucket.store, tests=tests, claimant=claimant))
+                result = await bucket.send("probe", "", partial(work, bucket.store))
             except StoreRejected as error:
                 remedy = "Check the URL, the bucket, and the credentials in the environment."
                 if error.code == "NotImplemented":
@@ -144,14 +213,9 @@ class RemoteRuntime:
                 log.error("bucket_unavailable", setting=URL, reason=str(error))
                 bucket.usage.error = str(error)
                 await trio.sleep(next(delays_s))
-                continue
-            if cluster is None or cluster.cluster_id == self._cluster_id:
+            else:
                 bucket.usage.error = ""
-                return cluster
-            raise InvalidConfig(
-                f"{URL}: {bucket.store.url} belongs to cluster {cluster.cluster_id}, not to {self._cluster_id}. Use "
-                "another prefix, or rebuild that cluster with `ottla restore`."
-            )
+                return result
 
     def on_published(self, published: Published) -> None:
         self._context.janitor.on_published(published)

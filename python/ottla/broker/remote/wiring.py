@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from ottla._common.extras import MissingExtra
 from ottla._native import DataPlane
@@ -25,6 +25,7 @@ class Remote:
         metadata: MetadataPublisher,
         *,
         cluster_id: str,
+        catch_up: Callable[[], Awaitable[bool]],
         on_log_start: Callable[[str, int], None],
     ) -> None:
         """Create the components, without a request. Raises `InvalidConfig` if the URL cannot be used."""
@@ -33,7 +34,7 @@ class Remote:
         except (ValueError, MissingExtra) as error:
             raise InvalidConfig(f"{URL}: {error}") from None
         self._context = Context(store, metadata, on_log_start)
-        self.runtime = RemoteRuntime(plane, self._context, cluster_id)
+        self.runtime = RemoteRuntime(plane, self._context, cluster_id, catch_up)
 
     def describe_partition(self, topic: str, index: int) -> tuple[RemotePartition, ...]:
         try:

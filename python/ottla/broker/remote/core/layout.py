@@ -2,7 +2,7 @@
 
 ```
 cluster.json                                          the cluster that owns the bucket, and its generation
-metadata/<generation>-<offset>.checkpoint             snapshots of the cluster metadata
+metadata/<generation>-<offset>-<term>.checkpoint      snapshots of the cluster metadata
 topics/<topic id>/<partition>/manifest                the only object of a partition that changes, by If-Match
 topics/<topic id>/<partition>/<offset>-<claim>-<random>.log    batches as on disk, then a footer
 topics/<topic id>/<partition>/page-<claim>-<random>   old rows of the manifest
@@ -14,14 +14,17 @@ deleted/<topic id>                                    empty: the topic was delet
 
 from __future__ import annotations
 
+import re
 import uuid
 import zlib
+from collections.abc import Iterable
 from typing import Final, TypeVar
 
 import msgspec
 from msgspec import Struct
 
-from ottla.broker.metadata.core.image import ConfigResource, MetadataImage
+from ottla.broker.metadata.core.history import Configs, Position
+from ottla.broker.metadata.core.image import ConfigResource
 
 T = TypeVar("T")
 
@@ -38,6 +41,8 @@ class Cluster(Struct, frozen=True, kw_only=True):
     format: int = FORMAT
     cluster_id: str
     generation: int = 0
+    term: str = ""
+    """The metadata's term when the cluster claimed the bucket. It identifies the history if there is no snapshot."""
 
 
 class _Sealed(Struct):
@@ -67,8 +72,8 @@ def decode_cluster(content: memoryview) -> Cluster:
     return unseal(Cluster, content)
 
 
-def generation_of(image: MetadataImage) -> int:
-    return int(image.config(*GENERATION).get("generation", "0"))
+def generation_of(configs: Configs) -> int:
+    return int(configs.get(GENERATION, {}).get("generation", "0"))
 
 
 def topic_folder(topic_id: uuid.UUID) -> str:
@@ -109,5 +114,18 @@ def tombstone_key(topic_id: uuid.UUID) -> str:
     return f"deleted/{topic_id.hex}"
 
 
-def snapshot_key(generation: int, offset: int) -> str:
-    return f"metadata/{generation:010}-{offset:020}.checkpoint"
+def snapshot_key(generation: int, position: Position) -> str:
+    return f"metadata/{generation:010}-{position.offset:020}-{position.term}.checkpoint"
+
+
+def parse_snapshot_key(key: str) -> tuple[int, Position] | None:
+    """Return the generation and position if the key is that of a snapshot."""
+    match = re.fullmatch(r"metadata/([0-9]{10})-([0-9]{20})-?([0-9a-f.]*)\.checkpoint", key)
+    return None if match is None else (int(match[1]), Position(match[3], int(match[2])))
+
+
+def latest_position(cluster: Cluster, keys: Iterable[str]) -> Position:
+    """Return how far the owner's metadata had come, given the keys of the snapshots in order."""
+    snapshots = filter(None, map(parse_snapshot_key, keys))
+    positions = [position for generation, position in snapshots if generation == cluster.generation]
+    return positions[-1] if positions else Position(cluster.term, -1)
