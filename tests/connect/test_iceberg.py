@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import random
 import shutil
 from collections.abc import Callable
 from dataclasses import replace
@@ -14,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from ottla._objects.cloud import CloudStore
 from ottla._objects.directory import DirectoryStore
 from ottla.connect import api
 from ottla.connect.access import Access
@@ -199,6 +201,35 @@ def test_a_file_with_many_deleted_rows_is_rewritten(topic: Topic, tmp_path: Path
         sync(topic, tmp_path, upsert=True)
     (task,) = table_at(tmp_path).scan().plan_files()
     assert (task.file.record_count, task.delete_files) == (500, set())
+
+
+@pytest.mark.parametrize("is_cloud", [False, True])
+def test_large_files_are_read_in_ranges_after_each_restart(
+    topic: Topic, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_cloud: bool
+) -> None:
+    """The key index and unchanged values come from files with several row groups, before and after their rewrite."""
+    for name, value in (("files.ROW_GROUP_BYTES", 1), ("task.BATCH_ROWS", 40), ("table.DELETED_ROWS_MIN", 10)):
+        monkeypatch.setattr(f"ottla.connect.connectors.iceberg.{name}", value)
+    store: Any = DirectoryStore(tmp_path)
+    if is_cloud:  # obstore reads the ranges. Its local store has no conditional writes
+        store.get = CloudStore(store.url, timeout_s=10, options={}).get
+        store.replace = lambda key, content, _: DirectoryStore(tmp_path).put(key, content)
+        monkeypatch.setattr("ottla.connect.connectors.iceberg.catalogs.probe", lambda _: None)
+    chance, expected = random.Random(0), dict[int, Any]()
+    for step, keys in enumerate((range(400), range(0, 400, 70), range(1, 400, 3), range(2, 400, 51))):
+        for key in keys:
+            old = expected.pop(key, None)
+            if step == 2:
+                topic.add(None, b"%d" % key)
+                continue
+            expected[key] = row = {"n": step, "text": old["text"] if old else chance.randbytes(6000).hex()}
+            topic.add(event("u", row | {"text": "__debezium_unavailable_value"} if old else row), b"%d" % key)
+        with Writer(topic, store, upsert=True, **TIDY) as writer:
+            writer.finish()
+        assert read(tmp_path) == list(expected.values())
+        largest = max((task.file for task in table_at(tmp_path).scan().plan_files()), key=lambda f: f.record_count)
+        assert largest.file_size_in_bytes > 1 << 20
+        assert (largest.record_count == 400) == (step < 2)
 
 
 def test_garbage_outlives_its_snapshot_by_the_delay_and_foreign_files_stay(topic: Topic, tmp_path: Path) -> None:

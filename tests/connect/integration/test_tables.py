@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -315,3 +316,12 @@ def test_a_row_keeps_its_large_values_when_its_key_changes(lab: Lab) -> None:
     assert lab.synced("--upsert") == [{"id": 2, "text": "large"}]
     move(b'{"id":2}', b'{"id":3}', 3)
     assert lab.synced("--upsert") == [{"id": 3, "text": "large"}]
+
+
+def test_an_upsert_table_with_a_file_above_1_mib_survives_a_restart(lab: Lab) -> None:
+    rows = [{"n": number, "text": random.Random(number).randbytes(3000).hex()} for number in range(1000)]
+    lab.write(*rows, keys=[b"%d" % number for number in range(1000)])
+    assert lab.sync("--upsert").status == 0
+    assert max(file.stat().st_size for file in lab.location.glob("data/*")) > 1 << 20
+    lab.write(update := {"n": 7, "text": "new"}, keys=[b"7"])
+    assert lab.synced("--upsert") == [*rows[:7], *rows[8:], update]

@@ -125,6 +125,12 @@ class _Ranges(io.RawIOBase):
     def __init__(self, store: Store, key: str, size_bytes: int) -> None:
         self._store, self._key, self._size_bytes, self._position = store, key, size_bytes, 0
 
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
     def tell(self) -> int:
         return self._position
 
