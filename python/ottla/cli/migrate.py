@@ -116,6 +116,7 @@ def migrate(
             await migration.round(follow=follow)
             while follow and not migration.is_stopping:
                 await migration.round(follow=True)
+            await migration.finish()
 
     try:
         run(main)
@@ -131,9 +132,12 @@ def migrate(
         text += f"\nThese groups have members in the target, and keep their offsets there: {', '.join(active)}"
     text = f"Would copy: {', '.join(found)}" if dry_run else text
     print_done(text, as_json=as_json, records=migration.copied, topics=found, groups=moved, active_groups=active)
+    for loss in migration.losses:
+        print_notice(loss)
     if migration.incomplete:
         names_of = ", ".join(map(str, sorted(migration.incomplete)))
         print_notice(f"the copy of {names_of} is incomplete. Raise the retention in the source to prevent further gaps")
+    if migration.incomplete or migration.losses:
         raise typer.Exit(1)
     if migration.is_stopping and not follow:
         print("ottla: interrupted; the same command resumes", file=sys.stderr)

@@ -538,6 +538,8 @@ class Connector(Generic[C]):
     """The default converter for keys, values and headers. Empty means the worker's converters."""
     exactly_once: ClassVar[bool] = False
     """Whether a source can resume from its offsets alone, which exactly-once delivery requires (KIP-618)."""
+    producer_defaults: ClassVar[Mapping[str, str]] = {}
+    """Defaults for a source's producer. The worker's `producer.*` and `producer.override.*` take precedence."""
 
     def __init__(self, config: C) -> None:
         self.config = config

@@ -6,7 +6,6 @@ import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, suppress
-from pathlib import Path
 from typing import Any, cast
 
 import pytest
@@ -25,15 +24,6 @@ from ottla.errors import ErrorCode, KafkaError
 from tests.kit.migration import fill, migrate, unread, write
 from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
-
-
-def test_a_record_that_fits_its_topic_only_when_compressed(tmp_path: Path) -> None:
-    with ottla.embedded() as one, ottla.embedded() as two:
-        with Producer(one.bootstrap_servers, compression_type="gzip") as producer:
-            producer.send_and_wait("large", bytes(2_000_000))
-        assert "--to-config" in migrate(one.bootstrap_servers, two.bootstrap_servers)
-        (file := tmp_path / "target.properties").write_text("compression.type=gzip")
-        assert migrate(one.bootstrap_servers, two.bootstrap_servers, "--to-config", str(file))["records"] == 1
 
 
 @pytest.mark.slow

@@ -110,8 +110,9 @@ def _retries(common: Mapping[str, Any]) -> Retries:
 async def _run_source(start: Message, parts: Parts, tolerance: Tolerance, worker: WorkerLink, listen: Listen) -> None:
     context = source.Context(start["connector"], start["task"], start["producer"])
     flush_interval_ms = start["flush_interval_ms"]
+    settings = {**parts.connector.producer_defaults, **start["producer"]}
     async with (
-        Producer(start["producer"], transactional_id=start.get("transactional_id")) as producer,
+        Producer(settings, transactional_id=start.get("transactional_id")) as producer,
         context.resources,
     ):
         runner = source.SourceRunner(

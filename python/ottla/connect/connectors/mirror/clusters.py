@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Collection, Mapping
-from contextlib import AsyncExitStack
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -24,6 +24,7 @@ from ottla.client.lowlevel import ADMIN, CONSUMER, create_service_topic
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mirror.config import MirrorConfig, matches
 from ottla.connect.connectors.mirror.offsets import OffsetMap, TopicIds
+from ottla.connect.connectors.mirror.settings import SIZE_LIMIT, Settings, changes_for, limit, values_of
 from ottla.connect.runtime.clients import open_admin
 from ottla.errors import ErrorCode, KafkaError
 
@@ -41,6 +42,24 @@ class Checkpoint(NamedTuple):
 
     upstream: int
     downstream: OffsetAndMetadata
+
+
+class Both(NamedTuple):
+    """The effective settings of a topic and of its copy."""
+
+    source: Settings
+    target: Settings
+
+
+@contextmanager
+def _explained() -> Iterator[None]:
+    try:
+        yield
+    except KafkaError as error:
+        if error.code not in (ErrorCode.INVALID_CONFIG, ErrorCode.POLICY_VIOLATION):
+            raise
+        remedy = "config.properties.exclude or --exclude-configs can exclude a setting"
+        raise KafkaError(error.code, f"{error} ({remedy})") from error
 
 
 def deleted_text(partition: TopicPartition, offsets: range) -> str:
@@ -65,6 +84,8 @@ class Clusters:
         """By source topic. `partitions` updates the source's ids, and `sync_topics` the target's."""
         self.saved_settings: dict[str, dict[str, str | None]] = {}
         """By topic, the target's settings that a migration has changed temporarily. `read_runs` updates this."""
+        self.settings: dict[str, Both] = {}
+        """By source topic, as of the last time that `sync_topics` copied them."""
         self._assigned_ids: dict[str, str | None] = {}
 
     async def open_source(self, stack: AsyncExitStack) -> None:
@@ -89,10 +110,9 @@ class Clusters:
             name=name, partitions=partitions, replication_factor=self.config.replication_factor, configs=configs
         )
         try:
-            await create_service_topic(self.target, topic)
+            with _explained():
+                await create_service_topic(self.target, topic)
         except KafkaError as error:
-            if error.code is ErrorCode.INVALID_CONFIG:
-                raise KafkaError(error.code, f"{error} (config.properties.exclude can exclude a setting)") from error
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise
 
@@ -108,7 +128,8 @@ class Clusters:
         for topic, last in dict(sorted(partitions)).items():
             remote = self.config.remote(topic)
             if remote not in existing:
-                await self.make_topic(remote, last + 1, await self._settings(self.source, topic))
+                source = await self.source.configs.describe(ResourceType.TOPIC, topic)
+                await self.make_topic(remote, last + 1, self._included(changes_for(source, [], is_new=True)))
                 continue
             if existing[remote] > last + 1:
                 text = "%s has %d partitions in the source, but %s has %d: producers would map keys differently"
@@ -120,22 +141,28 @@ class Clusters:
                     # that code means another task added the partitions
                     if error.code is not ErrorCode.INVALID_PARTITIONS:
                         raise
-            if self.config.sync_topic_configs_enabled:
-                wanted, there = await self._settings(self.source, topic), await self._settings(self.target, remote)
-                if changed := dict(wanted.items() - there.items()):
-                    await self.target.configs.alter(ResourceType.TOPIC, remote, changed)
         topics = {self.config.remote(partition.topic): partition.topic for partition in partitions}
         for view in await self.target.network.retrying(partial(self.target.topics.describe, topics.keys())):
             self.ids[topics[view.name]] = self.ids[topics[view.name]]._replace(target=id_of(view))
+            if self.config.sync_topic_configs_enabled or view.name not in existing:
+                await self._sync_settings(topics[view.name], is_new=view.name not in existing)
 
-    async def _settings(self, admin: Admin, topic: str) -> dict[str, str]:
-        """Return the settings to copy, including broker-level retention: the target's default could delete copies."""
+    async def _sync_settings(self, topic: str, *, is_new: bool) -> None:
+        remote, configs = self.config.remote(topic), self.target.configs
+        source = await self.source.configs.describe(ResourceType.TOPIC, topic)
+        target = await self.target.network.retrying(partial(configs.describe, ResourceType.TOPIC, remote))
+        if changes := self._included(changes_for(source, target, is_new=is_new)):
+            with _explained():
+                await configs.alter(ResourceType.TOPIC, remote, changes)
+        here, there = values_of(source), values_of(target) | changes
+        if topic not in self.settings and limit(here, SIZE_LIMIT) < limit(there, SIZE_LIMIT):
+            text = "%s does not get retention.bytes=%s, under which it could delete records that the source retains"
+            log.info(text, remote, here[SIZE_LIMIT])
+        self.settings[topic] = Both(here, there)
+
+    def _included(self, settings: Mapping[str, str]) -> dict[str, str]:
         return {
-            entry.name: entry.value
-            for entry in await admin.configs.describe(ResourceType.TOPIC, topic)
-            if entry.value is not None and not matches(self.config.config_properties_exclude, entry.name)
-            if "TOPIC" in entry.source.name
-            or (not entry.is_default and entry.name.startswith(("retention.", "cleanup.", "max.message.")))
+            name: text for name, text in settings.items() if not matches(self.config.config_properties_exclude, name)
         }
 
     async def assign(self, offsets: Mapping[TopicPartition, int | None]) -> dict[TopicPartition, range]:

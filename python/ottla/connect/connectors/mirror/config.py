@@ -76,6 +76,10 @@ class MirrorConfig:
         """Return the topic's name in the target cluster."""
         return topic if self.keeps_names else self.source_cluster_alias + self.replication_policy_separator + topic
 
+    def syncs(self, setting: str) -> bool:
+        """Return whether a topic setting in the target follows the source."""
+        return self.sync_topic_configs_enabled and not matches(self.config_properties_exclude, setting)
+
     def copies(self, topic: str) -> bool:
         """Return whether to replicate a topic. Topics from the target are skipped, so mirroring can be two-way."""
         if not self.keeps_names and self.target_cluster_alias in topic.split(self.replication_policy_separator)[:-1]:

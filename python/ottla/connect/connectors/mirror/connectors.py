@@ -8,6 +8,7 @@ import time
 import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Annotated, Any, Final, TypeVar
 
 import anyio
@@ -26,6 +27,8 @@ from ottla.connect.api import (
 )
 from ottla.connect.connectors.mirror.clusters import COMPACTED, Checkpoint, Clusters, TopicReplaced, deleted_text
 from ottla.connect.connectors.mirror.config import MirrorConfig
+from ottla.connect.connectors.mirror.retention import Retention
+from ottla.connect.connectors.mirror.settings import PRODUCER_DEFAULTS
 from ottla.errors import KafkaError
 
 log = logging.getLogger("ottla.connect.mirror")
@@ -74,6 +77,7 @@ class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
             self._producer = await self.context.resources.enter_async_context(Producer(self.context.client_settings))
         self._names: dict[tuple[str, int], tuple[str, Json]] = {}
         """The remote topic and the source partition of each partition that is read."""
+        self._retention = Retention(self._clusters, partial(log.warning, "%s"))
 
     async def _refresh(self) -> None:
         config, clusters, offsets = self.config, self._clusters, {}
@@ -97,6 +101,8 @@ class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
                 offsets[partition] = None if last is None else last + 1
         for partition, deleted in (await clusters.assign(offsets)).items():
             log.error("%s", deleted_text(partition, deleted))
+        if self.context.client_settings is not None:
+            await self._retention.trim(offsets)
         self._due = anyio.current_time() + config.refresh_topics_interval_seconds
 
     async def _poll(self) -> Sequence[SourceRecord]:
@@ -142,6 +148,7 @@ class MirrorSource(Connector[MirrorSourceConfig]):
     task_type = MirrorSourceTask
     converter = RAW
     exactly_once = True
+    producer_defaults = PRODUCER_DEFAULTS
 
     def task_configs(self, tasks_max: int) -> Sequence[Mapping[str, str]]:
         return [{"task.count": str(tasks_max)}] * tasks_max

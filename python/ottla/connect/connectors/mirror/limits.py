@@ -15,11 +15,18 @@ from ottla.errors import ErrorCode, KafkaError
 
 AFTER: Final = "message.timestamp.after.max.ms"
 BEFORE: Final = "message.timestamp.before.max.ms"
+BATCH_BYTES: Final = "max.message.bytes"
 UNLIMITED: Final = str(2**63 - 1)
 UNCOMPACTED: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 CLOCK_SKEW_MS: Final = 60_000
 PROPAGATION_S: Final = 0.5
 """The time that brokers get to apply new settings. A write that comes too early is aborted and repeated."""
+
+
+def _size_of(record: Any) -> int:
+    """Return an upper bound for the uncompressed size of a batch with only this record."""
+    headers = sum(4 * len(name) + len(value or b"") + 10 for name, value in record.headers) if record.headers else 0
+    return len(record.key or b"") + len(record.value or b"") + headers + 128
 
 
 def required_settings(settings: Mapping[str, str | None], records: Sequence[Any], now_ms: int) -> dict[str, str]:
@@ -31,6 +38,9 @@ def required_settings(settings: Mapping[str, str | None], records: Sequence[Any]
         for key, distance_ms in ((AFTER, max(timestamps) - now_ms), (BEFORE, now_ms - min(timestamps))):
             if (limit := settings.get(key) or UNLIMITED) != UNLIMITED and distance_ms > int(limit) - CLOCK_SKEW_MS:
                 changes[key] = UNLIMITED
+    # How well the copy compresses is unknown, and a record that does not compress grows slightly.
+    if (size_bytes := max(map(_size_of, records)) * 101 // 100) > int(settings.get(BATCH_BYTES) or UNLIMITED):
+        changes[BATCH_BYTES] = str(min(2 * size_bytes, 2**31 - 1))
     return changes
 
 
@@ -51,7 +61,9 @@ class TargetLimits:
             by_topic.setdefault(record.topic, []).append(record)
         for topic, of_topic in by_topic.items():
             if topic not in self._effective:
-                entries = await configs.describe(ResourceType.TOPIC, topic, keys=[AFTER, BEFORE, *UNCOMPACTED])
+                entries = await configs.describe(
+                    ResourceType.TOPIC, topic, keys=[AFTER, BEFORE, BATCH_BYTES, *UNCOMPACTED]
+                )
                 self._effective[topic] = {entry.name: entry.value for entry in entries}
                 self._overrides[topic] = {entry.name: entry.value for entry in entries if "TOPIC" in entry.source.name}
             if changes := required_settings(self._effective[topic], of_topic, time.time_ns() // 1_000_000):
@@ -59,8 +71,7 @@ class TargetLimits:
                 await self._save(topic, originals | {"id": self._clusters.ids[topic].target} | saved.get(topic, {}))
                 await configs.alter(ResourceType.TOPIC, topic, changes)
                 self._effective[topic] |= changes
-                what = "records without a key" if "cleanup.policy" in changes else "timestamps"
-                text = f"{topic} has {what} that the target rejects: {', '.join(changes)} changed during the copy"
+                text = f"{topic} has records that the target may reject: {', '.join(changes)} changed during the copy"
                 if text not in self._noticed:
                     self._noticed.add(text)
                     self._on_notice(text)

@@ -15,6 +15,8 @@ from ottla.client.lowlevel import PRODUCER, list_offsets
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mirror.clusters import Clusters, TopicReplaced, deleted_text, id_of, offsets_of
 from ottla.connect.connectors.mirror.limits import TargetLimits
+from ottla.connect.connectors.mirror.retention import Retention
+from ottla.connect.connectors.mirror.settings import PRODUCER_DEFAULTS
 from ottla.errors import ErrorCode, KafkaError
 
 TRANSACTION_RECORDS: Final = 20_000
@@ -23,7 +25,7 @@ ROUND_S: Final = 5.0
 STALL_S: Final = 2.0
 """The time without progress after which a migration looks for the cause."""
 RELAXED_ATTEMPTS: Final = 5
-REJECTED_BY_SETTINGS: Final = (ErrorCode.INVALID_TIMESTAMP, ErrorCode.INVALID_RECORD)
+REJECTED_BY_SETTINGS: Final = (ErrorCode.INVALID_TIMESTAMP, ErrorCode.INVALID_RECORD, ErrorCode.MESSAGE_TOO_LARGE)
 
 
 class Migration:
@@ -50,11 +52,16 @@ class Migration:
         """Whether each group's offsets were set. False for a group with active members in the target."""
         self.incomplete: set[TopicPartition] = set()
         """The partitions in which the source deleted offsets before they were copied."""
+        self.losses: list[str] = []
+        """After `finish`: a message for each way in which the target deletes records that the source retains."""
         self.is_stopping = False
+        self._retention = Retention(clusters, on_notice)
 
     async def open(self, stack: AsyncExitStack, target: Mapping[str, str]) -> None:
         settings = {name: text for name, text in target.items() if name in PRODUCER or name == "bootstrap.servers"}
-        producer = Producer(settings, transactional_id=f"ottla-{self._clusters.config.source_cluster_alias}")
+        producer = Producer(
+            PRODUCER_DEFAULTS | settings, transactional_id=f"ottla-{self._clusters.config.source_cluster_alias}"
+        )
         self._producer = await stack.enter_async_context(producer)
         await producer.init_transactions()  # fences any earlier migration
         await self._clusters.read_runs()
@@ -79,6 +86,14 @@ class Migration:
             await self._limits.restore()
         for group, checkpoints in (await clusters.checkpoints()).items():
             self.groups[group] = await clusters.sync_group(group, checkpoints)
+        await self._retention.trim(self.partitions)
+
+    async def finish(self) -> None:
+        """Apply the size limits after the last round, and check that the target retains the copy."""
+        existing = set(await self._clusters.partitions())
+        partitions = [partition for partition in self.partitions if partition in existing]
+        await self._retention.apply_size_limits(partitions)
+        self.losses = await self._retention.losses(partitions)
 
     async def _assign(self) -> bool:
         """Resume each partition after its last copied record. Return whether the source has deleted later ones."""
@@ -201,9 +216,6 @@ class Migration:
                 await self._write(records)
                 break
             except KafkaError as error:
-                if error.code is ErrorCode.MESSAGE_TOO_LARGE:
-                    remedy = "If the source has it compressed, put compression.type=gzip into the file of --to-config."
-                    raise ConnectError(f"{error} {remedy}") from error
                 if attempt == attempts or error.code not in REJECTED_BY_SETTINGS:
                     raise
             await anyio.sleep(attempt)  # the leader has not applied the new settings yet

@@ -91,6 +91,13 @@ class OffsetMap:
         runs = self._runs.get(partition)
         return runs[-1].upstream + runs[-1].length if runs else None
 
+    def count_before(self, partition: TopicPartition, downstream: int, *, upstream_min: int) -> int:
+        """Count the copied records before a target offset whose source offset is at least `upstream_min`."""
+        return sum(
+            len(range(max(0, upstream_min - run.upstream), min(run.length, downstream - run.downstream)))
+            for run in self._runs.get(partition, [])
+        )
+
     def translate(self, partition: TopicPartition, offset: int) -> int:
         """Translate a committed source offset. If runs are missing, the result is too low, never too high."""
         runs = self._runs.get(partition, [])
