@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import shlex
+from collections import defaultdict
 from dataclasses import asdict
 from datetime import datetime
 from pathlib import Path
@@ -69,7 +70,13 @@ def restore(
     if restored.lowered_offsets or restored.aborted_transactions:
         print(f"Group offsets lowered to the ends of their logs: {restored.lowered_offsets}.")
         print(f"Transactions aborted because no coordinator knows them: {restored.aborted_transactions}.")
+    topics_by_setting = defaultdict[str, list[str]](list)
+    for topic, settings in restored.topic_settings.items():
+        for name, value in settings.items():
+            topics_by_setting[f"{name}={value}"].append(topic)
+    for setting, topics in topics_by_setting.items():
+        print(f"Taken over from the old brokers' settings: {setting} on {', '.join(topics)}.")
     if restored.acls:
         print("The cluster has ACLs. To enforce them, add --secure, or the old security settings, to this command.")
-    bucket = ["--set", f"ottla.remote.storage.url={url}", "--set", "remote.log.storage.system.enable=true"]
-    print(f"Start it: {shlex.join(['ottla', 'serve', '--data-dir', str(data_dir), *(bucket if at is None else ())])}")
+    options = (word for name, value in restored.broker_settings.items() for word in ("--set", f"{name}={value}"))
+    print(f"Start it: {shlex.join(['ottla', 'serve', '--data-dir', str(data_dir), *options])}")

@@ -23,20 +23,36 @@ from msgspec.structs import replace
 from ottla._auth.jaas import PLAIN_MODULE
 from ottla._common.backoff import backoff
 from ottla._common.topic_partition import TopicPartition
-from ottla._common.topics import METADATA_PARTITION, is_valid_name
+from ottla._common.topics import METADATA_PARTITION, is_internal, is_valid_name
 from ottla._native import Quorum, decode_batches
 from ottla._objects.probe import probe
 from ottla._objects.store import StoreError
 from ottla.broker.clock import wall_ms
-from ottla.broker.config import ResourceType
-from ottla.broker.config.bucket import DISKLESS, TIERED, URL, is_backed_up, is_diskless, is_in_bucket
+from ottla.broker.config import BrokerConfig, InvalidConfig, ResourceType
+from ottla.broker.config.bucket import (
+    DISKLESS,
+    STORAGE_DEFAULT,
+    SYSTEM_ENABLE,
+    TIERED,
+    URL,
+    is_backed_up,
+    is_diskless,
+    is_in_bucket,
+)
 from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
-from ottla.broker.metadata.core.image import ConfigResource, MetadataImage, PartitionRegistration, TopicImage
+from ottla.broker.metadata.core.image import (
+    EMPTY_IMAGE,
+    ConfigResource,
+    MetadataImage,
+    PartitionRegistration,
+    TopicImage,
+)
 from ottla.broker.metadata.core.records import encode_record
 from ottla.broker.node import Server, unwrap_error
 from ottla.broker.remote.bucket import Bucket, Conflict, concurrently
 from ottla.broker.remote.core import layout
 from ottla.broker.remote.core.manifest import Manifest
+from ottla.broker.remote.core.retention import BROKER_SETTINGS, overrides_to_keep, recorded_settings
 from ottla.broker.remote.folder import Folder
 from ottla.broker.storage.data_dirs import (
     UNFINISHED,
@@ -57,6 +73,12 @@ PRODUCER_ID_MARGIN: Final = 1 << 30
 RECORDS_PER_BATCH: Final = 1000
 SEGMENT_BYTES: Final = 256 << 20
 REPAIR_S: Final = 600.0
+_NEED_BUCKET: Final = (
+    STORAGE_DEFAULT,
+    "ottla.remote.delete.delay.ms",
+    "log.local.retention.ms",
+    "log.local.retention.bytes",
+)
 
 
 @dataclass(slots=True)
@@ -71,6 +93,10 @@ class Restored:
     """Those of `topics` that lack the records that were not uploaded yet."""
     incomplete_topics: list[str] = field(default_factory=list)
     """With a time, those of `topics` from which compaction, retention or deletion may have removed records since."""
+    topic_settings: dict[str, dict[str, str]] = field(default_factory=dict)
+    """By topic, the retention and cleanup settings that it had from the old brokers, and now has as its own."""
+    broker_settings: dict[str, str] = field(default_factory=dict)
+    """The static settings with which to start the node: the bucket, and the old brokers' defaults and expiry times."""
     acls: int = 0
     """The number of ACLs. The bucket does not hold the static settings that enforce them."""
     lowered_offsets: int = 0
@@ -125,7 +151,7 @@ async def _restore(
             await bucket.replace(layout.CLUSTER_KEY, content, tag, len)
         except Conflict:
             raise StoreError(f"another restore from {bucket.store.url} is running") from None
-    image, topics = await _read_topics(bucket, at_ms)
+    image, topics, broker_settings = await _read_topics(bucket, at_ms)
     tiered = {name for name, topic in topics.items() if is_in_bucket(topic.config) and not is_diskless(topic.config)}
     stored = [folder for topic in topics.values() if topic.is_stored for folder in topic.folders]
     if at_ms is None:
@@ -140,9 +166,14 @@ async def _restore(
     restored.tiered_topics = sorted(tiered & topics.keys())
     restored.incomplete_topics = sorted(name for name, topic in topics.items() if topic.is_incomplete)
     restored.acls = len(image.records_by_key(AccessControlEntryRecord))
-    # The bucket does not hold the brokers' static settings, and the default retention could delete what they kept.
-    settings = {"log.dirs": str(directory), "log.retention.ms": "-1", "log.cleaner.enable": "false"}
-    await _repair(settings | ({URL: bucket.store.url} if at_ms is None else {}), restored)
+    restored.topic_settings = {name: topics[name].kept for name in sorted(topics) if topics[name].kept}
+    if at_ms is None:
+        restored.broker_settings = {URL: bucket.store.url, SYSTEM_ENABLE: "true", **broker_settings}
+    else:
+        restored.broker_settings = {name: text for name, text in broker_settings.items() if name not in _NEED_BUCKET}
+    # With a bucket, this run writes snapshots and manifests, from which another restore would take its settings.
+    no_cleanup = {} if at_ms is None else {"log.retention.ms": "-1", "log.cleaner.enable": "false"}
+    await _repair({**restored.broker_settings, **no_cleanup, "log.dirs": str(directory)}, restored)
     return restored
 
 
@@ -156,15 +187,35 @@ class _Topic:
     is_stored: bool
     """Whether the bucket has its records."""
     is_incomplete: bool = False
+    kept: dict[str, str] = field(default_factory=dict)
+    """The settings to add to `config`, in place of those that the old brokers had."""
 
 
-async def _read_topics(bucket: Bucket, at_ms: int | None) -> tuple[MetadataImage, dict[str, _Topic]]:
+async def _read_topics(bucket: Bucket, at_ms: int | None) -> tuple[MetadataImage, dict[str, _Topic], dict[str, str]]:
+    """Return the metadata, the topics by name, and the static settings for the new node."""
     image, snapshot_ms = await read_snapshot(bucket, at_ms)
     found, deleted = await read_folders(bucket, at_ms)
     topics = _topics(bucket, image, snapshot_ms, found, deleted, is_past=at_ms is not None)
     stored = (folder for topic in topics.values() if topic.is_stored for folder in topic.folders)
     await concurrently(_check_is_new, [folder for folder in stored if not folder.manifest.counter], 16)
-    return image, topics
+    try:
+        return image, topics, _keep_retention(image, topics)
+    except InvalidConfig as error:
+        raise StoreError(f"{bucket.store.url} is corrupt: {error}") from None
+
+
+def _keep_retention(image: MetadataImage, topics: Mapping[str, _Topic]) -> dict[str, str]:
+    """Set each topic's `kept`, and return the static settings for the new node. May raise `InvalidConfig`."""
+    writer, cluster_wide = BrokerConfig(static=image.config(*BROKER_SETTINGS)), image.config(ResourceType.BROKER, "")
+    static = {name: text for name, text in recorded_settings(writer).items() if name not in cluster_wide}
+    after = [BrokerConfig(static=each, dynamic_default=cluster_wide) for each in ({}, static)]
+    for name, topic in topics.items():
+        manifests = (folder.manifest for folder in topic.folders if folder.manifest.counter)
+        leaders = [BrokerConfig(static=dict(each)) for each in {tuple(m.broker_settings.items()) for m in manifests}]
+        if not is_internal(name):  # the coordinators create their topics with the settings that they need
+            before = leaders if leaders and image is EMPTY_IMAGE else [writer, *leaders]
+            topic.kept = overrides_to_keep(topic.config, before, after)
+    return static
 
 
 def _topics(
@@ -329,7 +380,9 @@ def _restored_image(
         if resource.type not in (ResourceType.TOPIC, layout.GENERATION.type)
         and not (resource.type == ResourceType.BROKER and resource.name)
     }
-    configs |= {ConfigResource(ResourceType.TOPIC, name): topic.config for name, topic in topics.items()}
+    configs |= {
+        ConfigResource(ResourceType.TOPIC, name): {**topic.config, **topic.kept} for name, topic in topics.items()
+    }
     configs |= {} if generation is None else {layout.GENERATION: {"generation": str(generation)}}
     return MetadataImage(
         topics={topic.topic_id: on_this_node(name, topic) for name, topic in topics.items()},

@@ -13,6 +13,7 @@ from ottla._objects.store import Store
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.remote.bucket import Bucket
 from ottla.broker.remote.cache import Cache
+from ottla.broker.remote.core.retention import recorded_settings
 from ottla.broker.remote.janitor import Janitor
 from ottla.broker.remote.wal import PUTS_MAX, WriteAheadLog
 from ottla.broker.remote.wal_reader import FencedLog
@@ -49,6 +50,14 @@ class Context:
         self.wal: WriteAheadLog | None = None
         self._wal_interval_s = config.integer("ottla.diskless.interval.ms") / 1000
         self._fenced: WeakValueDictionary[str, FencedLog] = WeakValueDictionary()
+        self._recorded = config, recorded_settings(config)
+
+    @property
+    def broker_settings(self) -> dict[str, str]:
+        """What a manifest records of this broker's current settings. All manifests share the object."""
+        if self._recorded[0] is not (config := self.metadata.config):
+            self._recorded = config, recorded_settings(config)
+        return self._recorded[1]
 
     def open_wal(self) -> WriteAheadLog:
         """Return this broker's write-ahead log, which is a new one after a fence."""

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 import trio
+from msgspec.structs import replace
 
 from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
@@ -24,6 +25,7 @@ from ottla.broker.observability.event_log import EventLog
 from ottla.broker.remote.bucket import Bucket, concurrently
 from ottla.broker.remote.core import layout
 from ottla.broker.remote.core.manifest import Manifest
+from ottla.broker.remote.core.retention import BROKER_SETTINGS, recorded_settings
 from ottla.broker.remote.core.snapshot import decode_snapshot, encode_snapshot, restorable_state
 from ottla.broker.remote.wal_reader import READS_MAX, FencedLog, read_object
 from ottla.broker.threads import in_thread
@@ -106,6 +108,8 @@ class Janitor:
             if not self._is_in_charge(image):
                 self._saved_state, self._removed = None, {}
                 return
+            settings = recorded_settings(self._metadata.broker_config)
+            image = replace(image, configs={**image.configs, BROKER_SETTINGS: settings})
             state, position = restorable_state(image), position_of(image)
             if position.offset < 0 or (state == self._saved_state and not removed):
                 return  # between two terms, the record that begins the next one wakes this task

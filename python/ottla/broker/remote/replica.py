@@ -363,7 +363,14 @@ class Replica:
         if found.deposes(context.generation, epoch):
             raise _Deposed
         claimed = replace(found, generation=context.generation, leader_epoch=epoch, writer=context.writer)
-        return replace(claimed, claim=found.counter + 1, topic=self.topic, config=dict(self._overrides))
+        return self._with_settings(replace(claimed, claim=found.counter + 1, topic=self.topic))
+
+    def _with_settings(self, manifest: Manifest) -> Manifest:
+        """Return a manifest with the settings that a restore needs, which is the same object if it has them."""
+        broker_settings = self._context.broker_settings
+        if manifest.config == self._overrides and manifest.broker_settings == broker_settings:
+            return manifest
+        return replace(manifest, config=dict(self._overrides), broker_settings=broker_settings)
 
     async def _claim(self, epoch: int) -> None:
         """Claim a tiered partition. If the local log does not continue the bucket's records, the bucket wins."""
@@ -499,8 +506,7 @@ class Replica:
         due = [name for name, since_ms in before.garbage if wall_ms() - since_ms >= context.delete_delay_ms]
         if deleted := await self._delete(due):
             manifest = replace(manifest, garbage=tuple(each for each in manifest.garbage if each[0] not in deleted))
-        if manifest.config != self._overrides:
-            manifest = replace(manifest, config=dict(self._overrides))
+        manifest = self._with_settings(manifest)
         if manifest is not before:
             self._adopt(await folder.write(manifest))
             self.on_moved()  # the tail may be gone, and the next record must then start its timer

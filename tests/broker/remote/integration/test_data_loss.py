@@ -13,7 +13,6 @@ from ottla._objects.directory import DirectoryStore
 from ottla._objects.store import Fetched
 from ottla.broker.remote.replica import Replica
 from ottla.client import EARLIEST, NewTopic, ResourceType
-from ottla.client.sync import Producer
 from ottla.offline.restore import restore
 from tests.kit.buckets import (
     DISKLESS,
@@ -28,23 +27,6 @@ from tests.kit.buckets import (
     wait_offloaded,
 )
 from tests.kit.waiting import wait_until
-
-
-@pytest.mark.parametrize(
-    ("policy", "keeping"), [("delete", {"log.retention.ms": "-1"}), ("compact", {"log.cleaner.enable": "false"})]
-)
-def test_a_restore_keeps_what_a_static_setting_has_kept(tmp_path: Path, policy: str, keeping: dict[str, str]) -> None:
-    settings = bucket_settings(tmp_path / "bucket") | keeping
-    with ottla.embedded(settings=settings) as old:
-        old.create_topic("orders", configs=DISKLESS | {"cleanup.policy": policy})
-        with Producer(old.bootstrap_servers) as producer:
-            for value in numbered(5):
-                producer.send("orders", value, key=b"same", timestamp_ms=1000)
-    (snapshots := tmp_path / "new/.snapshot").mkdir(parents=True)  # as on a new NFS volume
-    restore(settings["ottla.remote.storage.url"], tmp_path / "new")
-    assert snapshots.exists()
-    with ottla.embedded(tmp_path / "new", settings=settings) as new:
-        assert [record.value for record in new.records("orders")] == numbered(5)
 
 
 def test_a_fenced_cluster_cannot_delete_a_topic_of_the_restored_one(tmp_path: Path) -> None:

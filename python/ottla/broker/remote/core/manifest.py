@@ -83,6 +83,8 @@ class Manifest(Struct, frozen=True, kw_only=True):
     topic: str = ""
     config: dict[str, str] = {}
     """The topic's own settings, for a restore whose metadata snapshot is older than the topic."""
+    broker_settings: dict[str, str] = {}
+    """The writer's `recorded_settings`, which apply where the topic has none."""
     generation: int = 0
     leader_epoch: int = -1
     writer: str = ""
