@@ -51,6 +51,7 @@ async def test_consumed_records_are_acknowledged(servers: str, queue: str) -> No
     async with sharing(servers, queue) as consumer:
         await consumer.subscribe(queue)
         assert await read(consumer, 10) == list(range(10))
+        await consumer.commit()
     async with sharing(servers, queue) as consumer:
         await consumer.subscribe(queue)
         assert await consumer.poll(500) == []

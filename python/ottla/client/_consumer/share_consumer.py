@@ -7,25 +7,26 @@ import base64
 import math
 import time
 import uuid
-from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Generic, Literal, NamedTuple, Self, Unpack
+from typing import Any, Final, Generic, Literal, Self, Unpack
 
 import anyio
 
 from ottla._common.backoff import backoff
 from ottla._common.topic_partition import TopicPartition
-from ottla._native import ConsumerRecord, FetchedRecords
-from ottla._protocol.messages.share_acknowledge import ShareAcknowledgeResponse
+from ottla._native import ConsumerRecord
+from ottla._protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse
 from ottla._protocol.messages.share_fetch import PartitionData, ShareFetchResponse
 from ottla._protocol.versions import ApiKey
 from ottla.client._base import Client
 from ottla.client._configuration import SHARE_CONSUMER, accepts_config
 from ottla.client._consumer.core.share_membership import ShareMembership
+from ottla.client._consumer.core.share_prefetch import Prefetch
 from ottla.client._consumer.core.share_session import Acknowledgement, Place, ShareRoutes, ShareSession
 from ottla.client._consumer.decoding import Decoder, OnDecodeError
+from ottla.client._consumer.share_buffer import Acquired, Lock, ShareBuffer
 from ottla.client._names import topic_names
 from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.network import RETRY_BACKOFF_MS, Network
@@ -38,9 +39,10 @@ from ottla.errors import ErrorCode, KafkaError
 CLOSE_TIMEOUT_S: Final = 5.0
 UNASSIGNED_HEARTBEAT_MS: Final = 100.0
 """The initial heartbeat interval while nothing is assigned. It doubles each time."""
-BUFFERED_BYTES_MAX = 8 << 20
-ACKNOWLEDGE_DELAY_S: Final = 1.0
-"""Maximum time acknowledgements wait to be piggybacked on a fetch."""
+UPKEEP_S: Final = 0.5
+"""Maximum time that acknowledgements wait for a fetch to carry them, and between two renewals of buffered records."""
+TURN_S: Final = 0.5
+"""How long the other leaders wait for one that does not respond in its turn."""
 _SESSION_LOST: Final = frozenset(
     {
         ErrorCode.SHARE_SESSION_NOT_FOUND,
@@ -58,40 +60,31 @@ class _Leader:
         self.session = ShareSession(group_id=group_id, member_id=member_id)
         self.lock = asyncio.Lock()
         self.is_fetching = False
-        self.is_acknowledging = False
-        """Whether the fetch in flight carries acknowledgements."""
-        self.acknowledged_s = 0.0
-        """When acknowledgements were sent last."""
+        """Whether a fetch is in flight, or waits for the lock."""
+        self.fetch_acknowledges: bool | None = None
+        """Whether the fetch in flight carries acknowledgements. None if no fetch is in flight."""
+        self.fetched_s = -math.inf
+        """When the last fetch began."""
+        self.may_have_records = True
+        """False after a response without records, and during a fetch that waits for some."""
+        self.lock_duration_s = math.inf
+        self.is_keeping_locks = False
 
-
-class _Acquired(NamedTuple):
-    """A record that is locked for this member until `lock_ends_s` on the monotonic clock."""
-
-    leader: _Leader
-    place: Place
-    record: ConsumerRecord
-    delivery_count: int
-    lock_ends_s: float
-
-
-class _Unread(NamedTuple):
-    """A partition's part of a response, whose records are not all in the buffer yet."""
-
-    leader: _Leader
-    place: Place
-    partition: TopicPartition
-    records: FetchedRecords
-    delivery_counts: dict[int, int]
-    """By offset, for the acquired records that were not found yet."""
-    lock_ends_s: float
+    @property
+    def upkeep_s(self) -> float:
+        return min(UPKEEP_S, self.lock_duration_s / 10)
 
 
 class ShareConsumer(Client, Generic[K, V]):
     """Consumes topics as queues: any number of group members share each partition (KIP-932).
 
     Use it as `async with ShareConsumer("localhost:9092", group_id="workers") as consumer`, call `subscribe`, and
-    iterate. By default a record is accepted when the next one is requested, and is redelivered if the block exits with
-    an exception. `release`, `reject` and `renew` override that.
+    iterate. By default a record is accepted when the next one is requested, or by `commit`. `release`, `reject` and
+    `renew` override that. Closing never accepts a record: those that are unacknowledged then are redelivered.
+
+    The consumer acquires no more than `poll` asks for, or than the application has recently processed in a second. It
+    renews the locks of records that it has not returned yet, for as long as `poll` or `renew` is called at least once
+    per lock duration.
     """
 
     @accepts_config(SHARE_CONSUMER)
@@ -148,12 +141,13 @@ class ShareConsumer(Client, Generic[K, V]):
         )  # the id starts with "m", because Kafka's tools would parse a leading dash as an option
         self._leaders: dict[int, _Leader] = {}
         self._known_routes = ShareRoutes()
-        self._buffer: list[_Acquired] = []
-        self._unread: deque[_Unread] = deque()
-        self._expanded_bytes = 0
-        """What was decompressed into the buffer since it was last empty."""
-        """Acquired records not yet returned, the next one last."""
-        self._unacknowledged: dict[tuple[str, int, int], _Acquired] = {}
+        self._buffer = ShareBuffer(max_poll_records)
+        self._prefetch = Prefetch()
+        self._returned = 0, 0.0
+        """The number of records that the last `poll` has returned, and when."""
+        self._active_s = 0.0
+        """When the application last showed that it is alive."""
+        self._unacknowledged: dict[tuple[str, int, int], Acquired] = {}
         """Returned records that await an acknowledgement, by topic, partition and offset."""
         self._error: Exception | None = None
         self._rejected: KafkaError | None = None
@@ -172,8 +166,6 @@ class ShareConsumer(Client, Generic[K, V]):
         self._wakeup.notify()
 
     async def _shutdown(self, *, has_failed: bool) -> None:
-        if not has_failed and not self._is_explicit:
-            self._accept_unacknowledged()
         with anyio.move_on_after(CLOSE_TIMEOUT_S), suppress(KafkaError):
             await self._leave()
         await self._decoder.aclose()
@@ -219,7 +211,10 @@ class ShareConsumer(Client, Generic[K, V]):
             )
         self._accept_unacknowledged()
         limit = max_records or self._max_records
-        deadline_s, thread = time.monotonic() + timeout_ms / 1000, client_thread()
+        now_s, thread = time.monotonic(), client_thread()
+        deadline_s, (count, returned_s), self._returned = now_s + timeout_ms / 1000, self._returned, (0, 0.0)
+        if count:
+            self._prefetch.on_processed(count, now_s - returned_s)
         await checkpoint()
         while True:
             network = self.network
@@ -227,36 +222,27 @@ class ShareConsumer(Client, Generic[K, V]):
                 if self._error is not None:
                     error, self._error = self._error, None
                     raise error
-                now_s = time.monotonic()
-                while self._buffer and self._buffer[-1].lock_ends_s <= now_s:
-                    self._buffer.pop()  # the acquisition lock has expired, so the broker redelivers the record
-                if not self._buffer:
-                    self._expanded_bytes = 0
-                    self._fill_buffer(now_s)
-                taken = self._buffer[-limit:][::-1]
-                del self._buffer[-limit:]
+                now_s = self._active_s = time.monotonic()
+                taken = self._buffer.take(limit, now_s)
                 self._unacknowledged.update((_at(one.record), one) for one in taken)
-                if taken:
-                    self._flush_overdue(now_s)
-                else:
+                if not taken:
                     thread.call_soon(partial(self._start_fetching, network, limit))
                 wakeup = self._wakeup.next()
             if taken and (records := await self._decode(taken)):
+                self._returned = len(records), now_s
                 return records
             if now_s >= deadline_s:
                 return []
             if not taken:
                 await wakeup.wait(deadline_s - now_s)
 
-    async def _decode(self, taken: list[_Acquired]) -> list[ConsumerRecord[Any, Any]]:
+    async def _decode(self, taken: list[Acquired]) -> list[ConsumerRecord[Any, Any]]:
         records = [one.record for one in taken]
         if not self._decoder.is_needed:
             return records
         decoded, error = self._decoder.decode(records)
         if error is not None:
-            with client_thread().lock:
-                later = reversed(taken[len(decoded) or 1 :])
-                self._buffer += [one for one in later if self._unacknowledged.pop(_at(one.record), None)]
+            self._put_back(taken[len(decoded) or 1 :])
         if error is not None and not decoded:
             try:
                 if await self._decoder.dispose(records[0], error):
@@ -265,9 +251,12 @@ class ShareConsumer(Client, Generic[K, V]):
                 self._settle(Acknowledgement.RELEASE, records[:1])
                 raise
             finally:  # a wait for the schema registry must not count as a delivery attempt
-                with client_thread().lock:
-                    self._buffer += [one for one in taken[:1] if self._unacknowledged.pop(_at(one.record), None)]
+                self._put_back(taken[:1])
         return decoded
+
+    @locked
+    def _put_back(self, taken: list[Acquired]) -> None:
+        self._buffer.put_back([one for one in taken if self._unacknowledged.pop(_at(one.record), None)])
 
     def __aiter__(self) -> Self:
         return self
@@ -287,15 +276,15 @@ class ShareConsumer(Client, Generic[K, V]):
         return self._unacknowledged[_at(record)].delivery_count
 
     def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Mark records as processed. The next `poll` or `commit` sends the acknowledgement."""
+        """Mark records as processed. The acknowledgement is sent within a second, or by `commit`."""
         self._settle(Acknowledgement.ACCEPT, records)
 
     def release(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Make records available for redelivery. The next `poll` or `commit` sends the acknowledgement."""
+        """Make records available for redelivery. The acknowledgement is sent within a second, or by `commit`."""
         self._settle(Acknowledgement.RELEASE, records)
 
     def reject(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Archive records without redelivery. The next `poll` or `commit` sends the acknowledgement."""
+        """Archive records without redelivery. The acknowledgement is sent within a second, or by `commit`."""
         self._settle(Acknowledgement.REJECT, records)
 
     @locked
@@ -308,41 +297,26 @@ class ShareConsumer(Client, Generic[K, V]):
             if (one := self._unacknowledged.pop(at, None)) is None:
                 self._on_rejected(at[0], at[1], ErrorCode.INVALID_RECORD_STATE)
             else:
-                one.leader.session.acknowledge(one.place, (at[2],), kind)
-
-    def _flush_overdue(self, now_s: float) -> None:
-        """Send acknowledgements that have waited too long for a fetch, before their locks expire."""
-        for leader in self._leaders.values():
-            if (
-                leader.session.has_acknowledgements
-                and not leader.is_fetching
-                and now_s >= leader.acknowledged_s + ACKNOWLEDGE_DELAY_S
-            ):
-                leader.acknowledged_s = now_s
-                client_thread().call_soon(partial(self._tasks.start_soon, self._acknowledge_in_background, leader))
-
-    async def _acknowledge_in_background(self, leader: _Leader) -> None:
-        try:
-            await self._acknowledge(leader)
-        except KafkaError as error:
-            self._rejected = self._rejected or error
-            await self._after_failure(self.network, error)
+                one.lock.session.acknowledge(one.lock.place, (at[2],), kind)
 
     @on_client_thread
     async def renew(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Extend the locks of these records, or of all unacknowledged ones (KIP-1222).
+        """Extend the locks of these records, or of all that `poll` has returned and that are unacknowledged (KIP-1222).
 
         Raises:
             KafkaError: A lock has expired, so another member may have the record, or the broker cannot renew locks.
         """
-        by_leader: dict[int, list[tuple[Place, int]]] = {}
+        self._active_s = time.monotonic()
+        by_leader: dict[int, dict[Place, list[int]]] = {}
         for at in [_at(record) for record in records] or list(self._unacknowledged):
             if (one := self._unacknowledged.get(at)) is None:
                 self._on_rejected(at[0], at[1], ErrorCode.INVALID_RECORD_STATE)
             else:
-                by_leader.setdefault(one.leader.node_id, []).append((one.place, at[2]))
-        for node_id, places in by_leader.items():
-            await self._acknowledge(self._leaders[node_id], renewed=places)
+                by_leader.setdefault(one.lock.node_id, {}).setdefault(one.lock.place, []).append(at[2])
+        for node_id, offsets in by_leader.items():
+            leader = self._leaders[node_id]
+            async with leader.lock:
+                self._on_all_rejected(await self._send_acknowledgements(leader, leader.session.renew_request(offsets)))
         self._raise_rejected()
 
     @on_client_thread
@@ -355,8 +329,8 @@ class ShareConsumer(Client, Generic[K, V]):
         if not self._is_explicit:
             self._accept_unacknowledged()
         for leader in list(self._leaders.values()):
-            if leader.session.has_acknowledgements or leader.is_acknowledging or not leader.is_fetching:
-                await self._acknowledge(leader)
+            if leader.session.has_acknowledgements or leader.fetch_acknowledges is not False:
+                await self._acknowledge(leader)  # also waits for those that are in flight
         self._raise_rejected()
 
     def _raise_rejected(self) -> None:
@@ -366,39 +340,57 @@ class ShareConsumer(Client, Generic[K, V]):
 
     # Requests to partition leaders
 
-    def _start_fetching(self, network: Network, max_records: int) -> None:
-        wanted = self._routes(network).by_leader
-        for node_id in wanted.keys() | self._leaders.keys():
-            leader_ = self._leaders.get(node_id)
-            if leader_ is None:
-                membership = self._membership
-                leader_ = self._leaders[node_id] = _Leader(node_id, membership.group_id, membership.member_id)
-            if not leader_.is_fetching and (node_id in wanted or leader_.session.has_acknowledgements):
-                leader_.is_fetching = True
-                self._tasks.start_soon(self._fetch, network, leader_, wanted.get(node_id, ()), max_records)
+    def _start_fetching(self, network: Network, limit: int) -> None:
+        """Fetch from all leaders that had no records, and from the others one at a time, to acquire no surplus."""
+        if self._buffer:
+            return  # a response has arrived since `poll` found nothing
+        self._prefetch.on_exhausted()
+        wanted, now_s, membership = self._routes(network).by_leader, time.monotonic(), self._membership
+        for node_id in wanted.keys() - self._leaders.keys():
+            self._leaders[node_id] = _Leader(node_id, membership.group_id, membership.member_id)
+        leaders = [self._leaders[node_id] for node_id in wanted]
+        busy = [] if self._prefetch.is_bulk else [one for one in leaders if one.may_have_records]
+        is_turn_free = not any(one.is_fetching and now_s < one.fetched_s + TURN_S for one in busy)
+        chosen = min((one for one in busy if not one.is_fetching), key=lambda one: one.fetched_s, default=None)
+        for leader in self._leaders.values():
+            if leader.is_fetching:
+                continue
+            if leader.node_id in wanted and (leader not in busy or (leader is chosen and is_turn_free)):
+                # If other leaders wait for their turn, this one must respond at once.
+                leader.may_have_records = leader is chosen and len(busy) > 1
+                leader.is_fetching, leader.fetched_s = True, now_s
+                self._tasks.start_soon(self._fetch, network, leader, wanted[leader.node_id], limit)
+            elif leader.session.has_acknowledgements:
+                self._tasks.start_soon(self._in_background, self._acknowledge, leader)
 
     def _routes(self, network: Network) -> ShareRoutes:
         self._known_routes.update(network.view, self._membership.assignment)
         return self._known_routes
 
-    async def _fetch(self, network: Network, leader: _Leader, wanted: Collection[Place], max_records: int) -> None:
+    async def _fetch(self, network: Network, leader: _Leader, wanted: Collection[Place], limit: int) -> None:
         max_wait_ms, min_bytes, max_bytes = self._limits
         try:
-            async with leader.lock:
-                leader.is_acknowledging = leader.session.has_acknowledgements
-                request = leader.session.fetch_request(
-                    wanted, max_wait_ms=max_wait_ms, min_bytes=min_bytes, max_bytes=max_bytes, max_records=max_records
-                )
-                response: ShareFetchResponse = await self._request(network, leader, ApiKey.SHARE_FETCH, request)
-            leader.acknowledged_s = now_s = time.monotonic()
-            lock_ends_s = now_s + (response.acquisition_lock_timeout_ms or math.inf) / 1000
+            try:
+                async with leader.lock:
+                    leader.fetch_acknowledges = leader.session.has_acknowledgements
+                    request = leader.session.fetch_request(
+                        wanted,
+                        max_wait_ms=0 if leader.may_have_records else max_wait_ms,
+                        min_bytes=min_bytes,
+                        max_bytes=max_bytes,
+                        max_records=max(limit, self._prefetch.records),
+                        is_limit_strict=not self._prefetch.is_bulk,
+                    )
+                    response: ShareFetchResponse = await self._request(network, leader, ApiKey.SHARE_FETCH, request)
+            finally:
+                leader.may_have_records, leader.fetch_acknowledges = False, None
+            leader.lock_duration_s = (response.acquisition_lock_timeout_ms or math.inf) / 1000
             names, errors = self._routes(network).names, []
             for topic in response.responses:
                 for data in topic.partitions:
                     assert topic.topic_id is not None
-                    place = (topic.topic_id, data.partition_index)
                     try:
-                        self._take(leader, place, names.get(topic.topic_id, ""), data, lock_ends_s)
+                        self._take(leader, (topic.topic_id, data.partition_index), names.get(topic.topic_id, ""), data)
                     except KafkaError as error:  # continue: the broker has locked the other partitions' records anyway
                         errors.append(error)
             if errors:
@@ -406,73 +398,87 @@ class ShareConsumer(Client, Generic[K, V]):
         except KafkaError as error:
             await self._after_failure(network, error)
         finally:
-            leader.is_fetching = leader.is_acknowledging = False
+            leader.is_fetching = False
             self._wakeup.notify()
 
-    def _take(self, leader: _Leader, place: Place, topic: str, data: PartitionData, lock_ends_s: float) -> None:
+    def _take(self, leader: _Leader, place: Place, topic: str, data: PartitionData) -> None:
         """Buffer the acquired records of a partition. Raises `KafkaError`."""
         if data.acknowledge_error_code:
             self._on_rejected(topic, data.partition_index, ErrorCode(data.acknowledge_error_code))
         if data.error_code is not ErrorCode.NONE:
             raise KafkaError(data.error_code, f"{topic}-{data.partition_index}: {data.error_code.name}")
-        if not data.acquired_records:
-            return
-        partition, first_offset = TopicPartition(topic, data.partition_index), data.acquired_records[0].first_offset
-        fetched = FetchedRecords(*partition, data.records or b"", first_offset, [], ahead_bytes=0)
-        counts = {
-            offset: acquired.delivery_count
-            for acquired in data.acquired_records
-            for offset in range(acquired.first_offset, acquired.last_offset + 1)
-        }
-        self._unread.append(_Unread(leader, place, partition, fetched, counts, lock_ends_s))
-        self._fill_buffer(time.monotonic())
+        if data.acquired_records:
+            now_s, leader.may_have_records = time.monotonic(), True
+            lock = Lock(leader.node_id, leader.session, place, now_s + leader.lock_duration_s)
+            self._buffer.add(lock, TopicPartition(topic, data.partition_index), data, now_s)
+            if not leader.is_keeping_locks:
+                leader.is_keeping_locks = True
+                self._tasks.start_soon(self._keep_locks, leader)
 
-    def _fill_buffer(self, now_s: float) -> None:
-        """Move unread records to the buffer, until it has `BUFFERED_BYTES_MAX` of decompressed data."""
-        found: list[_Acquired] = []
-        while self._unread and (self._expanded_bytes < BUFFERED_BYTES_MAX or not (found or self._buffer)):
-            leader, place, partition, fetched, counts, lock_ends_s = self._unread[0]
-            if lock_ends_s <= now_s:
-                self._unread.popleft()  # the acquisition lock has expired, so the broker redelivers these records
-                continue
-            before_bytes = fetched.expanded_bytes
-            records = fetched.take(max(min(fetched.available, self._max_records), 1))
-            self._expanded_bytes += fetched.expanded_bytes - before_bytes
-            found += [
-                _Acquired(leader, place, record, count, lock_ends_s)
-                for record in records
-                if (count := counts.pop(record.offset, None)) is not None
-            ]
-            if fetched.is_empty or not counts:
-                self._unread.popleft()
-                is_corrupt = bool(counts) and fetched.error is not None
-                leader.session.acknowledge(
-                    place, counts, Acknowledgement.RELEASE if is_corrupt else Acknowledgement.GAP
-                )
-                if is_corrupt:
-                    log.warning(
-                        "%s: the batch at offset %d is corrupt: %s", partition, fetched.next_offset, fetched.error
-                    )
-        self._buffer[:0] = found[::-1]
+    async def _keep_locks(self, leader: _Leader) -> None:
+        """While this member has records of a leader, send its acknowledgements and renew what it has buffered."""
+        while (
+            leader.session.has_acknowledgements
+            or self._buffer.offsets(leader.node_id)
+            or any(one.lock.node_id == leader.node_id for one in self._unacknowledged.values())
+        ):
+            await anyio.sleep(leader.upkeep_s)
+            if not leader.is_fetching:
+                await self._in_background(self._acknowledge, leader)
+                await self._in_background(self._renew_buffered, leader)
+        leader.is_keeping_locks = False
 
-    async def _acknowledge(
-        self, leader: _Leader, *, is_last: bool = False, renewed: Collection[tuple[Place, int]] = ()
-    ) -> None:
+    async def _renew_buffered(self, leader: _Leader) -> None:
+        """Extend the locks of buffered records, so that none expires unseen, and `poll` returns them with a fresh one.
+
+        An application that has called neither `poll` nor `renew` for the duration of a lock may hang. Its buffered
+        records then expire, so that other members get them.
+        """
+        async with leader.lock:
+            now_s = time.monotonic()
+            if now_s > self._active_s + leader.lock_duration_s:
+                return
+            ends_s, buffered = now_s + leader.lock_duration_s, self._buffer.offsets(leader.node_id)
+            due = [lock for lock in buffered if now_s < lock.ends_s <= ends_s - leader.upkeep_s]
+            due_by_place = {lock.place: lock for lock in due}
+            request = leader.session.renew_request({place: buffered[lock] for place, lock in due_by_place.items()})
+            rejected = await self._send_acknowledgements(leader, request)
+        for place, lock in due_by_place.items():
+            if place not in rejected:  # the group may have disabled renewal
+                lock.ends_s = ends_s
+
+    async def _in_background(self, send: Callable[[_Leader], Awaitable[None]], leader: _Leader) -> None:
+        try:
+            await send(leader)
+        except KafkaError as error:
+            self._rejected = self._rejected or error
+            await self._after_failure(self.network, error)
+
+    async def _acknowledge(self, leader: _Leader, *, is_last: bool = False) -> None:
         """Send pending acknowledgements. Raises `KafkaError` if the whole request fails."""
         async with leader.lock:
-            for place, offset in renewed:
-                leader.session.acknowledge(place, (offset,), Acknowledgement.RENEW)
             request = leader.session.acknowledge_request(is_last=is_last)
-            if request is None:
-                return
-            response: ShareAcknowledgeResponse = await self._request(
-                self.network, leader, ApiKey.SHARE_ACKNOWLEDGE, request
-            )
-        names = self._routes(self.network).names
-        for topic in response.responses:
-            for data in topic.partitions:
-                if data.error_code is not ErrorCode.NONE and topic.topic_id is not None:
-                    self._on_rejected(names.get(topic.topic_id, ""), data.partition_index, data.error_code)
+            self._on_all_rejected(await self._send_acknowledgements(leader, request))
+
+    async def _send_acknowledgements(
+        self, leader: _Leader, request: ShareAcknowledgeRequest | None
+    ) -> dict[Place, ErrorCode]:
+        """Send a request under the leader's lock, and return the partitions' errors. May raise `KafkaError`."""
+        if request is None:
+            return {}
+        response: ShareAcknowledgeResponse = await self._request(
+            self.network, leader, ApiKey.SHARE_ACKNOWLEDGE, request
+        )
+        return {
+            (topic.topic_id, data.partition_index): data.error_code
+            for topic in response.responses
+            for data in topic.partitions
+            if data.error_code is not ErrorCode.NONE and topic.topic_id is not None
+        }
+
+    def _on_all_rejected(self, errors: Mapping[Place, ErrorCode]) -> None:
+        for (topic_id, index), code in errors.items():
+            self._on_rejected(self._known_routes.names.get(topic_id, ""), index, code)
 
     async def _request(self, network: Network, leader: _Leader, api: ApiKey, request: object) -> Any:
         """Send one request of a session. A `KafkaError` ends the session."""
@@ -487,13 +493,13 @@ class ShareConsumer(Client, Generic[K, V]):
             return response
         finally:
             if not has_response:
-                if leader.is_acknowledging or leader.session.has_acknowledgements:
+                if leader.fetch_acknowledges or leader.session.has_acknowledgements:
                     text = f"the session with broker {leader.node_id} ended with acknowledgements unconfirmed"
                     self._rejected = self._rejected or KafkaError(ErrorCode.SHARE_SESSION_NOT_FOUND, text)
                 leader.session.on_lost()
-                self._buffer = [one for one in self._buffer if one.leader is not leader]
-                self._unread = deque(one for one in self._unread if one.leader is not leader)
-                self._unacknowledged = {at: one for at, one in self._unacknowledged.items() if one.leader is not leader}
+                self._buffer.discard(leader.node_id)
+                held = self._unacknowledged.items()
+                self._unacknowledged = {at: one for at, one in held if one.lock.node_id != leader.node_id}
 
     def _on_rejected(self, topic: str, partition: int, code: ErrorCode) -> None:
         """Record a failed acknowledgement: the records may be processed twice."""

@@ -19,6 +19,9 @@ from ottla._protocol.messages.share_fetch import ShareFetchRequest
 from ottla.client._network.core.cluster import ClusterView
 
 LAST_EPOCH: Final = -1
+BATCH_OPTIMIZED: Final = 0
+RECORD_LIMIT: Final = 1
+"""The acquire mode in which a leader does not exceed `max_records` to complete a batch (KIP-1206)."""
 Place = tuple[uuid.UUID, int]
 """A topic's id and a partition."""
 
@@ -74,14 +77,22 @@ class ShareSession:
     _pending: dict[Place, dict[int, Acknowledgement]] = field(default_factory=dict)
 
     def acknowledge(self, place: Place, offsets: Iterable[int], kind: Acknowledgement) -> None:
-        self._pending.setdefault(place, {}).update(dict.fromkeys(offsets, kind))
+        if new := dict.fromkeys(offsets, kind):
+            self._pending.setdefault(place, {}).update(new)
 
     @property
     def has_acknowledgements(self) -> bool:
         return bool(self._pending)
 
     def fetch_request(
-        self, wanted: Collection[Place], *, max_wait_ms: int, min_bytes: int, max_bytes: int, max_records: int
+        self,
+        wanted: Collection[Place],
+        *,
+        max_wait_ms: int,
+        min_bytes: int,
+        max_bytes: int,
+        max_records: int,
+        is_limit_strict: bool = False,
     ) -> ShareFetchRequest:
         """Build a fetch for exactly these partitions. Passing the same `frozenset` again avoids comparing them."""
         wanted = frozenset(wanted)
@@ -105,6 +116,7 @@ class ShareSession:
             max_bytes=max_bytes,
             max_records=max_records,
             batch_size=max_records,
+            share_acquire_mode=RECORD_LIMIT if is_limit_strict else BATCH_OPTIMIZED,
             topics=tuple(
                 share_fetch.FetchTopic(topic_id=topic_id, partitions=tuple(rows))
                 for topic_id, rows in _by_topic(partitions).items()
@@ -123,6 +135,19 @@ class ShareSession:
         if not self.epoch or not (self._pending or is_last):
             return None
         pending, self._pending = self._pending, {}
+        return self._request_with(pending, LAST_EPOCH if is_last else self.epoch)
+
+    def renew_request(self, offsets: Mapping[Place, Iterable[int]]) -> ShareAcknowledgeRequest | None:
+        """Build a request that only extends locks, or `None` if there is no session or nothing to renew.
+
+        It carries no pending acknowledgement, because a leader rejects those of a partition together.
+        """
+        renewals = {place: dict.fromkeys(some, Acknowledgement.RENEW) for place, some in offsets.items()}
+        return self._request_with(renewals, self.epoch) if self.epoch and renewals else None
+
+    def _request_with(
+        self, pending: Mapping[Place, Mapping[int, Acknowledgement]], epoch: int
+    ) -> ShareAcknowledgeRequest:
         partitions = {
             place: share_acknowledge.AcknowledgePartition(
                 partition_index=place[1],
@@ -133,7 +158,7 @@ class ShareSession:
         return ShareAcknowledgeRequest(
             group_id=self.group_id,
             member_id=self.member_id,
-            share_session_epoch=LAST_EPOCH if is_last else self.epoch,
+            share_session_epoch=epoch,
             topics=tuple(
                 share_acknowledge.AcknowledgeTopic(topic_id=topic_id, partitions=tuple(rows))
                 for topic_id, rows in _by_topic(partitions).items()

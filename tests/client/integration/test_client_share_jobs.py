@@ -1,0 +1,200 @@
+"""A share consumer loses no job to a slow worker, or to one that stops."""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from itertools import islice
+from typing import Any
+
+import pytest
+
+import ottla
+from ottla.client import ConsumerRecord, NewTopic, ResourceType
+from ottla.client._consumer.core import share_prefetch
+from ottla.client.sync import Producer, ShareConsumer
+from ottla.errors import KafkaError
+from ottla.testing.embedded_cluster import EmbeddedCluster
+from tests.kit.waiting import wait_until
+
+LOCK_S = 1.0
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[EmbeddedCluster]:
+    settings = {"group.share.min.record.lock.duration.ms": "1000", "group.share.assignment.interval.ms": "0"}
+    with ottla.embedded(brokers=3, settings=settings) as running:
+        yield running
+
+
+def queue_of(cluster: EmbeddedCluster, *, partitions: int, jobs: int, **group: str) -> str:
+    """Create a topic with one batch of `jobs` in each partition, and a group of its name. `_` stands for `.`."""
+    name = f"q-{uuid.uuid4()}"
+    cluster.admin.topics.create([NewTopic(name=name, assignments=[[1 + index] for index in range(partitions)])])
+    settings = {f"share.{key.replace('_', '.')}": value for key, value in group.items()}
+    cluster.admin.configs.alter(ResourceType.GROUP, name, {"share.auto.offset.reset": "earliest", **settings})
+    with Producer(cluster.bootstrap_servers, linger_ms=60_000) as producer:
+        for number in range(partitions * jobs):
+            producer.send(name, b"%d" % number, partition=number // jobs)
+    return name
+
+
+def worker(cluster: EmbeddedCluster, queue: str, **how: Any) -> ShareConsumer[bytes, bytes]:
+    consumer = ShareConsumer[bytes, bytes](cluster.bootstrap_servers, group_id=queue, fetch_max_wait_ms=100, **how)
+    consumer.start().subscribe(queue)
+    return consumer
+
+
+def next_job(consumer: ShareConsumer[bytes, bytes]) -> ConsumerRecord[bytes, bytes]:
+    (job,) = consumer.poll(20_000, max_records=1)
+    return job
+
+
+def work(consumer: ShareConsumer[bytes, bytes], seconds: float) -> None:
+    until_s = time.monotonic() + seconds
+    while time.monotonic() < until_s:
+        time.sleep(LOCK_S / 10)
+        consumer.renew()
+
+
+def deliveries(consumer: ShareConsumer[bytes, bytes], count: int) -> dict[int, int]:
+    """Accept `count` jobs, and return their delivery counts by number."""
+    jobs = (next_job(consumer) for _ in range(count))
+    found = {int(job.value): consumer.delivery_count(job) for job in jobs}
+    consumer.commit()
+    return found
+
+
+@pytest.fixture
+def prefetching(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Acquire whole batches from all leaders, as after a run of quick jobs."""
+    monkeypatch.setattr(share_prefetch, "BULK_RECORDS", 0)
+
+
+@pytest.mark.usefixtures("prefetching")
+@pytest.mark.parametrize("renews", [True, False])
+def test_buffered_jobs_keep_their_locks(cluster: EmbeddedCluster, renews: bool) -> None:
+    """Either one job outlasts the lock, or only their sum does."""
+    queue = queue_of(cluster, partitions=3, jobs=3, record_lock_duration_ms="1000", delivery_count_limit="2")
+    seen = {}
+    with closing(worker(cluster, queue)) as consumer:
+        for number in range(9):
+            job = next_job(consumer)
+            seen[int(job.value)] = consumer.delivery_count(job)
+            if renews:
+                work(consumer, 2.5 * LOCK_S * (number == 1))
+            else:
+                time.sleep(0.3 * LOCK_S)
+        consumer.commit()
+        assert consumer.poll(300) == []
+    assert seen == dict.fromkeys(range(9), 1)
+
+
+@pytest.mark.usefixtures("prefetching")
+def test_jobs_that_are_not_decompressed_yet_keep_their_locks(
+    cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ottla.client._consumer.share_buffer.BUFFERED_BYTES_MAX", 0)
+    queue = queue_of(cluster, partitions=1, jobs=4, record_lock_duration_ms="1000")
+    with closing(worker(cluster, queue, max_poll_records=1)) as consumer:
+        next_job(consumer)
+        work(consumer, 1.5 * LOCK_S)
+        assert deliveries(consumer, 3) == {1: 1, 2: 1, 3: 1}
+
+
+@pytest.mark.usefixtures("prefetching")
+def test_the_buffered_jobs_of_a_worker_that_hangs_go_to_another(cluster: EmbeddedCluster) -> None:
+    queue = queue_of(cluster, partitions=1, jobs=3, record_lock_duration_ms="1000")
+    with closing(worker(cluster, queue)) as hanging:
+        next_job(hanging)
+        with closing(worker(cluster, queue)) as other:
+            assert deliveries(other, 3) == {0: 2, 1: 2, 2: 2}
+
+
+@pytest.mark.usefixtures("prefetching")
+def test_acknowledgements_count_where_renewal_is_disabled(cluster: EmbeddedCluster) -> None:
+    queue = queue_of(cluster, partitions=1, jobs=3, record_lock_duration_ms="5000", renew_acknowledge_enable="false")
+    with closing(worker(cluster, queue)) as consumer:
+        next_job(consumer)
+        next_job(consumer)
+        with pytest.raises(KafkaError, match="INVALID_RECORD_STATE"):
+            consumer.renew()
+        sent = consumer.statistics().requests["SHARE_ACKNOWLEDGE"].count
+        wait_until(lambda: consumer.statistics().requests["SHARE_ACKNOWLEDGE"].count >= sent + 2)
+        assert deliveries(consumer, 1) == {2: 1}
+    with closing(worker(cluster, queue)) as other:
+        assert other.poll(500) == []
+
+
+def test_an_accepted_job_is_acknowledged_without_another_call(cluster: EmbeddedCluster) -> None:
+    queue = queue_of(cluster, partitions=1, jobs=1, record_lock_duration_ms="1000")
+    with closing(worker(cluster, queue)) as consumer:
+        consumer.accept(next_job(consumer))
+        time.sleep(1.5 * LOCK_S)
+        consumer.commit()
+        assert consumer.poll(300) == []
+
+
+def test_a_slow_worker_leaves_the_jobs_that_it_cannot_start(
+    cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(share_prefetch, "HORIZON_S", 0.01)
+    queue = queue_of(cluster, partitions=3, jobs=3)
+    with closing(worker(cluster, queue)) as slow:
+        done = set()
+        for _ in range(4):
+            done.add(int(next_job(slow).value))
+            time.sleep(0.02)
+        slow.commit()
+    with closing(worker(cluster, queue)) as other:
+        assert deliveries(other, 5) == dict.fromkeys(set(range(9)) - done, 1)
+
+
+def test_workers_that_stop_after_one_job_spend_no_attempt_of_the_others(cluster: EmbeddedCluster) -> None:
+    queue, seen = queue_of(cluster, partitions=3, jobs=2, delivery_count_limit="2"), dict[int, int]()
+    for _ in range(6):
+        with closing(worker(cluster, queue)) as consumer:
+            seen |= deliveries(consumer, 1)
+    assert seen == dict.fromkeys(range(6), 1)
+
+
+def test_a_fast_worker_fetches_in_bulk(cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(share_prefetch, "HORIZON_S", 60.0)
+    queue = queue_of(cluster, partitions=3, jobs=2000)
+    with closing(worker(cluster, queue)) as consumer:
+        assert sorted(int(job.value) for job in islice(consumer, 6000)) == list(range(6000))
+        assert consumer.statistics().requests["SHARE_FETCH"].count < 100
+
+
+@pytest.mark.parametrize("way_out", ["break", "raise", "with", "iteration"])
+def test_closing_releases_the_last_poll(cluster: EmbeddedCluster, way_out: str) -> None:
+    queue = queue_of(cluster, partitions=1, jobs=100)
+    consumer = worker(cluster, queue)
+    with suppress(ZeroDivisionError):
+        try:
+            for job in consumer if way_out == "iteration" else consumer.poll(20_000):
+                if job.value == b"3":
+                    if way_out == "raise":
+                        raise ZeroDivisionError
+                    break
+            if way_out == "with":
+                consumer.__exit__(None, None, None)
+        finally:
+            consumer.close()
+    expected = range(3 if way_out == "iteration" else 0, 100)
+    with closing(worker(cluster, queue)) as other:
+        assert sorted(deliveries(other, len(expected))) == list(expected)
+        assert other.poll(200) == []
+
+
+def test_closing_sends_what_was_acknowledged(cluster: EmbeddedCluster) -> None:
+    queue = queue_of(cluster, partitions=1, jobs=4)
+    with closing(worker(cluster, queue)) as consumer:
+        jobs = consumer.poll(20_000)
+        consumer.accept(jobs[0])
+        consumer.reject(jobs[2])
+    with closing(worker(cluster, queue)) as other:
+        assert deliveries(other, 2) == {1: 2, 3: 2}
+        assert other.poll(200) == []
