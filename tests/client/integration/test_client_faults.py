@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -197,6 +198,40 @@ def test_a_consumer_that_fails_leaves_its_group_without_committing(
     consumer.__exit__(ValueError, ValueError(), None)
     broker.assert_group(topic, members=0, timeout_s=30)
     assert not any(found.offset for found in broker.admin.offsets.committed(topic, None).values())
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("is_blocking", [False, True])
+async def test_closing_a_consumer_commits_unless_an_exception_is_being_handled(
+    broker: EmbeddedBroker, topic: str, is_blocking: bool, fails: bool
+) -> None:
+    consumer: Any = (sync.Consumer if is_blocking else Consumer)(broker.bootstrap_servers, group_id=topic, **EARLIEST)
+
+    async def result(returned: Any) -> Any:
+        return returned if is_blocking else await returned
+
+    with suppress(ZeroDivisionError):
+        await result(consumer.start())
+        try:
+            await result(consumer.subscribe(topic))
+            assert len(await result(consumer.poll(60_000, max_records=1))) == 1
+            if fails:
+                raise ZeroDivisionError
+        finally:
+            await result(consumer.close())
+    committed = broker.admin.offsets.committed(topic, None)
+    assert sum(max(found.offset, 0) for found in committed.values()) == (0 if fails else 1)
+
+
+def test_a_consumer_that_was_opened_in_an_exception_handler_commits(broker: EmbeddedBroker, topic: str) -> None:
+    try:
+        raise RuntimeError("no running event loop")
+    except RuntimeError:
+        consumer = sync.Consumer(broker.bootstrap_servers, group_id=topic, **EARLIEST).start()
+        consumer.subscribe(topic)
+        assert consumer.poll(60_000, max_records=1)
+        consumer.close()
+    assert broker.admin.offsets.committed(topic, None)[TopicPartition(topic, 0)].offset == 1
 
 
 def test_a_consumer_whose_last_commit_is_rejected_still_leaves(broker: EmbeddedBroker, topic: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Sized
 from contextlib import nullcontext
@@ -148,6 +149,20 @@ class Consumer(ConsumerBase, Generic[K, V]):
         self._is_stop_requested = False
         self._stop_run: Callable[[], None] | None = None
         self._checkpoint_s = 0.0
+        self._earlier_error: BaseException | None = None
+        """The exception that was already being handled at startup, as when a whole program runs in an `except`."""
+
+    async def close(self) -> None:
+        """Close the consumer as the end of its block would: commit automatic offsets, and leave the group.
+
+        While an exception that was raised after `start` is being handled, as in `finally` or `except`, it does not
+        commit, because the records of the last poll may be unprocessed. Does nothing if the consumer is not open.
+        """
+        await (super().close() if sys.exception() is self._earlier_error else self.__aexit__(*sys.exc_info()))
+
+    def _on_opened(self) -> None:
+        self._earlier_error = sys.exception()
+        super()._on_opened()
 
     async def _shutdown(self, *, has_failed: bool) -> None:
         await self._reader.shutdown(has_failed=has_failed)
