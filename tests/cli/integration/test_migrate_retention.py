@@ -198,6 +198,33 @@ def test_records_that_only_the_target_has_deleted_fail_the_command(old: Cluster,
     assert migrate(new, "lost").status == 0
 
 
+def test_expired_records_that_only_the_target_has_deleted_are_reported(
+    old: Cluster, new: Cluster, migrate: Any
+) -> None:
+    old.create("aged", {"retention.ms": "-1"})
+    old.write("aged", orders(4), age_ms=2 * HOUR_MS)
+    old.write("aged", orders(5))
+    old.admin.configs.alter(ResourceType.TOPIC, "aged", {"retention.ms": str(HOUR_MS)})
+    assert migrate(new, "aged").status == 0
+    new.admin.topics.delete_records({TopicPartition("aged", 0): 4})
+    ran = migrate(new, "aged")
+    assert (ran.status, "4 records of aged-0 are older than retention.ms=3600000" in ran.err) == (0, True)
+    new.admin.topics.delete_records({TopicPartition("aged", 0): 5})
+    ran = migrate(new, "aged")
+    assert (ran.status, "deleted 1 records of aged-0" in ran.err) == (1, True)
+
+
+def test_a_deletion_in_the_source_leaves_what_fits_the_size_limit(old: Cluster, new: Cluster, migrate: Any) -> None:
+    old.create("emptied", {"retention.bytes": "1000000", "segment.bytes": "1048576"})
+    old.write("emptied", similar(80))
+    assert migrate(new, "emptied").status == 0
+    old.admin.topics.delete_records({TopicPartition("emptied", 0): 80})
+    for _ in range(3):
+        assert migrate(new, "emptied").status == 0
+        assert new.values("emptied")[-19:] == similar(19, 61)
+    assert new.offset("emptied", EARLIEST) > 0
+
+
 @pytest.mark.parametrize("codec", ["zstd", "none"])
 def test_a_record_fits_only_with_the_sources_codec(old: Cluster, new: Cluster, migrate: Any, codec: str) -> None:
     value = b"".join(similar(40)) if codec == "zstd" else random.Random(0).randbytes(1_048_510)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final
 
-from ottla.client import EARLIEST, ResourceType, TopicPartition
+from ottla.client import EARLIEST, LATEST, ResourceType, TopicPartition
 from ottla.connect.connectors.mirror.clusters import Clusters, offsets_of
 from ottla.connect.connectors.mirror.settings import POLICY, RETENTION, SIZE_LIMIT, TIME_LIMIT, limit, policies
 from ottla.errors import KafkaError
@@ -61,7 +61,7 @@ class Retention:
         return sizes
 
     async def trim(self, partitions: Collection[TopicPartition]) -> None:
-        """In each copy that exceeds the source's size limit, delete the records that the source has deleted."""
+        """Delete the records of each copy that exceed the source's size limit, if the source has deleted them."""
         clusters, runs = self._clusters, self._clusters.runs
         # A user who excludes one of these settings may want the target to retain more than the source.
         if not all(map(clusters.config.syncs, RETENTION)) or not (limits := self._limits(partitions)):
@@ -71,9 +71,18 @@ class Retention:
                 await clusters.read_runs()
                 self._has_runs = True
             sizes = await self._sizes(limits)
-            large = [p for p in limits if sizes[p] > limits[p] and runs.ids(p) == clusters.ids[p.topic]]
-            starts = await offsets_of(clusters.source, large, EARLIEST)
-            if offsets := {self._remote(p): runs.translate(p, start) for p, start in starts.items() if start}:
+            # A size includes the deleted records of the first segment, so the limit must hold without that segment.
+            kept = {p: limits[p] + int(clusters.settings[p.topic].target.get("segment.bytes") or 0) for p in limits}
+            large = {self._remote(p): p for p in limits if sizes[p] > kept[p] and runs.ids(p) == clusters.ids[p.topic]}
+            starts = await offsets_of(clusters.source, large.values(), EARLIEST)
+            firsts, ends = [await offsets_of(clusters.target, large, which) for which in (EARLIEST, LATEST)]
+            offsets = {}
+            for remote, p in large.items():
+                # This estimate keeps a mistaken deletion in the source from emptying the copy.
+                within_limit = ends[remote] - math.ceil((ends[remote] - firsts[remote]) * kept[p] / sizes[p])
+                if (offset := min(runs.translate(p, starts[p]), within_limit)) > firsts[remote]:
+                    offsets[remote] = offset
+            if offsets:
                 await clusters.target.topics.delete_records(offsets)
         except KafkaError as error:
             self._notice(
@@ -105,6 +114,12 @@ class Retention:
         for partition in partitions:
             (source, target), remote = clusters.settings[partition.topic], self._remote(partition)
             count = clusters.runs.count_before(partition, firsts[remote], upstream_min=starts[partition])
+            if count and (unexpired := await self._count_unexpired(partition, firsts[remote])) < count:
+                self._notice(
+                    f"{count - unexpired} records of {remote} are older than {TIME_LIMIT}={source[TIME_LIMIT]}, and "
+                    "the target has deleted them before the source"
+                )
+                count = unexpired
             if name := await self._stricter_setting(partition):
                 found.append(
                     f"{remote.topic} has {name}={target[name]} in the target and {source[name]} in the source, so the "
@@ -113,11 +128,17 @@ class Retention:
                 )
             if count and "delete" in policies(target):
                 found.append(
-                    f"the target has deleted {count} records of {remote} that the source still has. If they are "
-                    f"older than {TIME_LIMIT}={target[TIME_LIMIT]}, raise that in the source. To copy them again, "
-                    "delete the topic in the target and run the command again"
+                    f"the target has deleted {count} records of {remote} that the source still has. To copy them "
+                    "again, delete the topic in the target and run the command again"
                 )
         return list(dict.fromkeys(found))
+
+    async def _count_unexpired(self, partition: TopicPartition, first: int) -> int:
+        """Count the copies before a target offset, from the source's first record that is within its time limit."""
+        clusters = self._clusters
+        since_ms = max(0, time.time() * 1000 - limit(clusters.settings[partition.topic].source, TIME_LIMIT))
+        offset = (await offsets_of(clusters.source, [partition], int(since_ms) or EARLIEST))[partition]
+        return 0 if offset < 0 else clusters.runs.count_before(partition, first, upstream_min=offset)
 
     async def _stricter_setting(self, partition: TopicPartition) -> str | None:
         """Return the setting under which the target deletes more of this partition than the source does."""
