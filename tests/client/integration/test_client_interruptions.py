@@ -70,6 +70,30 @@ def test_an_abort_leaves_no_error_of_a_cancelled_wait(broker: EmbeddedBroker, to
     broker.assert_records(topic, ["kept"], read_committed=True, timeout_s=60)
 
 
+@pytest.mark.anyio
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_an_abort_ends_a_commit_that_waits_for_its_records(broker: EmbeddedBroker, topic: str) -> None:
+    """An exit may abort while a daemon thread commits. The commit must not succeed without the dropped records."""
+    async with Producer(broker.bootstrap_servers, transactional_id=topic) as producer:
+        await producer.begin_transaction()
+        await producer.send_and_wait(topic, b"x")
+        broker.faults.delay("Produce", seconds=0.5, topic=topic)
+        await producer.send(topic, b"y")
+        await anyio.to_thread.run_sync(wait_until, lambda: not broker.faults.waiting)
+        await producer.send(topic, b"z")  # waits for the batch in flight
+        broker.faults.fail("EndTxn", "CONCURRENT_TRANSACTIONS")  # a commit would overtake the abort
+
+        async def commit() -> None:
+            with pytest.raises(KafkaError, match="no transaction is open"):
+                await producer.commit_transaction()
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(commit)
+            await anyio.wait_all_tasks_blocked()
+            await producer.abort_transaction()
+    assert broker.records(topic, read_committed=True) == []
+
+
 def test_a_block_that_fails_logs_its_lost_records(
     broker: EmbeddedBroker, topic: str, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -209,6 +209,7 @@ class ProducerTransactions:
         self._check_open()
         if self._ended is None:
             await self._sender.flush()
+            self._check_open()  # a concurrent abort, as at exit, has dropped the records that the flush waited for
             if self._sender.failure is not None:
                 raise self._sender.failure.with_traceback(None)
             self._start_ending(committed=True)
