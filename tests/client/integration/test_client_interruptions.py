@@ -122,6 +122,32 @@ def test_ctrl_c_in_a_send_does_not_leave_the_sender_asleep(broker: EmbeddedBroke
         wait_until(lambda: delivery.is_done)
 
 
+def test_closing_with_an_open_transaction_warns(
+    broker: EmbeddedBroker, topic: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with sync.Producer(broker.bootstrap_servers, transactional_id=topic) as producer:
+        producer.begin_transaction()
+        producer.send(topic, b"x")
+    assert "commit_transaction()" in caplog.text
+    assert broker.records(topic, read_committed=True) == []
+
+
+def test_a_close_that_is_interrupted_still_counts_its_records(
+    broker: EmbeddedBroker, topic: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    broker.faults.drop("Produce", times=10_000, topic=topic)
+    before = signal.signal(signal.SIGALRM, signal.default_int_handler)
+    try:
+        with suppress(KeyboardInterrupt), sync.Producer(broker.bootstrap_servers) as producer:
+            producer.send_many([b"a", b"b"], topic=topic)
+            signal.setitimer(signal.ITIMER_REAL, 0.3)  # the second Ctrl-C, during the one second that `close` waits
+            raise KeyboardInterrupt
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, before)
+    wait_until(lambda: "2 records may not be written" in caplog.text, timeout_s=20)
+
+
 def test_a_signal_handler_that_would_deadlock_raises(broker: EmbeddedBroker, topic: str) -> None:
     with sync.Producer(broker.bootstrap_servers, linger_ms=NEVER_MS) as producer:
         for wait in (producer.send(topic, b"a").wait, producer.flush):

@@ -199,28 +199,28 @@ class Producer(Client, Generic[K, V]):
                 log.error("%s was still open when the interpreter ended: records may be lost", self._client_id)
             return
         self._append = _closed_append
-        is_flushed = False
         try:
             if kind is None:
                 await self._sender.flush()
-                is_flushed = True
+                if self._transactions is None:
+                    self._raise_unreported()
         finally:
             await super().__aexit__(kind, error, trace)
-            if not is_flushed and (unreported := self._take_unreported()) is not None:
-                log.warning(
-                    "%s closed, and %d records may not be written: %s", self._client_id, unreported[1], unreported[0]
-                )
-        self._raise_unreported()
 
     async def _shutdown(self, *, has_failed: bool) -> None:
         with anyio.move_on_after(CLOSE_TIMEOUT_AFTER_ERROR_S):
             if self._transactions is not None:
+                if self._transactions.is_uncommitted and not has_failed:
+                    text = "%s closed with an open transaction, which is aborted: call commit_transaction() first"
+                    log.warning(text, self._client_id)
                 # An open transaction would block read_committed consumers.
                 await self._transactions.abort(timeout_ms=ABORT_TIMEOUT_MS)
             await self._sender.flush()
         self._sender.close(
             KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the producer was closed before the record was acknowledged")
         )
+        if (lost := self._take_unreported()) is not None:  # logged here, because the caller's wait can be interrupted
+            log.warning("%s closed, and %d records may not be written: %s", self._client_id, lost[1], lost[0])
 
     @property
     def _open_sender(self) -> Sender:

@@ -111,6 +111,11 @@ class ProducerTransactions:
         self._partitions.clear()
         self._is_known, self._ended, self.is_open = False, None, True
 
+    @property
+    def is_uncommitted(self) -> bool:
+        """Whether the open transaction has records or offsets, and its commit has not been requested."""
+        return self.is_open and self._ended is None and (self._is_known or self._accumulator.buffered_bytes > 0)
+
     def _check_closed(self) -> None:
         if self.is_open:
             raise KafkaError(ErrorCode.INVALID_TXN_STATE, "a transaction is already open: commit or abort it first")
