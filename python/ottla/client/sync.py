@@ -143,7 +143,11 @@ _BlockingProducer.__name__ = "Producer"  # error messages show the class name
 
 
 class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
-    """The blocking version of `ottla.client.Producer`. Use it in a `with` block."""
+    """The blocking version of `ottla.client.Producer`. Use it in a `with` block.
+
+    If the process exits while producers are open, it waits up to 10 seconds in total for their records, and prints to
+    stderr how many were not delivered. An open transaction is aborted. `os._exit` and fatal signals skip this.
+    """
 
     @_with_signature_of(_producer.Producer)
     def __init__(self, *args: Any, **kwargs: Any) -> None:

@@ -64,7 +64,11 @@ class _Delivery(Protocol):
         """Block until the record is acknowledged. Raises: KafkaError."""
 
 class Producer(Generic[K, V]):
-    """The blocking version of `ottla.client.Producer`. Use it in a `with` block."""
+    """The blocking version of `ottla.client.Producer`. Use it in a `with` block.
+
+    If the process exits while producers are open, it waits up to 10 seconds in total for their records, and prints to
+    stderr how many were not delivered. An open transaction is aborted. `os._exit` and fatal signals skip this.
+    """
     def __enter__(self) -> Self: ...
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -171,8 +171,8 @@ next(unfinished)
 def test_the_interpreter_ends_while_a_generator_holds_clients(broker: EmbeddedBroker, topic: str) -> None:
     command = [sys.executable, "-c", GENERATOR, broker.bootstrap_servers, topic]
     ended = subprocess.run(command, timeout=90, check=True, capture_output=True, text=True)
-    assert "records may be lost" in ended.stderr
-    assert "Traceback" not in ended.stderr
+    assert ended.stderr == ""
+    broker.assert_records(topic, "x", timeout_s=0)
 
 
 def test_negative_timestamps_are_rejected(broker: EmbeddedBroker, topic: str) -> None:

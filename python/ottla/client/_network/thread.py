@@ -263,7 +263,15 @@ async def in_daemon_thread(function: Callable[[], T]) -> T:
             except Exception as error:
                 future.set_exception(error)
 
-    threading.Thread(target=run, name="ottla-client-helper", daemon=True).start()
+    try:
+        threading.Thread(target=run, name="ottla-client-helper", daemon=True).start()
+    except RuntimeError:  # Python 3.12 starts no thread at exit, when a producer's last flush may have to connect
+        lock = client_thread().lock
+        lock.release()
+        try:
+            run()
+        finally:
+            lock.acquire()
     return await asyncio.wrap_future(future)
 
 

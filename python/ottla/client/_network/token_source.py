@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 import anyio.from_thread
 import anyio.lowlevel
@@ -48,4 +49,7 @@ class TokenSource:
         async def wait() -> str:
             return await token
 
-        return anyio.run(wait) if self._loop is None else anyio.from_thread.run(wait, token=self._loop)
+        if self._loop is not None:
+            with suppress(anyio.RunFinishedError):  # a producer's flush at exit outlives the loop
+                return anyio.from_thread.run(wait, token=self._loop)
+        return anyio.run(wait)

@@ -24,6 +24,7 @@ from ottla.client._names import checked_offsets
 from ottla.client._network.network import ClosedClient
 from ottla.client._network.signal import checkpoint, is_blocking
 from ottla.client._network.thread import call, check_may_wait, client_thread, log
+from ottla.client._producer.at_exit import open_producers
 from ottla.client._producer.deliveries import Deliveries, DeliveryWaits
 from ottla.client._producer.sender import Sender
 from ottla.client._producer.transaction import ProducerTransactions, Transaction
@@ -58,6 +59,9 @@ class Producer(Client, Generic[K, V]):
     Use it as `async with Producer("localhost:9092") as producer: await producer.send("topic", b"value")`. Leaving the
     block flushes. If a record fails and its delivery is never awaited, the next `send` or `flush`, or the end of the
     block, raises the error.
+
+    If the process exits while producers are open, it waits up to 10 seconds in total for their records, and prints to
+    stderr how many were not delivered. An open transaction is aborted. `os._exit` and fatal signals skip this.
     """
 
     @accepts_config(PRODUCER)
@@ -190,6 +194,10 @@ class Producer(Client, Generic[K, V]):
             self._sender.before_writing = self._transactions.add
         else:
             self._append = self._accumulator.append
+        open_producers[self] = None
+
+    def _on_closed(self) -> None:
+        open_producers.pop(self, None)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -142,7 +142,7 @@ class Sender:
         accumulator, loop = self._accumulator, self._thread.loop
         for batch in accumulator.expire():
             text = f"{_name(batch)}: not written within {self._delivery_timeout_ms} ms (delivery.timeout.ms)"
-            reason = self._network.trouble or self._last_error
+            reason = self.last_error
             self._abandon(batch, KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{text}; {reason}" if reason else text))
         if drained := accumulator.drain(bool(self._flushing)):
             self._in_flight.update(drained)
@@ -187,6 +187,19 @@ class Sender:
             self._accumulator.fail(batch, error)
         self._in_flight.clear()
         self.settled.notify()
+
+    def discard_unsettled(self) -> int:
+        """Stop sending, and return the number of unsettled records. Unlike `close`, it raises in no other thread."""
+        if not self._accumulator.buffered_bytes:
+            return 0
+        self._reclaim()
+        self._is_closed = True
+        return sum(batch.record_count for batch in [*self._in_flight, *self._accumulator.clear()])
+
+    @property
+    def last_error(self) -> Exception | None:
+        """The probable reason why records are still unsettled."""
+        return self._network.trouble or self._last_error
 
     def abandon_waiting(self, error: KafkaError) -> None:
         """Fail the batches that are not in flight."""
