@@ -6,6 +6,7 @@ import asyncio
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -14,7 +15,7 @@ import pytest
 
 import ottla
 from ottla.client import Producer, ProducerRecord, TopicPartition, sync
-from ottla.client._network.thread import client_thread
+from ottla.client._network.thread import client_thread, in_daemon_thread, submit
 from ottla.errors import KafkaError
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.waiting import wait_until
@@ -159,6 +160,7 @@ def test_a_signal_handler_that_would_deadlock_raises(broker: EmbeddedBroker, top
 
 GENERATOR = """
 import sys
+import time
 from ottla.client.sync import Consumer, Producer
 def steps(servers, topic):
     with Producer(servers, linger_ms=100_000) as producer, Consumer(servers):
@@ -222,3 +224,14 @@ def test_an_interrupt_never_leaves_the_client_thread_locked() -> None:
                 pytest.fail("the lock is still held")
     finally:
         signal.signal(signal.SIGALRM, before)
+
+
+def test_a_helper_that_shares_the_event_loop_wakes_the_client_thread() -> None:
+    """Under gevent, a helper thread is a greenlet, so asyncio sees the client thread's loop as its running loop."""
+
+    def look_up() -> str:
+        asyncio._set_running_loop(client_thread().loop)
+        time.sleep(0.05)  # the client thread goes to sleep
+        return "address"
+
+    assert submit(in_daemon_thread, look_up).result(5) == "address"

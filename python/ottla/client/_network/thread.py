@@ -272,7 +272,10 @@ async def in_daemon_thread(function: Callable[[], T]) -> T:
             run()
         finally:
             lock.acquire()
-    return await asyncio.wrap_future(future)
+    done = Event()  # under gevent, `asyncio.wrap_future` of Python 3.14 does not wake the loop
+    future.add_done_callback(lambda _: done.set())
+    await done.wait()
+    return future.result()
 
 
 async def resolve(host: str, port: int) -> list[str]:
