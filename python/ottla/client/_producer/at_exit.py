@@ -12,12 +12,12 @@ import time
 from collections.abc import Callable
 from concurrent.futures import wait
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final, Protocol
 
+from ottla._native import RecordAccumulator
 from ottla.client._network.thread import client_thread, submit
-
-if TYPE_CHECKING:
-    from ottla.client._producer.producer import Producer
+from ottla.client._producer.sender import Sender
+from ottla.client._producer.transaction import ProducerTransactions
 
 TIMEOUT_S: Final = 10.0
 """The total time that an exit waits for all producers."""
@@ -25,12 +25,27 @@ RESERVE_S: Final = 1.0
 """The part of `TIMEOUT_S` that is reserved for aborts, and for the records of the application's exit handlers."""
 NOTICE_AFTER_S: Final = 1.0
 
-open_producers: dict[Producer[Any, Any], None] = {}
+
+class OpenProducer(Protocol):
+    """The parts of `Producer` that an exit uses."""
+
+    _client_id: str
+    _accumulator: RecordAccumulator
+    _sender: Sender
+    _transactions: ProducerTransactions | None
+
+    @property
+    def _must_close(self) -> bool: ...
+    def _take_unreported(self) -> tuple[BaseException, int] | None: ...
+    async def abort_transaction(self) -> None: ...
+
+
+open_producers: dict[OpenProducer, None] = {}
 """Strong references: a producer that the application has dropped may still hold records."""
 _left_s = TIMEOUT_S
 
 
-def _own_producers() -> list[Producer[Any, Any]]:
+def _own_producers() -> list[OpenProducer]:
     """Return the open producers, except those that a forked child has inherited."""
     return [producer for producer in open_producers.copy() if producer._must_close]
 
