@@ -626,7 +626,7 @@ class ShareConsumer(Generic[K, V]):
     def subscribe(self, topics: str | Collection[str]) -> None:
         """Subscribe to one or more topics, replacing the previous subscription."""
     def renew(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Extend the locks of these records, or of all unacknowledged ones (KIP-1222).
+        """Extend the locks of these records, or of all that `poll` has returned and that are unacknowledged (KIP-1222).
 
         Raises:
             KafkaError: A lock has expired, so another member may have the record, or the broker cannot renew locks.
@@ -644,11 +644,11 @@ class ShareConsumer(Generic[K, V]):
             KeyError: The record is already acknowledged.
         """
     def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Mark records as processed. The next `poll` or `commit` sends the acknowledgement."""
+        """Mark records as processed. The acknowledgement is sent within a second, or by `commit`."""
     def release(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Make records available for redelivery. The next `poll` or `commit` sends the acknowledgement."""
+        """Make records available for redelivery. The acknowledgement is sent within a second, or by `commit`."""
     def reject(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Archive records without redelivery. The next `poll` or `commit` sends the acknowledgement."""
+        """Archive records without redelivery. The acknowledgement is sent within a second, or by `commit`."""
     def poll(self, timeout_ms: int = 1000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
         """Acquire records for this member.
 
