@@ -105,6 +105,11 @@ class MetadataPublisher:
         return self._offset
 
     @property
+    def has_had_brokers(self) -> bool:
+        """Whether the latest committed metadata has a broker, unlike that of a new cluster."""
+        return bool(self._delta.brokers)
+
+    @property
     def registration(self) -> BrokerRegistration | None:
         """This broker's latest committed registration, published or not. It may belong to an earlier run."""
         return self._delta.brokers.get(self.node_id)

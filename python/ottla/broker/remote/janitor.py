@@ -41,17 +41,20 @@ SWEEP_PAUSE_S: Final = 1.0
 
 
 def _is_past(key: str, image: MetadataImage) -> bool:
-    """Return whether a snapshot is of this image's own past, or of a cluster that it was restored from."""
+    """Return whether a snapshot is known to be of this image's own past. An offset alone does not prove that."""
     if (snapshot := layout.parse_snapshot_key(key)) is None:
         return False
-    (generation, position), own = snapshot, layout.generation_of(image.configs)
-    return generation < own or (generation == own and continues(image.configs, image.offset, position))
+    generation, position = snapshot
+    is_comparable = generation == layout.generation_of(image.configs) and bool(position.term)
+    return is_comparable and continues(image.configs, image.offset, position)
 
 
 class Janitor:
     def __init__(self, bucket: Bucket, metadata: MetadataPublisher, *, delete_delay_ms: int) -> None:
         self.own_wal: str | None = None
         """This broker's open write-ahead log."""
+        self.cluster: layout.Cluster | None = None
+        """The content of `cluster.json` when this broker opened the bucket."""
         self._bucket, self._metadata = bucket, metadata
         self._delay_s = max(delete_delay_ms / 1000, SWEEP_PAUSE_S)
         self._delay_ms = delete_delay_ms
@@ -75,6 +78,17 @@ class Janitor:
         if wal == self.own_wal:
             self.own_wal = None
         self._has_garbage.set()
+
+    async def check_owner(self) -> None:
+        """Raise `StoreError` if the bucket is no longer the one that was opened, or a restore has taken it over."""
+        if (
+            self.cluster is not None
+            and await self._bucket.get(layout.CLUSTER_KEY, layout.decode_cluster) != self.cluster
+        ):
+            raise StoreError(
+                f"{self._bucket.store.url} now belongs to another history: it was restored, replaced, or mounted after "
+                "startup. Stop this cluster. To continue that history without its disks, use `ottla restore`"
+            )
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -113,8 +127,12 @@ class Janitor:
             state, position = restorable_state(image), position_of(image)
             if position.offset < 0 or (state == self._saved_state and not removed):
                 return  # between two terms, the record that begins the next one wakes this task
-            generation = layout.generation_of(image.configs)
             self._removed = {}
+            try:
+                await self.check_owner()
+            except StoreError:
+                self._removed |= removed
+                raise
             if self._saved_state is None:
                 # Take over. A topic counts as deleted only if this history once had it, never if it is just unknown.
                 self._has_garbage.set()
@@ -124,14 +142,10 @@ class Janitor:
                             earlier[-1], decode_snapshot
                         )
                         removed |= {topic_id: None for topic_id in before.topics if topic_id not in image.topics}
-            if removed:
-                cluster = await self._bucket.get(layout.CLUSTER_KEY, layout.decode_cluster)
-                if cluster.generation != generation:
-                    return  # a restored cluster owns the bucket, and may still have these topics
             for topic_id in removed:
                 await self._bucket.put(layout.tombstone_key(topic_id), b"")
                 self._has_garbage.set()
-            key = layout.snapshot_key(generation, position)
+            key = layout.snapshot_key(layout.generation_of(image.configs), position)
             await self._bucket.put(key, await in_thread(partial(encode_snapshot, image, wall_ms())))
             self._saved_state = state
             if trio.current_time() >= self._pruned_s + PRUNE_S:
@@ -161,6 +175,7 @@ class Janitor:
 
     async def _collect(self, wal: str) -> bool:
         """Delete a log's objects unless a manifest still needs them. Return whether they are gone."""
+        await self.check_owner()
         objects = await FencedLog(self._bucket, wal).fence_and_list()
         directories = await concurrently(partial(read_object, self._bucket, ()), objects, READS_MAX)
         claims = {(e.topic_id, e.partition): e.claim for entries, _ in directories for e in entries}
@@ -188,9 +203,7 @@ class Janitor:
             if age_ms < self._delay_ms:
                 is_done = False
             elif mark.key not in self._emptied and topic_id not in self._metadata.image.topics:
-                cluster = await self._bucket.get(layout.CLUSTER_KEY, layout.decode_cluster)
-                if cluster.generation != layout.generation_of(self._metadata.image.configs):
-                    return True  # a restored cluster owns the bucket, and may still have this topic
+                await self.check_owner()
                 keys = [found.key for found in await self._bucket.list(layout.topic_folder(topic_id))]
                 await self._bucket.delete(filter(layout.partition_of_manifest, keys))  # before what they name
                 await self._bucket.delete(key for key in keys if not layout.partition_of_manifest(key))

@@ -362,6 +362,8 @@ class Replica:
         context, found = self._context, await self.folder.read()
         if found.deposes(context.generation, epoch):
             raise _Deposed
+        if not found.counter:
+            await context.janitor.check_owner()  # no manifest can fence a new partition
         claimed = replace(found, generation=context.generation, leader_epoch=epoch, writer=context.writer)
         return self._with_settings(replace(claimed, claim=found.counter + 1, topic=self.topic))
 

@@ -29,7 +29,7 @@ from ottla.broker.remote.core.layout import (
     Cluster,
     decode_cluster,
     generation_of,
-    latest_position,
+    parse_snapshot_key,
     seal,
 )
 from ottla.broker.remote.replica import RELEASE_S, Replica
@@ -59,23 +59,29 @@ def read_cluster(store: Store) -> tuple[Cluster, str]:
 
 
 class _Owner(NamedTuple):
-    """The cluster that owns a bucket, and the latest position of its metadata that the bucket knows."""
+    """The cluster that has written a bucket, and the latest position of its metadata that the bucket knows."""
 
-    cluster: Cluster
+    cluster: Cluster | None
+    """None if the bucket has snapshots, but has lost `cluster.json`."""
+    generation: int
     position: Position
 
 
-def _read_owner(store: Store, claimant: Cluster | None = None) -> _Owner | None:
-    """Return the store's owner, which becomes `claimant` if it had none. Blocking."""
-    try:
+def _read_owner(store: Store) -> _Owner | None:
+    """Return the store's owner, or None if it has none. Blocking."""
+    cluster = None
+    with suppress(ObjectMissing):
         cluster = read_cluster(store)[0]
-    except ObjectMissing:
-        if claimant is None:
-            return None
-        with suppress(ConditionFailed):
-            store.replace(CLUSTER_KEY, seal(claimant), None)
-        cluster = read_cluster(store)[0]
-    return _Owner(cluster, latest_position(cluster, (found.key for found in store.list("metadata"))))
+    snapshots = list(filter(None, (parse_snapshot_key(found.key) for found in store.list("metadata"))))
+    if cluster is None:
+        return _Owner(None, *snapshots[-1]) if snapshots else None
+    positions = [position for generation, position in snapshots if generation == cluster.generation]
+    return _Owner(cluster, cluster.generation, positions[-1] if positions else Position(cluster.term, -1))
+
+
+def _claim_unless_owned(claimant: Cluster, store: Store) -> None:
+    with suppress(ConditionFailed):
+        store.replace(CLUSTER_KEY, seal(claimant), None)
 
 
 async def _keep_releasing_buffers() -> None:
@@ -128,8 +134,7 @@ class RemoteRuntime:
             await self._until_available(probe)
             self._accepted.set()
             await self._registered.wait()
-            if owner is None:
-                await self._check(await self._claim(), may_be_ahead=True)
+            context.janitor.cluster = (owner and owner.cluster) or await self._claim()
             context.generation = generation_of(context.metadata.committed_configs)
             context.is_open.set()
             log.info("bucket_opened", url=context.bucket.store.url, generation=context.generation)
@@ -157,39 +162,45 @@ class RemoteRuntime:
             raise InvalidConfig(f"{URL}: {self._context.bucket.store.url} {problem}")
 
     def _conflict_with(self, owner: _Owner) -> str | None:
-        metadata, cluster = self._context.metadata, owner.cluster
+        metadata, position = self._context.metadata, owner.position
         generation = generation_of(metadata.committed_configs)
         remedy = (
             "Start on that cluster's current data directories. If they are lost, rebuild it in an empty directory with "
             f"`ottla restore {self._context.bucket.store.url} --data-dir DIR`. For a new cluster, use another prefix."
         )
-        if cluster.cluster_id != self._cluster_id:
-            return f"belongs to cluster {cluster.cluster_id}, not to {self._cluster_id}. {remedy}"
-        if cluster.generation != generation:
+        if owner.cluster is not None and owner.cluster.cluster_id != self._cluster_id:
+            return f"belongs to cluster {owner.cluster.cluster_id}, not to {self._cluster_id}. {remedy}"
+        if owner.generation != generation:
             reason = f"Another cluster was restored from it, and has replaced this one. {remedy}"
-            if cluster.generation < generation:
+            if owner.generation < generation:
                 reason = "It is a copy from before this cluster was restored: use the current bucket."
-            return f"has generation {cluster.generation}, and this cluster has {generation}. {reason}"
-        if not continues(metadata.committed_configs, metadata.committed_offset, owner.position):
+            return f"has generation {owner.generation}, and this cluster has {generation}. {reason}"
+        # Without a term only offsets are compared, and even a rejected startup adds one.
+        is_new = not position.term and position.offset >= 0 and not metadata.has_had_brokers
+        if is_new or not continues(metadata.committed_configs, metadata.committed_offset, position):
             return (
-                f"has a history of cluster {cluster.cluster_id} that this cluster's metadata does not continue: the "
-                f"metadata directory is new, or older than the bucket. The bucket was not changed. {remedy}"
+                "has a history that this cluster's metadata does not continue: the metadata directory is new, or older "
+                f"than the bucket. The bucket was not changed. {remedy}"
             )
         return None
 
-    async def _claim(self) -> _Owner:
+    async def _claim(self) -> Cluster:
         """Claim a bucket without an owner, or wait for the right one to appear if topics should have records in it."""
         bucket, delays_s = self._context.bucket, backoff(0.2, RETRY_MAX_S)
         while True:
+            if owner := await self._until_available(_read_owner):
+                await self._check(owner, may_be_ahead=True)
+                if owner.cluster is not None:
+                    return owner.cluster
             image = self._context.metadata.image
             names = (image.topics[each].name for each in self._earlier_topics if each in image.topics)
             configs = {name: image.config(ResourceType.TOPIC, name) for name in names}
             stranded = sorted(name for name, own in configs.items() if is_in_bucket(own) and not accepts_loss(own))
-            own = Cluster(
-                cluster_id=self._cluster_id, generation=generation_of(image.configs), term=latest_term(image.configs)
-            )
-            if owner := await self._until_available(partial(_read_owner, claimant=None if stranded else own)):
-                return owner
+            if not stranded:
+                generation, term = generation_of(image.configs), latest_term(image.configs)
+                claimant = Cluster(cluster_id=self._cluster_id, generation=generation, term=term)
+                await self._until_available(partial(_claim_unless_owned, claimant))
+                continue
             bucket.usage.error = (
                 f"{bucket.store.url} has no {CLUSTER_KEY}, so it lacks the records of {', '.join(stranded[:5])}"
                 f"{' and more' * (len(stranded) > 5)}. Correct {URL}, mount the directory, or copy the old bucket "
@@ -291,7 +302,8 @@ class RemoteRuntime:
         for replica in diskless:
             replica.stop()
         with trio.move_on_after(SHUTDOWN_WAIT_S):
-            await self._context.janitor.save_metadata()
+            with suppress(StoreError):  # the janitor's own task reports it
+                await self._context.janitor.save_metadata()
             for replica in diskless:
                 await replica.stopped.wait()
             while any(replica.wants_tail for replica in backed_up):  # noqa: ASYNC110  # once, and briefly

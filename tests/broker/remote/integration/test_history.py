@@ -12,8 +12,9 @@ import ottla
 from ottla._objects.directory import DirectoryStore
 from ottla._objects.store import Fetched, StoreError
 from ottla.broker.controller import tail
+from ottla.broker.controller.runtime import ControllerRuntime
 from ottla.broker.remote import runtime
-from ottla.client import ResourceType
+from ottla.client import NewTopic, ResourceType
 from ottla.offline.restore import restore
 from ottla.testing.embedded import BrokerFailed
 from tests.kit.buckets import DISKLESS, bucket_settings, consume, newest_snapshot, numbered, produce
@@ -69,6 +70,49 @@ def test_an_empty_node_does_not_start(tmp_path: Path, bucket: Path, settings: di
         shutil.copytree(tmp_path / "metadata", bucket / "metadata", dirs_exist_ok=True)
     assert_restorable(tmp_path / "restored", settings)
     assert_rejected(tmp_path / "empty", bucket, settings)
+
+
+def test_an_empty_node_does_not_claim_a_bucket_that_has_lost_its_cluster_file(
+    tmp_path: Path, bucket: Path, settings: dict[str, str]
+) -> None:
+    write_orders(tmp_path / "lost", settings)
+    (bucket / "cluster.json").unlink()
+    assert_rejected(tmp_path / "empty", bucket, settings)
+    assert_rejected(tmp_path / "other", bucket, bucket_settings(bucket))
+
+
+def test_a_bucket_without_terms_rejects_an_empty_node_and_loses_no_topic_to_a_backup(
+    tmp_path: Path, bucket: Path, settings: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The controllers have no `ottla.remote.storage.url`."""
+    with monkeypatch.context() as patched:
+        patched.setattr(ControllerRuntime, "_record_term", lambda *_: None)
+        write_orders(tmp_path / "lost", settings)
+    assert_rejected(tmp_path / "empty", bucket, settings, times=20)
+    with ottla.embedded(tmp_path / "empty") as broker:
+        broker.create_topic("other", partitions=50)
+    with ottla.embedded(tmp_path / "empty", settings=settings):
+        wait_until(lambda: "other" in newest_snapshot(bucket).topic_ids)
+    assert_restorable(tmp_path / "restored", settings)
+
+
+def test_an_empty_node_writes_nothing_to_a_bucket_that_is_mounted_while_it_runs(
+    tmp_path: Path, bucket: Path, settings: dict[str, str], caplog: pytest.LogCaptureFixture
+) -> None:
+    def rejections() -> set[str]:
+        return {each.getMessage() for each in caplog.records if "ottla restore" in str(vars(each))}
+
+    write_orders(tmp_path / "lost", settings)
+    bucket.rename(tmp_path / "unmounted")
+    with ottla.embedded(tmp_path / "empty", settings=settings) as broker:
+        wait_until(lambda: any(bucket.glob("metadata/*.checkpoint")))
+        bucket.rename(tmp_path / "hidden")
+        (tmp_path / "unmounted").rename(bucket)
+        before = contents(bucket)
+        broker.admin.topics.create([NewTopic(name="orders", configs=DISKLESS)])
+        wait_until(lambda: rejections() == {"bucket_upkeep_failed", "remote_partition_failed"}, rejections)
+    assert contents(bucket) == before
+    assert_restorable(tmp_path / "restored", settings)
 
 
 def test_a_backup_starts_only_while_the_bucket_is_not_newer(

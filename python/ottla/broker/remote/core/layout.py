@@ -17,7 +17,6 @@ from __future__ import annotations
 import re
 import uuid
 import zlib
-from collections.abc import Iterable
 from typing import Final, TypeVar
 
 import msgspec
@@ -122,10 +121,3 @@ def parse_snapshot_key(key: str) -> tuple[int, Position] | None:
     """Return the generation and position if the key is that of a snapshot."""
     match = re.fullmatch(r"metadata/([0-9]{10})-([0-9]{20})-?([0-9a-f.]*)\.checkpoint", key)
     return None if match is None else (int(match[1]), Position(match[3], int(match[2])))
-
-
-def latest_position(cluster: Cluster, keys: Iterable[str]) -> Position:
-    """Return how far the owner's metadata had come, given the keys of the snapshots in order."""
-    snapshots = filter(None, map(parse_snapshot_key, keys))
-    positions = [position for generation, position in snapshots if generation == cluster.generation]
-    return positions[-1] if positions else Position(cluster.term, -1)

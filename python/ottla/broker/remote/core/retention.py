@@ -26,7 +26,7 @@ _LIMITS: Final = ("retention.ms", "retention.bytes", "delete.retention.ms", *_LA
 """The topic keys for which a higher value keeps more, and a negative one everything."""
 _TOPIC_DEFAULTS: Final = {
     TOPIC_KEYS[name].synonyms[0][0]: TOPIC_KEYS[name]
-    for name in (_POLICY, *_LIMITS, "segment.ms", "local.retention.ms", "local.retention.bytes")
+    for name in (_POLICY, *_LIMITS, "max.message.bytes", "segment.ms", "local.retention.ms", "local.retention.bytes")
 }
 """Topic keys, by the broker key that has their default in the same unit."""
 _CLEANER: Final = "log.cleaner.enable"
