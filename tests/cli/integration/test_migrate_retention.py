@@ -16,6 +16,7 @@ import pytest
 from ottla import embedded
 from ottla.client import EARLIEST, LATEST, NewTopic, ResourceType, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
+from tests.kit.buckets import bucket_settings
 from tests.kit.commands import Ottla, Ran, ottla
 from tests.kit.connect_worker import alone
 from tests.kit.operating import OTTLA
@@ -86,6 +87,13 @@ def new() -> Iterator[Cluster]:
 @pytest.fixture(scope="module")
 def strict() -> Iterator[Cluster]:
     yield from cluster(EAGER | STRICT)
+
+
+@pytest.fixture
+def tiered(tmp_path: Path) -> Iterator[Cluster]:
+    yield from cluster(
+        bucket_settings(tmp_path, ottla_topic_storage_default="tiered", log_retention_bytes=str(10 << 30))
+    )
 
 
 @pytest.fixture
@@ -198,17 +206,15 @@ def test_records_that_only_the_target_has_deleted_fail_the_command(old: Cluster,
     assert migrate(new, "lost").status == 0
 
 
-def test_expired_records_that_only_the_target_has_deleted_are_reported(
-    old: Cluster, new: Cluster, migrate: Any
-) -> None:
+def test_expired_records_are_reported_without_failing(old: Cluster, new: Cluster, migrate: Any) -> None:
     old.create("aged", {"retention.ms": "-1"})
     old.write("aged", orders(4), age_ms=2 * HOUR_MS)
     old.write("aged", orders(5))
     old.admin.configs.alter(ResourceType.TOPIC, "aged", {"retention.ms": str(HOUR_MS)})
-    assert migrate(new, "aged").status == 0
-    new.admin.topics.delete_records({TopicPartition("aged", 0): 4})
-    ran = migrate(new, "aged")
-    assert (ran.status, "4 records of aged-0 are older than retention.ms=3600000" in ran.err) == (0, True)
+    for _ in ("before the deletion", "after it"):
+        ran = migrate(new, "aged")
+        assert (ran.status, "4 records of aged-0 are older than retention.ms=3600000" in ran.err) == (0, True)
+        new.admin.topics.delete_records({TopicPartition("aged", 0): 4})
     new.admin.topics.delete_records({TopicPartition("aged", 0): 5})
     ran = migrate(new, "aged")
     assert (ran.status, "deleted 1 records of aged-0" in ran.err) == (1, True)
@@ -223,6 +229,17 @@ def test_a_deletion_in_the_source_leaves_what_fits_the_size_limit(old: Cluster, 
         assert migrate(new, "emptied").status == 0
         assert new.values("emptied")[-19:] == similar(19, 61)
     assert new.offset("emptied", EARLIEST) > 0
+
+
+def test_a_copy_of_unknown_size_is_neither_trimmed_nor_a_failure(old: Cluster, tiered: Cluster, migrate: Any) -> None:
+    for topic in ("unsized", "unsized-excluded"):
+        old.create(topic, {"retention.bytes": str(1 << 30)})
+        old.write(topic, orders(10))
+    assert migrate(tiered, "unsized-excluded", "--exclude-configs", "retention.bytes").status == 0
+    assert migrate(tiered, "unsized").status == 0
+    old.admin.topics.delete_records({TopicPartition("unsized", 0): 10})
+    ran = migrate(tiered, "unsized")
+    assert (ran.status, "may grow beyond" in ran.err, tiered.values("unsized")) == (0, True, orders(10))
 
 
 @pytest.mark.parametrize("codec", ["zstd", "none"])

@@ -71,7 +71,7 @@ def id_of(view: TopicView | None) -> str | None:
 
 
 async def offsets_of(admin: Admin, partitions: Collection[TopicPartition], which: int) -> dict[TopicPartition, int]:
-    """Return the offsets at EARLIEST, LATEST or a timestamp. LATEST includes open transactions."""
+    """Return the EARLIEST or LATEST offsets. LATEST includes open transactions."""
     return {p: at.offset for p, at in (await admin.offsets.list_offsets(dict.fromkeys(partitions, which))).items()}
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from ottla.client import EARLIEST, LATEST, ResourceType, TopicPartition
@@ -13,8 +15,11 @@ from ottla.connect.connectors.mirror.clusters import Clusters, offsets_of
 from ottla.connect.connectors.mirror.settings import POLICY, RETENTION, SIZE_LIMIT, TIME_LIMIT, limit, policies
 from ottla.errors import KafkaError
 
+log = logging.getLogger("ottla.connect.mirror")
+
 MARKER_BYTES: Final = 1024
 """Space for the commit marker that may be written after a partition was measured."""
+END: Final = 2**63 - 1
 
 
 class Retention:
@@ -71,9 +76,17 @@ class Retention:
                 await clusters.read_runs()
                 self._has_runs = True
             sizes = await self._sizes(limits)
+            for topic in {p.topic for p in limits if sizes[p] == math.inf}:
+                self._notice(
+                    f"{clusters.config.remote(topic)} may grow beyond {SIZE_LIMIT}: its size is unknown, because it is "
+                    "tiered or diskless, has no leader, or the target's login lacks Describe for the cluster"
+                )
+            limits = {
+                p: size for p, size in limits.items() if sizes[p] < math.inf and runs.ids(p) == clusters.ids[p.topic]
+            }
             # A size includes the deleted records of the first segment, so the limit must hold without that segment.
             kept = {p: limits[p] + int(clusters.settings[p.topic].target.get("segment.bytes") or 0) for p in limits}
-            large = {self._remote(p): p for p in limits if sizes[p] > kept[p] and runs.ids(p) == clusters.ids[p.topic]}
+            large = {self._remote(p): p for p in limits if sizes[p] > kept[p]}
             starts = await offsets_of(clusters.source, large.values(), EARLIEST)
             firsts, ends = [await offsets_of(clusters.target, large, which) for which in (EARLIEST, LATEST)]
             offsets = {}
@@ -82,6 +95,7 @@ class Retention:
                 within_limit = ends[remote] - math.ceil((ends[remote] - firsts[remote]) * kept[p] / sizes[p])
                 if (offset := min(runs.translate(p, starts[p]), within_limit)) > firsts[remote]:
                     offsets[remote] = offset
+                    log.info("%s exceeds the source's %s: deleting the offsets below %d", remote, SIZE_LIMIT, offset)
             if offsets:
                 await clusters.target.topics.delete_records(offsets)
         except KafkaError as error:
@@ -111,15 +125,17 @@ class Retention:
         clusters, found = self._clusters, []
         starts = await offsets_of(clusters.source, partitions, EARLIEST)
         firsts = await offsets_of(clusters.target, [self._remote(partition) for partition in partitions], EARLIEST)
+        unexpired = await self._first_unexpired(partitions)
         for partition in partitions:
             (source, target), remote = clusters.settings[partition.topic], self._remote(partition)
-            count = clusters.runs.count_before(partition, firsts[remote], upstream_min=starts[partition])
-            if count and (unexpired := await self._count_unexpired(partition, firsts[remote])) < count:
+            copied = partial(clusters.runs.count_before, partition)
+            count = copied(firsts[remote], upstream_min=unexpired[partition])
+            expired = copied(END, upstream_min=starts[partition]) - copied(END, upstream_min=unexpired[partition])
+            if expired and limit(target, TIME_LIMIT) < math.inf:
                 self._notice(
-                    f"{count - unexpired} records of {remote} are older than {TIME_LIMIT}={source[TIME_LIMIT]}, and "
-                    "the target has deleted them before the source"
+                    f"{expired} records of {remote} are older than {TIME_LIMIT}={source[TIME_LIMIT]}, so the target "
+                    f"may delete them before the source does. To keep them, raise {TIME_LIMIT} in both clusters now"
                 )
-                count = unexpired
             if name := await self._stricter_setting(partition):
                 found.append(
                     f"{remote.topic} has {name}={target[name]} in the target and {source[name]} in the source, so the "
@@ -133,12 +149,12 @@ class Retention:
                 )
         return list(dict.fromkeys(found))
 
-    async def _count_unexpired(self, partition: TopicPartition, first: int) -> int:
-        """Count the copies before a target offset, from the source's first record that is within its time limit."""
-        clusters = self._clusters
-        since_ms = max(0, time.time() * 1000 - limit(clusters.settings[partition.topic].source, TIME_LIMIT))
-        offset = (await offsets_of(clusters.source, [partition], int(since_ms) or EARLIEST))[partition]
-        return 0 if offset < 0 else clusters.runs.count_before(partition, first, upstream_min=offset)
+    async def _first_unexpired(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
+        """Return the offset of each source partition's first record that is within its time limit, or `END`."""
+        now_ms, settings = time.time() * 1000, self._clusters.settings
+        since = {p: int(max(0, now_ms - limit(settings[p.topic].source, TIME_LIMIT))) or EARLIEST for p in partitions}
+        found = await self._clusters.source.offsets.list_offsets(since)
+        return {partition: END if at.offset < 0 else at.offset for partition, at in found.items()}
 
     async def _stricter_setting(self, partition: TopicPartition) -> str | None:
         """Return the setting under which the target deletes more of this partition than the source does."""
@@ -146,8 +162,9 @@ class Retention:
         if "compact" in policies(target) - policies(source):
             return POLICY
         name, size_max = None, limit(target, SIZE_LIMIT)
-        if size_max < math.inf and (await self._sizes([partition]))[partition] > size_max:
-            name = SIZE_LIMIT
+        if size_max < math.inf:
+            size = (await self._sizes([partition]))[partition]
+            name = SIZE_LIMIT if size_max < (size if size < math.inf else limit(source, SIZE_LIMIT)) else None
         if (age_ms := limit(target, TIME_LIMIT)) < limit(source, TIME_LIMIT):
             oldest = (await self._clusters.source.offsets.list_offsets({partition: 0}))[partition]
             if 0 <= oldest.timestamp_ms < time.time() * 1000 - age_ms:
