@@ -91,6 +91,16 @@ def test_the_partitions_of_a_session_are_limited() -> None:
     assert len(session.partitions) == 4
 
 
+def test_acknowledgements_between_fetches_skip_no_partition() -> None:
+    sessions = ShareSessions(10)
+    session, firsts = fetch(sessions, 0, 0, 1), []
+    for _ in range(4):
+        firsts.append(session.rotated()[0][1])
+        sessions.acknowledge(KEY, session.epoch)
+        fetch(sessions, session.epoch)
+    assert firsts == [0, 1, 0, 1]
+
+
 def test_partitions_are_served_round_robin() -> None:
     sessions = ShareSessions(10)
     session = fetch(sessions, 0, 0, 1, 2)

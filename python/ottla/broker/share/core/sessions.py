@@ -47,6 +47,8 @@ class ShareSession(Struct):
     """The principal that opened the session."""
     epoch: int = 1
     """The epoch expected in the next request."""
+    fetch_count: int = 0
+    """The fetches since the first one."""
     partitions: dict[TopicPartition, int] = field(default_factory=dict)
     """The partitions, numbered from 0 in the order in which they were added."""
     unchecked: set[TopicPartition] = field(default_factory=set)
@@ -65,14 +67,16 @@ class ShareSession(Struct):
             self.partitions = {at: number for number, at in enumerate(self.partitions)}
 
     def rotated(self, among: Iterable[TopicPartition] | None = None) -> list[TopicPartition]:
-        """Return the partitions, rotated by epoch so that none starves when they do not all fit into a response.
+        """Return the partitions, rotated with each fetch so that none starves when they do not all fit into a response.
+
+        The epoch would not do: it also rises with each ShareAcknowledge, and would then skip the same partitions.
 
         Args:
             among: Return only those of these partitions that are in the session.
         """
         numbers = self.partitions
         found = numbers if among is None else (at for at in among if at in numbers)
-        return sorted(found, key=lambda at: (numbers[at] - self.epoch + 1) % len(numbers))
+        return sorted(found, key=lambda at: (numbers[at] - self.fetch_count) % len(numbers))
 
 
 class ShareSessions:
@@ -148,6 +152,7 @@ class ShareSessions:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, TOO_MANY)
             self._free_partitions(session.owner, growth)
             self._bump_epoch(session)
+            session.fetch_count += 1
             session.update(added, forgotten)
             self._partition_count += len(session.partitions) - before
         return session
