@@ -156,10 +156,11 @@ def test_threads_and_exit_handlers_can_send_close_and_commit(broker: EmbeddedBro
 
 
 @pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="the client thread cannot start at exit")
+@pytest.mark.parametrize("before", ["", "del sys.modules['threading']"], ids=["with threading", "without"])
 def test_an_exit_handler_can_be_the_first_to_import_the_client(
-    broker: EmbeddedBroker, topic: str, script: Start
+    broker: EmbeddedBroker, topic: str, script: Start, before: str
 ) -> None:
-    assert finish(script("atexit.register(start, 'a')")) == ""
+    assert finish(script(f"atexit.register(start, 'a')\n{before}")) == ""
     assert stored(broker, topic) == "a"
 
 

@@ -112,7 +112,8 @@ class _ExitHandler:
         _run(_flushes(), reserve_s=RESERVE_S)
 
     def __del__(self) -> None:
-        if self._is_exiting:
+        # Only the interpreter's exit leaves no caller. It gets here uncalled if a handler has imported this module.
+        if self._is_exiting or sys._getframe().f_back is None:
             _finish()
 
 
