@@ -641,7 +641,7 @@ class ShareConsumer(Generic[K, V]):
         """Return how often a record has been delivered, including this time.
 
         Raises:
-            KeyError: The record is already acknowledged.
+            KeyError: The record is already acknowledged, or the session with its broker has ended.
         """
     def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
         """Mark records as processed. The acknowledgement is sent within a second, or by `commit`."""

@@ -316,6 +316,18 @@ def test_a_share_consumer_reports_lost_acknowledgements(broker: EmbeddedBroker, 
             consumer.commit()
 
 
+def test_a_share_consumer_warns_of_acknowledgements_that_closing_loses(
+    broker: EmbeddedBroker, topic: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    broker.admin.configs.alter(ResourceType.GROUP, topic, {"share.auto.offset.reset": "earliest"})
+    with sync.ShareConsumer(broker.bootstrap_servers, group_id=topic) as consumer:
+        consumer.subscribe(topic)
+        records = consumer.poll(60_000)
+        broker.faults.drop("ShareAcknowledge", times=1_000_000)
+        consumer.accept(*records)
+    assert "has not confirmed the last acknowledgements" in caplog.text
+
+
 def test_clients_follow_a_broker_to_a_new_address_and_to_an_empty_one(tmp_path: Path) -> None:
     first, second = free_ports(2)
     servers = f"127.0.0.1:{first},127.0.0.1:{second}"

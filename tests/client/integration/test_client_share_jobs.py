@@ -13,6 +13,7 @@ import pytest
 
 import ottla
 from ottla.client import ConsumerRecord, NewTopic, ResourceType
+from ottla.client._consumer import share_consumer
 from ottla.client._consumer.core import share_prefetch
 from ottla.client.sync import Producer, ShareConsumer
 from ottla.errors import KafkaError
@@ -32,7 +33,7 @@ def cluster() -> Iterator[EmbeddedCluster]:
 def queue_of(cluster: EmbeddedCluster, *, partitions: int, jobs: int, **group: str) -> str:
     """Create a topic with one batch of `jobs` in each partition, and a group of its name. `_` stands for `.`."""
     name = f"q-{uuid.uuid4()}"
-    cluster.admin.topics.create([NewTopic(name=name, assignments=[[1 + index] for index in range(partitions)])])
+    cluster.admin.topics.create([NewTopic(name=name, assignments=[[1 + index % 3] for index in range(partitions)])])
     settings = {f"share.{key.replace('_', '.')}": value for key, value in group.items()}
     cluster.admin.configs.alter(ResourceType.GROUP, name, {"share.auto.offset.reset": "earliest", **settings})
     with Producer(cluster.bootstrap_servers, linger_ms=60_000) as producer:
@@ -114,6 +115,30 @@ def test_the_buffered_jobs_of_a_worker_that_hangs_go_to_another(cluster: Embedde
 
 
 @pytest.mark.usefixtures("prefetching")
+def test_a_worker_that_has_become_slow_passes_its_buffered_jobs_on_once(
+    cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(share_consumer, "LOCKS_MAX", 0.01)
+    queue = queue_of(cluster, partitions=1, jobs=4, record_lock_duration_ms="5000", delivery_count_limit="2")
+    with closing(worker(cluster, queue)) as slow:
+        next_job(slow)
+        with closing(worker(cluster, queue)) as other:
+            assert wait_until(lambda: slow.renew() or other.poll(100, max_records=1))[0].value == b"1"
+            work(other, 1.2)
+            assert deliveries(other, 2) == {2: 2, 3: 2}
+
+
+def test_every_partition_gets_its_turn_although_each_job_is_committed(
+    cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(share_prefetch, "HORIZON_S", 0.0)
+    queue = queue_of(cluster, partitions=6, jobs=20)
+    with closing(worker(cluster, queue)) as consumer:
+        numbers = [number for _ in range(36) for number in deliveries(consumer, 1)]
+    assert {number // 20 for number in numbers} == set(range(6))
+
+
+@pytest.mark.usefixtures("prefetching")
 def test_acknowledgements_count_where_renewal_is_disabled(cluster: EmbeddedCluster) -> None:
     queue = queue_of(cluster, partitions=1, jobs=3, record_lock_duration_ms="5000", renew_acknowledge_enable="false")
     with closing(worker(cluster, queue)) as consumer:
@@ -158,6 +183,19 @@ def test_workers_that_stop_after_one_job_spend_no_attempt_of_the_others(cluster:
         with closing(worker(cluster, queue)) as consumer:
             seen |= deliveries(consumer, 1)
     assert seen == dict.fromkeys(range(6), 1)
+
+
+def test_a_new_worker_acquires_no_surplus_when_jobs_arrive_at_all_brokers(cluster: EmbeddedCluster) -> None:
+    queue = queue_of(cluster, partitions=3, jobs=0)
+    with closing(worker(cluster, queue)) as first, Producer(cluster.bootstrap_servers) as producer:
+        wait_until(lambda: first.poll(0) or getattr(first.statistics().requests.get("SHARE_FETCH"), "count", 0) > 6)
+        assert first.poll(0) == []
+        for index in range(3):
+            producer.send(queue, b"%d" % index, partition=index)
+        producer.flush()
+        seen = deliveries(first, 1)
+    with closing(worker(cluster, queue)) as other:
+        assert seen | deliveries(other, 2) == {0: 1, 1: 1, 2: 1}
 
 
 def test_a_fast_worker_fetches_in_bulk(cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch) -> None:

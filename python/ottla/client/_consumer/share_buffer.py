@@ -22,8 +22,9 @@ class Lock:
     node_id: int
     session: ShareSession
     place: Place
+    acquired_s: float
+    """On the monotonic clock, like `ends_s`."""
     ends_s: float
-    """On the monotonic clock."""
 
 
 class Acquired(NamedTuple):
@@ -92,6 +93,19 @@ class ShareBuffer:
         for unread in self._unread:
             found.setdefault(unread.lock, []).extend(unread.delivery_counts)
         return {lock: offsets for lock, offsets in found.items() if lock.node_id == node_id}
+
+    def release_older(self, node_id: int, acquired_s: float) -> None:
+        """Release the decoded records of a leader that were acquired before a time, on their first delivery attempt.
+
+        Later attempts stay, so that passing a record between slow members cannot use up its attempts.
+        """
+        kept = []
+        for one in self._ready:
+            if one.lock.acquired_s < acquired_s and one.lock.node_id == node_id and one.delivery_count == 1:
+                one.lock.session.acknowledge(one.lock.place, (one.record.offset,), Acknowledgement.RELEASE)
+            else:
+                kept.append(one)
+        self._ready = kept
 
     def discard(self, node_id: int) -> None:
         """Drop the records of a leader whose session has ended."""

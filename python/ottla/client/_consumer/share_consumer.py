@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import math
+import random
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -41,7 +42,11 @@ UNASSIGNED_HEARTBEAT_MS: Final = 100.0
 """The initial heartbeat interval while nothing is assigned. It doubles each time."""
 UPKEEP_S: Final = 0.5
 """Maximum time that acknowledgements wait for a fetch to carry them, and between two renewals of buffered records."""
-TURN_S: Final = 0.5
+LOCKS_MAX: Final = 10
+"""After this many lock durations in the buffer, a record goes to other members: this one has become much slower."""
+ROUND_MS: Final = 500
+"""How long leaders without records take together for one round of turns."""
+TURN_S: Final = 2.0
 """How long the other leaders wait for one that does not respond in its turn."""
 _SESSION_LOST: Final = frozenset(
     {
@@ -63,8 +68,8 @@ class _Leader:
         """Whether a fetch is in flight, or waits for the lock."""
         self.fetch_acknowledges: bool | None = None
         """Whether the fetch in flight carries acknowledgements. None if no fetch is in flight."""
-        self.fetched_s = -math.inf
-        """When the last fetch began."""
+        self.fetched_s = -random.random()
+        """When the last fetch began. Random at first, so that short-lived members do not all prefer one leader."""
         self.may_have_records = True
         """False after a response without records, and during a fetch that waits for some."""
         self.lock_duration_s = math.inf
@@ -166,15 +171,21 @@ class ShareConsumer(Client, Generic[K, V]):
         self._wakeup.notify()
 
     async def _shutdown(self, *, has_failed: bool) -> None:
+        """Close the sessions, which releases unacknowledged records, and leave the group."""
+        unconfirmed = {node_id for node_id, leader in self._leaders.items() if leader.session.has_acknowledgements}
         with anyio.move_on_after(CLOSE_TIMEOUT_S), suppress(KafkaError):
+            for leader in list(self._leaders.values()):
+                with suppress(KafkaError):
+                    await self._acknowledge(leader, is_last=True)
+                    unconfirmed.discard(leader.node_id)
             await self._leave()
+        for node_id in unconfirmed:
+            log.warning(
+                "broker %d has not confirmed the last acknowledgements; the records may be delivered again", node_id
+            )
         await self._decoder.aclose()
 
     async def _leave(self) -> None:
-        """Close the sessions, which releases unacknowledged records, and leave the group."""
-        for leader in list(self._leaders.values()):
-            with suppress(KafkaError):
-                await self._acknowledge(leader, is_last=True)
         await self._tasks.aclose()  # stop the heartbeats first, or they would rejoin the group
         if (request := self._membership.leave_request()) is not None:
             await self.network.send_to_coordinator(
@@ -271,7 +282,7 @@ class ShareConsumer(Client, Generic[K, V]):
         """Return how often a record has been delivered, including this time.
 
         Raises:
-            KeyError: The record is already acknowledged.
+            KeyError: The record is already acknowledged, or the session with its broker has ended.
         """
         return self._unacknowledged[_at(record)].delivery_count
 
@@ -341,25 +352,37 @@ class ShareConsumer(Client, Generic[K, V]):
     # Requests to partition leaders
 
     def _start_fetching(self, network: Network, limit: int) -> None:
-        """Fetch from all leaders that had no records, and from the others one at a time, to acquire no surplus."""
+        """Start the fetches that are due. Leaders take turns where concurrent fetches could acquire a surplus.
+
+        Without a prefetch, that is all leaders. With a small one, it is those that had records.
+        """
         if self._buffer:
             return  # a response has arrived since `poll` found nothing
-        self._prefetch.on_exhausted()
-        wanted, now_s, membership = self._routes(network).by_leader, time.monotonic(), self._membership
+        prefetch, membership = self._prefetch, self._membership
+        prefetch.on_exhausted()
+        wanted, now_s = self._routes(network).by_leader, time.monotonic()
         for node_id in wanted.keys() - self._leaders.keys():
             self._leaders[node_id] = _Leader(node_id, membership.group_id, membership.member_id)
-        leaders = [self._leaders[node_id] for node_id in wanted]
-        busy = [] if self._prefetch.is_bulk else [one for one in leaders if one.may_have_records]
-        is_turn_free = not any(one.is_fetching and now_s < one.fetched_s + TURN_S for one in busy)
-        chosen = min((one for one in busy if not one.is_fetching), key=lambda one: one.fetched_s, default=None)
+        leaders = [] if prefetch.is_bulk else [self._leaders[node_id] for node_id in wanted]
+        in_turn = [one for one in leaders if one.may_have_records or not prefetch.records]
+        chosen = min((one for one in in_turn if not one.is_fetching), key=lambda one: one.fetched_s, default=None)
+        if any(one.is_fetching and now_s < one.fetched_s + TURN_S for one in in_turn):
+            chosen = None
         for leader in self._leaders.values():
             if leader.is_fetching:
                 continue
-            if leader.node_id in wanted and (leader not in busy or (leader is chosen and is_turn_free)):
-                # If other leaders wait for their turn, this one must respond at once.
-                leader.may_have_records = leader is chosen and len(busy) > 1
+            if leader is chosen or (leader.node_id in wanted and leader not in in_turn):
+                wait_ms = self._limits[0]
+                if leader is chosen and len(in_turn) > 1:
+                    # Kafka's first response in a session is often empty, unless it may wait.
+                    is_urgent = leader.session.epoch and any(
+                        one.may_have_records for one in in_turn if one is not leader
+                    )
+                    wait_ms = 0 if is_urgent else min(wait_ms, ROUND_MS) // len(in_turn)
+                else:
+                    leader.may_have_records = False
                 leader.is_fetching, leader.fetched_s = True, now_s
-                self._tasks.start_soon(self._fetch, network, leader, wanted[leader.node_id], limit)
+                self._tasks.start_soon(self._fetch, network, leader, wanted[leader.node_id], limit, wait_ms)
             elif leader.session.has_acknowledgements:
                 self._tasks.start_soon(self._in_background, self._acknowledge, leader)
 
@@ -367,15 +390,17 @@ class ShareConsumer(Client, Generic[K, V]):
         self._known_routes.update(network.view, self._membership.assignment)
         return self._known_routes
 
-    async def _fetch(self, network: Network, leader: _Leader, wanted: Collection[Place], limit: int) -> None:
-        max_wait_ms, min_bytes, max_bytes = self._limits
+    async def _fetch(
+        self, network: Network, leader: _Leader, wanted: Collection[Place], limit: int, wait_ms: int
+    ) -> None:
+        _, min_bytes, max_bytes = self._limits
         try:
             try:
                 async with leader.lock:
                     leader.fetch_acknowledges = leader.session.has_acknowledgements
                     request = leader.session.fetch_request(
                         wanted,
-                        max_wait_ms=0 if leader.may_have_records else max_wait_ms,
+                        max_wait_ms=wait_ms,
                         min_bytes=min_bytes,
                         max_bytes=max_bytes,
                         max_records=max(limit, self._prefetch.records),
@@ -409,7 +434,7 @@ class ShareConsumer(Client, Generic[K, V]):
             raise KafkaError(data.error_code, f"{topic}-{data.partition_index}: {data.error_code.name}")
         if data.acquired_records:
             now_s, leader.may_have_records = time.monotonic(), True
-            lock = Lock(leader.node_id, leader.session, place, now_s + leader.lock_duration_s)
+            lock = Lock(leader.node_id, leader.session, place, now_s, now_s + leader.lock_duration_s)
             self._buffer.add(lock, TopicPartition(topic, data.partition_index), data, now_s)
             if not leader.is_keeping_locks:
                 leader.is_keeping_locks = True
@@ -423,6 +448,7 @@ class ShareConsumer(Client, Generic[K, V]):
             or any(one.lock.node_id == leader.node_id for one in self._unacknowledged.values())
         ):
             await anyio.sleep(leader.upkeep_s)
+            self._buffer.release_older(leader.node_id, time.monotonic() - LOCKS_MAX * leader.lock_duration_s)
             if not leader.is_fetching:
                 await self._in_background(self._acknowledge, leader)
                 await self._in_background(self._renew_buffered, leader)
