@@ -21,6 +21,7 @@ from ottla.testing.embedded_cluster import EmbeddedCluster
 from tests.kit.waiting import wait_until
 
 LOCK_S = 1.0
+"""The shortest lock. Tests with it run alone, because a stall of that length would let it expire."""
 
 
 @pytest.fixture(scope="module")
@@ -76,6 +77,7 @@ def prefetching(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("prefetching")
 @pytest.mark.parametrize("renews", [True, False])
+@pytest.mark.alone
 def test_buffered_jobs_keep_their_locks(cluster: EmbeddedCluster, renews: bool) -> None:
     """Either one job outlasts the lock, or only their sum does."""
     queue = queue_of(cluster, partitions=3, jobs=3, record_lock_duration_ms="1000", delivery_count_limit="2")
@@ -94,6 +96,7 @@ def test_buffered_jobs_keep_their_locks(cluster: EmbeddedCluster, renews: bool) 
 
 
 @pytest.mark.usefixtures("prefetching")
+@pytest.mark.alone
 def test_jobs_that_are_not_decompressed_yet_keep_their_locks(
     cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -106,6 +109,7 @@ def test_jobs_that_are_not_decompressed_yet_keep_their_locks(
 
 
 @pytest.mark.usefixtures("prefetching")
+@pytest.mark.alone
 def test_the_buffered_jobs_of_a_worker_that_hangs_go_to_another(cluster: EmbeddedCluster) -> None:
     queue = queue_of(cluster, partitions=1, jobs=3, record_lock_duration_ms="1000")
     with closing(worker(cluster, queue)) as hanging:
@@ -153,6 +157,7 @@ def test_acknowledgements_count_where_renewal_is_disabled(cluster: EmbeddedClust
         assert other.poll(500) == []
 
 
+@pytest.mark.alone
 def test_an_accepted_job_is_acknowledged_without_another_call(cluster: EmbeddedCluster) -> None:
     queue = queue_of(cluster, partitions=1, jobs=1, record_lock_duration_ms="1000")
     with closing(worker(cluster, queue)) as consumer:
