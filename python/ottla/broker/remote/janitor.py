@@ -42,7 +42,7 @@ SWEEP_PAUSE_S: Final = 1.0
 
 def _is_past(key: str, image: MetadataImage) -> bool:
     """Return whether a snapshot is known to be of this image's own past. An offset alone does not prove that."""
-    if (snapshot := layout.parse_snapshot_key(key)) is None:
+    if (snapshot := layout.parse_position(key)) is None:
         return False
     generation, position = snapshot
     is_comparable = generation == layout.generation_of(image.configs) and bool(position.term)
@@ -61,6 +61,8 @@ class Janitor:
         self._published = trio.Event()
         self._saving = trio.Lock()
         self._saved_state: object = None
+        self._marking = trio.Lock()
+        self._marked_key = ""
         self._removed: dict[uuid.UUID, None] = {}
         """The topics whose deletion this broker has seen, and not marked yet."""
         self._pruned_s = -math.inf
@@ -89,6 +91,15 @@ class Janitor:
                 f"{self._bucket.store.url} now belongs to another history: it was restored, replaced, or mounted after "
                 "startup. Stop this cluster. To continue that history without its disks, use `ottla restore`"
             )
+
+    async def mark_position(self) -> None:
+        """Record how far the metadata has come, before records depend on it. A snapshot may follow too late."""
+        async with self._marking:
+            image = self._metadata.image
+            key = layout.position_key(layout.generation_of(image.configs), position_of(image))
+            if key != self._marked_key:
+                await self._bucket.put(key, b"")
+                self._marked_key = key
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -151,8 +162,10 @@ class Janitor:
             if trio.current_time() >= self._pruned_s + PRUNE_S:
                 self._pruned_s = trio.current_time()
                 old = [s.key for s in await self._bucket.list("metadata") if s.modified_ms < wall_ms() - HISTORY_MS]
+                covered = layout.position_key(layout.generation_of(image.configs), position)
+                marks = [mark.key for mark in await self._bucket.list("positions") if mark.key <= covered]
                 try:
-                    await Bucket(self._bucket.store, attempts=3, like=self._bucket).delete(old[:-1])
+                    await Bucket(self._bucket.store, attempts=3, like=self._bucket).delete([*old[:-1], *marks])
                 except StoreError as error:  # it must not keep the next snapshot from being written
                     log.error("bucket_upkeep_failed", url=self._bucket.store.url, reason=str(error))
 

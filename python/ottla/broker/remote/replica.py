@@ -364,6 +364,7 @@ class Replica:
             raise _Deposed
         if not found.counter:
             await context.janitor.check_owner()  # no manifest can fence a new partition
+            await context.janitor.mark_position()
         claimed = replace(found, generation=context.generation, leader_epoch=epoch, writer=context.writer)
         return self._with_settings(replace(claimed, claim=found.counter + 1, topic=self.topic))
 

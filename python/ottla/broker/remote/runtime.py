@@ -29,7 +29,7 @@ from ottla.broker.remote.core.layout import (
     Cluster,
     decode_cluster,
     generation_of,
-    parse_snapshot_key,
+    parse_position,
     seal,
 )
 from ottla.broker.remote.replica import RELEASE_S, Replica
@@ -72,10 +72,12 @@ def _read_owner(store: Store) -> _Owner | None:
     cluster = None
     with suppress(ObjectMissing):
         cluster = read_cluster(store)[0]
-    snapshots = list(filter(None, (parse_snapshot_key(found.key) for found in store.list("metadata"))))
+    # In this order, because a position is deleted only after a later snapshot was written.
+    keys = [found.key for folder in ("positions", "metadata") for found in store.list(folder)]
+    known = sorted(filter(None, map(parse_position, keys)), key=lambda each: (each[0], each[1].offset))
     if cluster is None:
-        return _Owner(None, *snapshots[-1]) if snapshots else None
-    positions = [position for generation, position in snapshots if generation == cluster.generation]
+        return _Owner(None, *known[-1]) if known else None
+    positions = [position for generation, position in known if generation == cluster.generation]
     return _Owner(cluster, cluster.generation, positions[-1] if positions else Position(cluster.term, -1))
 
 
@@ -136,6 +138,7 @@ class RemoteRuntime:
             await self._registered.wait()
             context.janitor.cluster = (owner and owner.cluster) or await self._claim()
             context.generation = generation_of(context.metadata.committed_configs)
+            await context.janitor.mark_position()
             context.is_open.set()
             log.info("bucket_opened", url=context.bucket.store.url, generation=context.generation)
             context.nursery.start_soon(context.cache.run)

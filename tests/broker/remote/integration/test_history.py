@@ -14,6 +14,7 @@ from ottla._objects.store import Fetched, StoreError
 from ottla.broker.controller import tail
 from ottla.broker.controller.runtime import ControllerRuntime
 from ottla.broker.remote import runtime
+from ottla.broker.remote.janitor import Janitor
 from ottla.client import NewTopic, ResourceType
 from ottla.offline.restore import restore
 from ottla.testing.embedded import BrokerFailed
@@ -126,6 +127,33 @@ def test_a_backup_starts_only_while_the_bucket_is_not_newer(
     with ottla.embedded(tmp_path / "data") as broker:  # it grows past the bucket's offset, on its own path
         broker.create_topic("other", partitions=50)
     assert_rejected(tmp_path / "data", bucket, settings)
+    assert_restorable(tmp_path / "restored", settings)
+
+
+@pytest.mark.parametrize("since", ["a restart", "a topic"])
+def test_a_backup_does_not_start_although_a_crash_has_prevented_the_next_snapshot(
+    tmp_path: Path, bucket: Path, settings: dict[str, str], monkeypatch: pytest.MonkeyPatch, since: str
+) -> None:
+    async def never(_: Janitor) -> None:
+        """Write no snapshot."""
+
+    with ottla.embedded(tmp_path / "data", settings=settings) as broker:
+        produce(broker.bootstrap_servers, broker.create_topic("orders", configs=DISKLESS), RECORDS[:1])
+        wait_until(lambda: "orders" in newest_snapshot(bucket).topic_ids)
+        broker.stop()
+        monkeypatch.setattr(Janitor, "save_metadata", never)
+        if since == "a topic":
+            broker.start()
+        shutil.copytree(tmp_path / "data", tmp_path / "copy", ignore=shutil.ignore_patterns("orders-*", "*.tmp"))
+        if since == "a topic":
+            produce(broker.bootstrap_servers, broker.create_topic("later", configs=DISKLESS), RECORDS)
+        else:
+            broker.start()
+        produce(broker.bootstrap_servers, "orders", RECORDS[1:])
+    monkeypatch.undo()
+    assert_rejected(tmp_path / "copy", bucket, settings)
+    with ottla.embedded(tmp_path / "data", settings=settings):
+        wait_until(lambda: not any(bucket.glob("positions/0*")), "a snapshot has not replaced the positions")
     assert_restorable(tmp_path / "restored", settings)
 
 

@@ -3,6 +3,7 @@
 ```
 cluster.json                                          the cluster that owns the bucket, and its generation
 metadata/<generation>-<offset>-<term>.checkpoint      snapshots of the cluster metadata
+positions/<generation>-<offset>-<term>                empty: the metadata has come this far, maybe without a snapshot
 topics/<topic id>/<partition>/manifest                the only object of a partition that changes, by If-Match
 topics/<topic id>/<partition>/<offset>-<claim>-<random>.log    batches as on disk, then a footer
 topics/<topic id>/<partition>/page-<claim>-<random>   old rows of the manifest
@@ -113,11 +114,15 @@ def tombstone_key(topic_id: uuid.UUID) -> str:
     return f"deleted/{topic_id.hex}"
 
 
+def position_key(generation: int, position: Position) -> str:
+    return f"positions/{generation:010}-{max(position.offset, 0):020}-{position.term}"
+
+
 def snapshot_key(generation: int, position: Position) -> str:
     return f"metadata/{generation:010}-{position.offset:020}-{position.term}.checkpoint"
 
 
-def parse_snapshot_key(key: str) -> tuple[int, Position] | None:
-    """Return the generation and position if the key is that of a snapshot."""
-    match = re.fullmatch(r"metadata/([0-9]{10})-([0-9]{20})-?([0-9a-f.]*)\.checkpoint", key)
+def parse_position(key: str) -> tuple[int, Position] | None:
+    """Return the generation and position if the key is that of a snapshot or a position."""
+    match = re.fullmatch(r"\w+/([0-9]{10})-([0-9]{20})-?([0-9a-f.]*?)(?:\.checkpoint)?", key)
     return None if match is None else (int(match[1]), Position(match[3], int(match[2])))
