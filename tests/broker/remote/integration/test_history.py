@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
+import trio
 
 import ottla
 from ottla._objects.directory import DirectoryStore
@@ -157,6 +158,26 @@ def test_a_backup_does_not_start_although_a_crash_has_prevented_the_next_snapsho
     assert_restorable(tmp_path / "restored", settings)
 
 
+def test_a_shutdown_waits_for_a_bucket_that_is_being_opened(
+    bucket: Path, settings: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mark_position, drain, is_draining = Janitor.mark_position, runtime.RemoteRuntime.drain, trio.Event()
+
+    async def mark_late(janitor: Janitor) -> None:
+        await is_draining.wait()
+        await mark_position(janitor)
+
+    async def observed_drain(remote: runtime.RemoteRuntime) -> None:
+        is_draining.set()
+        await drain(remote)
+
+    monkeypatch.setattr(Janitor, "mark_position", mark_late)
+    monkeypatch.setattr(runtime.RemoteRuntime, "drain", observed_drain)
+    with ottla.embedded(settings=settings) as broker:
+        broker.create_topic("local")
+    assert "local" in newest_snapshot(bucket).topic_ids
+
+
 def test_a_copy_of_a_running_node_that_lacks_one_record_does_not_start(
     tmp_path: Path, bucket: Path, settings: dict[str, str]
 ) -> None:
@@ -191,6 +212,7 @@ def test_a_cluster_that_ran_without_its_bucket_continues(
 ) -> None:
     with ottla.embedded(tmp_path / "data", settings=settings) as broker:
         broker.create_topic("deleted")
+        wait_until(lambda: "deleted" in newest_snapshot(bucket).topic_ids)
     deleted = newest_snapshot(bucket).topic_ids["deleted"]
     with ottla.embedded(tmp_path / "data") as broker:
         broker.admin.topics.delete("deleted")

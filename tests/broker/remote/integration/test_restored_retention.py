@@ -94,6 +94,7 @@ def test_a_second_restore_keeps_the_same_settings(tmp_path: Path) -> None:
     settings = bucket_settings(tmp_path / "bucket", log_retention_bytes="1000000")
     with ottla.embedded(settings=settings) as old:
         old.create_topic("orders", configs=DISKLESS | {"cleanup.policy": "compact,delete"})
+        wait_until(lambda: "orders" in newest_snapshot(tmp_path / "bucket").topic_ids)
     first, second = (restore(settings["ottla.remote.storage.url"], tmp_path / name) for name in ("first", "second"))
     assert first.broker_settings == second.broker_settings
     expected = {"retention.bytes": "1000000", "retention.ms": "604800000", "min.compaction.lag.ms": "0"}
@@ -120,6 +121,7 @@ def test_a_cluster_wide_default_stays_a_default(tmp_path: Path) -> None:
     with ottla.embedded(settings=settings) as old:
         old.create_topic("archive", configs=DISKLESS)
         old.admin.configs.alter(ResourceType.BROKER, "", FOREVER)
+        wait_until(lambda: newest_snapshot(tmp_path / "bucket").config(ResourceType.BROKER, ""))
     assert restore(settings["ottla.remote.storage.url"], tmp_path / "new").topic_settings == {}
     with ottla.embedded(tmp_path / "new", settings=settings) as new:
         assert effective(new, "archive", "retention.ms") == {"retention.ms": "-1"}
