@@ -94,7 +94,8 @@ def test_a_cluster_on_a_faulty_object_store_loses_nothing(storage: str) -> None:
 )
 def test_a_shortcut_in_the_fencing_of_diskless_leaders_loses_records(bug: str) -> None:
     options = "--storage", "diskless", "--condition", "deposed_leader", "--until-failure"
-    symptoms = "lost committed|logs differ|although its manifest names it"
+    # An idempotent producer can be the first to notice that its acknowledged batch is gone.
+    symptoms = "lost committed|logs differ|although its manifest names it|OUT_OF_ORDER_SEQUENCE_NUMBER"
     assert re.search(symptoms, simulate(0, "--count", "40", "--bug", bug, *options).stdout)
 
 
