@@ -9,6 +9,8 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
+from ottla._schemas.framing import SchemaId
+
 CONTENT_TYPE: Final = "application/vnd.schemaregistry.v1+json"
 REFERENCES_MAX: Final = 200
 
@@ -92,7 +94,7 @@ class Registry:
         found = yield from self._call(_subject_path(subject) + ("/versions" if register else ""), body)
         return int(found["id"]), found.get("version")
 
-    def schema_type(self, schema_id: int) -> Operation[str]:
+    def schema_type(self, schema_id: SchemaId) -> Operation[str]:
         """Return `AVRO`, `JSON` or `PROTOBUF`."""
         return str((yield from self._get_cached(self._id_path(schema_id))).get("schemaType") or "AVRO")
 
@@ -100,11 +102,11 @@ class Registry:
         """Return the id of a subject's latest schema. The result is not cached."""
         return int((yield from self._call(f"{_subject_path(subject)}/versions/latest"))["id"])
 
-    def schema(self, schema_id: int) -> Operation[str]:
+    def schema(self, schema_id: SchemaId) -> Operation[str]:
         """Return the text of a schema."""
         return str((yield from self._get_cached(self._id_path(schema_id)))["schema"])
 
-    def with_references(self, schema_id: int, *, serialized: bool = False) -> Operation[dict[str, str]]:
+    def with_references(self, schema_id: SchemaId, *, serialized: bool = False) -> Operation[dict[str, str]]:
         """Return the texts of a schema and of all schemas that it references, by reference name.
 
         Each schema comes after its dependencies. The requested one is last, and has the empty name. With `serialized`,
@@ -129,7 +131,9 @@ class Registry:
         yield from add("", (yield from self._get_cached(self._id_path(schema_id, query))))
         return texts
 
-    def _id_path(self, schema_id: int, query: str = "") -> str:
+    def _id_path(self, schema_id: SchemaId, query: str = "") -> str:
+        if isinstance(schema_id, str):  # a GUID is the same in all contexts
+            return f"/schemas/guids/{schema_id}{query}"
         context = f"{'&' if query else '?'}subject={quote(self._context, safe='')}" if self._context else ""
         return f"/schemas/ids/{schema_id}{query}{context}"
 

@@ -1,6 +1,17 @@
-"""Confluent's wire format: a zero byte, the schema id in four bytes (big-endian), then the payload."""
+"""Confluent's wire format: the id of a schema, then the payload.
+
+The id is a zero byte and a number in four bytes (big-endian), or the byte 1 and a GUID in 16 bytes. Confluent's
+serializers can also put it into a header of the record.
+"""
 
 from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+SchemaId = int | str
+"""A number, or a GUID in its usual text form."""
+ID_HEADERS: Final = ("__value_schema_id", "__key_schema_id")
 
 
 def with_id(schema_id: int, payload: bytes) -> bytes:
@@ -8,12 +19,21 @@ def with_id(schema_id: int, payload: bytes) -> bytes:
     return b"\0" + schema_id.to_bytes(4, "big") + payload
 
 
+def framed(data: bytes, headers: Iterable[tuple[str, bytes | None]], is_key: bool = False) -> bytes:
+    """Return a key or a value with the id from its header in front, or unchanged if it has no such header."""
+    wanted, found = ID_HEADERS[is_key], None
+    for name, value in headers:
+        if name == wanted:
+            found = value  # the last one counts
+    return found + data if found and is_framed(found) else data
+
+
 def is_framed(data: bytes) -> bool:
     """Return whether data can be in this format. Text never is."""
-    return len(data) >= 5 and data[0] == 0
+    return len(data) >= 5 and (data[0] == 0 or (data[0] == 1 and len(data) >= 17))
 
 
-def split_id(data: bytes) -> tuple[int, bytes]:
+def split_id(data: bytes) -> tuple[SchemaId, bytes]:
     """Return the schema id and the payload.
 
     Raises:
@@ -21,4 +41,7 @@ def split_id(data: bytes) -> tuple[int, bytes]:
     """
     if not is_framed(data):
         raise ValueError("the bytes do not begin with the id of a schema: they were not written with a schema registry")
-    return int.from_bytes(data[1:5], "big"), data[5:]
+    if data[0] == 0:
+        return int.from_bytes(data[1:5], "big"), data[5:]
+    guid = data[1:17].hex()
+    return f"{guid[:8]}-{guid[8:12]}-{guid[12:16]}-{guid[16:20]}-{guid[20:]}", data[17:]

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from ottla._common.extras import MissingExtra, needs_extra
 from ottla._schemas.client import run
 from ottla._schemas.core import Operation, Registry
-from ottla._schemas.framing import is_framed, split_id, with_id
+from ottla._schemas.framing import SchemaId, is_framed, split_id, with_id
 from ottla._schemas.pending import DEFERS, LOOKUP_TIMEOUT_S, RegistryUnavailable, SchemaPending
 from ottla._schemas.values import to_text
 
@@ -95,7 +95,7 @@ class Schemas:
         except (KeyError, TypeError) as error:
             raise RegistryUnavailable(f"the schema registry's response is malformed: {error!r}") from None
 
-    def codec(self, schema_id: int) -> Codec:
+    def codec(self, schema_id: SchemaId) -> Codec:
         """Return the schema with this id."""
         found: Codec | None = self._results.get(schema_id)
         return found or self.cached(schema_id, partial(self._load, schema_id))
@@ -114,12 +114,12 @@ class Schemas:
                 return key
         return key
 
-    def _may_be_key_id(self, schema_id: int) -> bool:
+    def _may_be_key_id(self, schema_id: SchemaId) -> bool:
         """Return whether to look up a key's id. Binary keys can hold any number of unknown ones."""
         if schema_id in self._results:
             return True
         recent = list(self._unknown.values())[-UNKNOWN_KEYS_MAX:]
-        return schema_id > 0 and (len(recent) < UNKNOWN_KEYS_MAX or recent[0][0] < monotonic())
+        return schema_id != 0 and (len(recent) < UNKNOWN_KEYS_MAX or recent[0][0] < monotonic())
 
     def latest_id(self, subject: str) -> int | None:
         """Return the id of a subject's latest schema, or None if there is no such subject. Blocking and uncached."""
@@ -133,7 +133,10 @@ class Schemas:
         return with_id(schema_id, self.codec(schema_id).write_text(text))
 
     def cached(self, key: Hashable, load: Callable[[], T]) -> T:
-        """Return the result of `load`, which blocks and is called once for each key. May raise `SchemaPending`."""
+        """Return the result of `load`, which blocks and is called once for each key. May raise `SchemaPending`.
+
+        Numbers and strings are the keys of schema ids.
+        """
         result: T | None = self._results.get(key)
         if result is not None:
             return result
@@ -163,7 +166,7 @@ class Schemas:
         try:
             _put(self._results, key, result := load())
         except Exception as error:
-            if isinstance(key, int) and isinstance(error, ValueError):
+            if isinstance(key, int | str) and isinstance(error, ValueError):
                 _put(self._unknown, key, (monotonic() + UNKNOWN_FOR_S, str(error)))
             self._in_flight.pop(key, None)
             future.set_exception(error)
@@ -171,7 +174,7 @@ class Schemas:
             self._in_flight.pop(key, None)
             future.set_result(result)
 
-    def _load(self, schema_id: int) -> Codec:
+    def _load(self, schema_id: SchemaId) -> Codec:
         registry = self.registry()
         try:
             kind = self.run(registry.schema_type(schema_id))
@@ -183,7 +186,7 @@ class Schemas:
         return codec_of(schema_id, kind, texts, self._avro_reader)
 
 
-def codec_of(schema_id: int, kind: str, texts: Mapping[str, str], avro_reader: str | None = None) -> Codec:
+def codec_of(schema_id: SchemaId, kind: str, texts: Mapping[str, str], avro_reader: str | None = None) -> Codec:
     """Parse the result of `Registry.with_references`, or raise `ValueError` or `MissingExtra`."""
     try:
         if sum(map(len, texts.values())) > SCHEMA_BYTES_MAX:

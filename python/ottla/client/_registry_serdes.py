@@ -36,7 +36,7 @@ class Serializer:
         return self._to_subject(self._subject or default_subject, value)
 
     def _to_subject(self, subject: str, value: Any) -> bytes:
-        prefix, codec = self._schemas.cached(subject, partial(self._find, subject))
+        prefix, codec = self._schemas.cached((subject,), partial(self._find, subject))
         return prefix + self._write(codec, value)
 
     def _find(self, subject: str) -> tuple[bytes, Codec]:
