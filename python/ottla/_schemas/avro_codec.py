@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import io
 import json
 import re
@@ -20,31 +19,12 @@ from fastavro.validation import validate
 from msgspec import UNSET
 
 from ottla._schemas.avro import bounded_reader
+from ottla._schemas.avro_types import AVRO_LOGICAL, type_of_avro
 from ottla._schemas.codec import Codec
-from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, decimal_of, union_of, unscaled
+from ottla._schemas.types import Field, Kind, Type, decimal_of, unscaled
 from ottla._schemas.values import EPOCH, Convert, Converter, Mismatch
 
-_PRIMITIVES: Final[Mapping[str, Kind]] = {
-    "boolean": "boolean",
-    "bytes": "bytes",
-    "double": "double",
-    "fixed": "bytes",
-    "float": "float",
-    "int": "int",
-    "long": "long",
-    "string": "string",
-}
-_LOGICAL: Final[Mapping[tuple[str, str], Type]] = {
-    ("int", "date"): Type("date"),
-    ("string", "uuid"): Type("uuid"),
-    ("int", "time-millis"): Type("time"),
-    ("long", "time-micros"): Type("time", unit_us=1),
-    ("long", "timestamp-millis"): Type("timestamp"),
-    ("long", "timestamp-micros"): Type("timestamp", unit_us=1),
-    ("long", "local-timestamp-millis"): Type("local-timestamp"),
-    ("long", "local-timestamp-micros"): Type("local-timestamp", unit_us=1),
-}
-_WRITTEN: Final = {type_.kind: {"type": base, "logicalType": name} for (base, name), type_ in _LOGICAL.items()}
+_WRITTEN: Final = {type_.kind: {"type": base, "logicalType": name} for (base, name), type_ in AVRO_LOGICAL.items()}
 """The last entry of each kind, which has microseconds."""
 _OWN_KINDS: Final[Mapping[type, tuple[Kind, ...]]] = {
     bytes: ("bytes",),
@@ -114,7 +94,7 @@ class AvroCodec(Codec):
 
     @cached_property
     def type(self) -> Type:
-        return self._type(self._schema["fields"][0]["type"], Expansion(), ())
+        return type_of_avro(self._schema["fields"][0]["type"], self._named)
 
     def _read(self, payload: bytes) -> Any:
         return self._decode(payload)["value"]
@@ -130,45 +110,6 @@ class AvroCodec(Codec):
             )
         fastavro.schemaless_writer(out, self._schema, wrapped)
         return out.getvalue()
-
-    def _type(self, avro: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Type:
-        if expansion.is_exhausted(len(enclosing)):
-            return ANY
-        if isinstance(avro, list):
-            branches = [self._type(branch, expansion, enclosing) for branch in avro if branch != "null"]
-            return union_of(branches, nullable="null" in avro)
-        if isinstance(avro, str):
-            if avro in enclosing:
-                return Type("recursion", name=avro)
-            avro = self._named.get(avro) or {"type": avro}
-        return annotated(
-            self._plain(avro, expansion, enclosing), avro.get("connect.name"), avro.get("connect.parameters")
-        )
-
-    def _plain(self, avro: Mapping[str, Any], expansion: Expansion, enclosing: tuple[str, ...]) -> Type:
-        match base := avro["type"]:
-            case "record" | "error":
-                inner = (*enclosing, avro["name"])
-                fields = [_field(field, self._type(field["type"], expansion, inner)) for field in avro["fields"]]
-                return Type("record", name=avro["name"], fields=tuple(fields))
-            case "array" | "map":
-                element = self._type(avro["items" if base == "array" else "values"], expansion, (*enclosing, ""))
-                return Type("array" if base == "array" else "map", parts=(element,))
-            case "enum":
-                return Type("enum", name=avro["name"], symbols=tuple(avro["symbols"]))
-            case "bytes" | "fixed" if avro.get("logicalType") == "decimal":
-                return Type("decimal", precision=avro.get("precision", 38), scale=avro.get("scale", 0))
-        if base not in _PRIMITIVES:
-            return ANY
-        return _LOGICAL.get((base, str(avro.get("logicalType")))) or Type(_PRIMITIVES[base])
-
-
-def _field(avro: Mapping[str, Any], type_: Type) -> Field:
-    default = avro.get("default", UNSET)
-    if isinstance(default, str) and type_.kind in ("bytes", "decimal"):
-        data = default.encode("latin-1", errors="replace")
-        default = base64.b64encode(data).decode() if type_.kind == "bytes" else decimal_of(data, type_.scale)
-    return Field(avro["name"], type_, default, tuple(avro.get("aliases", ())))
 
 
 def has_union(type_: Type) -> bool:

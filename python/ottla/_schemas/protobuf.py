@@ -11,7 +11,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError
 
 from ottla._schemas.protobuf_imports import with_imports
-from ottla._schemas.protobuf_types import DATE, DECIMAL, TIME, TIMESTAMP
+from ottla._schemas.protobuf_types import DATE, DECIMAL, TIME, TIMESTAMP, is_map
 from ottla._schemas.types import decimal_of, unscaled
 
 Readers = Mapping[str, Callable[[Any], Any]]
@@ -33,10 +33,6 @@ def pool_of(files: Iterable[Any]) -> Any:
     for file in with_imports(files):
         pool.Add(file)
     return pool
-
-
-def is_map(field: Any) -> bool:
-    return field.message_type is not None and bool(field.message_type.GetOptions().map_entry)
 
 
 def write_indexes(path: Sequence[int]) -> bytes:

@@ -9,40 +9,19 @@ from functools import cached_property
 from typing import Any, Final
 
 from google.protobuf import descriptor_pb2, message_factory
-from msgspec.structs import replace
 
 from ottla._schemas import protobuf_types
 from ottla._schemas.codec import Codec
-from ottla._schemas.protobuf import MessageReader, fill, is_map, pool_of, read_indexes
+from ottla._schemas.protobuf import MessageReader, fill, pool_of, read_indexes
 from ottla._schemas.protobuf_imports import META
-from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, unscaled
+from ottla._schemas.protobuf_types import MESSAGES, SCALARS, type_of_message
+from ottla._schemas.types import Type, unscaled
 from ottla._schemas.values import Convert, Converter
 
-UNDECLARED_SCALE: Final = 18
-"""The scale of the column for a decimal whose field does not declare one. Each value has its own."""
 _FIELD: Final = descriptor_pb2.FieldDescriptorProto
-_SCALARS: Final[Mapping[Kind, str]] = {
-    "boolean": "BOOL",
-    "bytes": "BYTES",
-    "double": "DOUBLE",
-    "float": "FLOAT",
-    "int": "INT32 SINT32 SFIXED32",
-    "long": "INT64 SINT64 SFIXED64 UINT32 FIXED32",
-    "string": "STRING",
-    "unsigned": "UINT64 FIXED64",
-}
-"""The Protobuf types of each kind. The first one is used for writing."""
-_KINDS: Final = {_FIELD.Type.Value(f"TYPE_{name}"): kind for kind, names in _SCALARS.items() for name in names.split()}
-_WRITTEN: Final = {kind: names.split()[0] for kind, names in _SCALARS.items()} | dict.fromkeys(
+_WRITTEN: Final = {kind: names.split()[0] for kind, names in SCALARS.items()} | dict.fromkeys(
     ("enum", "uuid", "local-timestamp"), "STRING"
 )
-_MESSAGES: Final[Mapping[Kind, str]] = {
-    "timestamp": protobuf_types.TIMESTAMP,
-    "decimal": protobuf_types.DECIMAL,
-    "date": protobuf_types.DATE,
-    "time": protobuf_types.TIME,
-}
-_LOGICAL: Final = {name: kind for kind, name in _MESSAGES.items()}
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 
@@ -62,7 +41,7 @@ class ProtobufCodec(Codec):
     def type_of(self, payload: bytes) -> Type:
         path, _ = read_indexes(payload)
         if path not in self._types:
-            self._types[path] = _record(self._reader.message_type(path), Expansion(), ())
+            self._types[path] = type_of_message(self._reader.message_type(path))
         return self._types[path]
 
     def _read(self, payload: bytes) -> Any:
@@ -72,38 +51,6 @@ class ProtobufCodec(Codec):
         message = message_factory.GetMessageClass(self._reader.message_type((0,)))()
         fill(message, value if is_converted else self.convert(value))
         return b"\0" + bytes(message.SerializeToString())
-
-
-def _record(message_type: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Type:
-    name = message_type.full_name
-    if name in enclosing:
-        return Type("recursion", name=name)
-    fields = []
-    for field in message_type.fields:
-        type_ = _element(
-            field.message_type.fields_by_name["value"] if is_map(field) else field, expansion, (*enclosing, name)
-        )
-        if field.has_options:
-            params = protobuf_types.params_of(field.GetOptions())
-            type_ = annotated(type_, params.pop("connect.name", ""), params)
-        if field.is_repeated:
-            type_ = Type("map" if is_map(field) else "array", parts=(type_,))
-        fields.append(Field(field.name, replace(type_, nullable=True)))  # every field may be left unset
-    return Type("record", name=name, fields=tuple(fields))
-
-
-def _element(field: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Type:
-    if expansion.is_exhausted(len(enclosing)):
-        return ANY
-    if field.enum_type is not None:
-        return Type("enum", symbols=tuple(field.enum_type.values_by_name))
-    if field.message_type is None:
-        return Type(_KINDS[field.type])
-    if field.message_type.full_name == protobuf_types.DECIMAL:
-        return Type("decimal", scale=int(protobuf_types.params_of(field.GetOptions()).get("scale", UNDECLARED_SCALE)))
-    if field.message_type.full_name in _LOGICAL:
-        return Type(_LOGICAL[field.message_type.full_name])
-    return _record(field.message_type, expansion, enclosing)
 
 
 class AsWritten(Converter):
@@ -164,9 +111,9 @@ def _add_message(file: Any, record: Type, imports: set[str]) -> None:
             message.oneof_decl.add(name=f"_{field.name}")
         if type_.kind in _WRITTEN:
             made.type = _FIELD.Type.Value(f"TYPE_{_WRITTEN[type_.kind]}")
-        elif type_.kind in _MESSAGES:
-            made.type, made.type_name = _FIELD.TYPE_MESSAGE, f".{_MESSAGES[type_.kind]}"
-            imports.add(protobuf_types.file_of(_MESSAGES[type_.kind]))
+        elif type_.kind in MESSAGES:
+            made.type, made.type_name = _FIELD.TYPE_MESSAGE, f".{MESSAGES[type_.kind]}"
+            imports.add(protobuf_types.file_of(MESSAGES[type_.kind]))
             if type_.kind == "decimal" and field.type.kind != "map":
                 protobuf_types.set_params(made.options, {"precision": str(type_.precision), "scale": str(type_.scale)})
                 imports.add(META)

@@ -1,4 +1,4 @@
-"""The Protobuf messages that Confluent's serializers use for logical types. Requires `protobuf`.
+"""The translation of Protobuf messages into `Type`, with Confluent's logical types. Requires `protobuf`.
 
 The option `(confluent.field_meta)` holds what a field's type does not say, such as the scale of a decimal.
 """
@@ -10,14 +10,35 @@ from functools import cache
 from typing import Any, Final
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from msgspec.structs import replace
 
 from ottla._schemas.protobuf_imports import META, built_in
+from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated
 
 DECIMAL: Final = "confluent.type.Decimal"
 DATE: Final = "google.type.Date"
 TIME: Final = "google.type.TimeOfDay"
 TIMESTAMP: Final = "google.protobuf.Timestamp"
 _FIELD: Final = descriptor_pb2.FieldDescriptorProto
+UNDECLARED_SCALE: Final = 18
+SCALARS: Final[Mapping[Kind, str]] = {
+    "boolean": "BOOL",
+    "bytes": "BYTES",
+    "double": "DOUBLE",
+    "float": "FLOAT",
+    "int": "INT32 SINT32 SFIXED32",
+    "long": "INT64 SINT64 SFIXED64 UINT32 FIXED32",
+    "string": "STRING",
+    "unsigned": "UINT64 FIXED64",
+}
+"""The Protobuf types of each kind. The first one is used for writing."""
+_TYPES: Final = {
+    _FIELD.Type.Value(f"TYPE_{name}"): Type(kind, wire=name.lower())
+    for kind, names in SCALARS.items()
+    for name in names.split()
+}
+MESSAGES: Final[Mapping[Kind, str]] = {"timestamp": TIMESTAMP, "decimal": DECIMAL, "date": DATE, "time": TIME}
+_LOGICAL: Final = {name: kind for kind, name in MESSAGES.items()}
 
 
 def file_of(message: str) -> str:
@@ -48,3 +69,48 @@ def set_params(options: Any, params: Mapping[str, str]) -> None:
     holder = _options_class()()
     holder.meta.params.update(params)
     options.MergeFromString(holder.SerializeToString(deterministic=True))
+
+
+def is_map(field: Any) -> bool:
+    return field.message_type is not None and bool(field.message_type.GetOptions().map_entry)
+
+
+def type_of_message(message_type: Any) -> Type:
+    """Translate the descriptor of a message."""
+    return _record(message_type, Expansion(), ())
+
+
+def _record(message_type: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Type:
+    name = message_type.full_name
+    if name in enclosing:
+        return Type("recursion", name=name)
+    fields = []
+    for field in message_type.fields:
+        entry = field.message_type.fields_by_name if is_map(field) else None
+        type_ = _element(entry["value"] if entry else field, expansion, (*enclosing, name))
+        if field.has_options:
+            params = params_of(field.GetOptions())
+            type_ = annotated(type_, params.pop("connect.name", ""), params)
+        if entry:
+            key = _TYPES[entry["key"].type]
+            type_ = Type("map", parts=(type_,), key=None if key.kind == "string" else key)
+        elif field.is_repeated:
+            type_ = Type("array", parts=(type_,))
+        fields.append(Field(field.name, replace(type_, nullable=True), number=field.number))  # it may be left unset
+    return Type("record", name=name, fields=tuple(fields), wire="message")
+
+
+def _element(field: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Type:
+    if expansion.is_exhausted(len(enclosing)):
+        return ANY
+    if field.enum_type is not None:
+        symbols, numbers = zip(*((value.name, value.number) for value in field.enum_type.values), strict=True)
+        return Type("enum", symbols=symbols, numbers=numbers, wire="enum")
+    if field.message_type is None:
+        return _TYPES[field.type]
+    if field.message_type.full_name == DECIMAL:
+        scale = int(params_of(field.GetOptions()).get("scale", UNDECLARED_SCALE))
+        return Type("decimal", scale=scale, wire="message")
+    if field.message_type.full_name in _LOGICAL:
+        return Type(_LOGICAL[field.message_type.full_name], wire="message")
+    return _record(field.message_type, expansion, enclosing)

@@ -14,9 +14,12 @@ from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 Kind = Literal[
-    "any", "array", "boolean", "bytes", "date", "decimal", "double", "enum", "float", "int", "local-timestamp", "long",
-    "map", "record", "recursion", "string", "time", "timestamp", "union", "unsigned", "uuid",
+    "any", "array", "boolean", "bytes", "date", "decimal", "double", "enum", "float", "int", "json", "local-timestamp",
+    "long", "map", "null", "record", "recursion", "string", "time", "timestamp", "union", "unsigned", "uuid",
 ]  # fmt: skip
+US: Final = 1000
+MS: Final = 1000 * US
+"""Units of time, in nanoseconds."""
 NODES_MAX: Final = 10_000
 DEPTH_MAX: Final = 40
 DECIMAL_BYTES_MAX: Final = 16 << 10
@@ -33,10 +36,12 @@ class Field(Struct, frozen=True):
     type: Type
     default: Any = UNSET
     aliases: tuple[str, ...] = ()
+    number: int = 0
+    """The number of a Protobuf field, which identifies it in all versions of its message."""
 
 
 class Type(Struct, frozen=True):
-    """A type. The kind `recursion` stands for the enclosing record of the same name."""
+    """A type. The kind `recursion` stands for the enclosing record of the same name, and `json` for JSON in text."""
 
     kind: Kind
     nullable: bool = False
@@ -46,17 +51,32 @@ class Type(Struct, frozen=True):
     """The element of an array, the value of a map, or the branches of a union."""
     symbols: tuple[str, ...] = ()
     precision: int = 38
+    """The digits of a decimal. 0 means that there is no limit, and that each value has its own scale."""
     scale: int = 9
-    unit_us: int = 1000
+    unit_ns: int = MS
     """The unit of a time or a timestamp that is given as a number."""
     is_connect: bool = False
     """JSON holds the value as Connect writes it: times as numbers, and bytes and decimals in Base64."""
     connect_name: str = ""
     """The name of the Connect schema that this type was written from, such as `io.debezium.time.Date`."""
     connect_parameters: tuple[tuple[str, str], ...] = ()
+    wire: str = ""
+    """The format's own name of the stored type, such as `fixed` or `sint32`. `union` if a value names its branch."""
+    size: int = 0
+    """The bytes of an Avro `fixed`."""
+    aliases: tuple[str, ...] = ()
+    """The earlier names of a named Avro type."""
+    numbers: tuple[int, ...] = ()
+    """The numbers of a Protobuf enum's symbols."""
+    default_symbol: str = ""
+    """What an Avro enum reads for a symbol that it lacks."""
+    key: Type | None = None
+    """The key of a map, unless it is a string."""
 
 
 ANY: Final = Type("any", nullable=True)
+NULL: Final = Type("null", nullable=True)
+"""The inferred type of values that were all null so far."""
 
 
 class Expansion:
@@ -80,6 +100,15 @@ def union_of(branches: Sequence[Type], *, nullable: bool) -> Type:
     if len(flat) == 1:
         return replace(flat[0], nullable=nullable)
     return Type("union", nullable, parts=tuple(replace(branch, nullable=False) for branch in flat))
+
+
+def branch_names(union: Type) -> list[str]:
+    """Return a distinct name for each branch: that of a named type, without its namespace if possible, or its kind."""
+    full = [part.name or part.kind for part in union.parts]
+    for names in ([name.rpartition(".")[2] for name in full], [name.replace(".", "_") for name in full]):
+        if len({name.lower() for name in names}) == len(names):
+            return names
+    return [f"{name}_{position}" for position, name in enumerate(names, 1)]
 
 
 def annotated(type_: Type, name: Any, parameters: Any) -> Type:

@@ -321,11 +321,11 @@ def _scalar(type_: Type) -> Convert:
         case "date":
             return _date
         case "time":
-            return lambda value: _time(value, type_.unit_us)
+            return lambda value: _time(value, type_.unit_ns // 1000)
         case "timestamp":
-            return lambda value: _timestamp(value, type_.unit_us)
+            return lambda value: _timestamp(value, type_.unit_ns // 1000)
         case "local-timestamp":
-            return lambda value: _timestamp(value, type_.unit_us).astimezone(UTC).replace(tzinfo=None)
+            return lambda value: _timestamp(value, type_.unit_ns // 1000).astimezone(UTC).replace(tzinfo=None)
     return lambda value: value
 
 

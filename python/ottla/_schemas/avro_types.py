@@ -1,0 +1,85 @@
+"""The translation of Avro schemas into `Type`."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Mapping
+from typing import Any, Final
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from ottla._schemas.types import ANY, MS, US, Expansion, Field, Kind, Type, annotated, decimal_of, union_of
+
+_PRIMITIVES: Final[Mapping[str, Kind]] = {
+    "boolean": "boolean",
+    "bytes": "bytes",
+    "double": "double",
+    "fixed": "bytes",
+    "float": "float",
+    "int": "int",
+    "long": "long",
+    "string": "string",
+}
+AVRO_LOGICAL: Final[Mapping[tuple[str, str], Type]] = {
+    ("int", "date"): Type("date"),
+    ("string", "uuid"): Type("uuid"),
+    ("int", "time-millis"): Type("time", unit_ns=MS),
+    ("long", "time-micros"): Type("time", unit_ns=US),
+    ("long", "timestamp-millis"): Type("timestamp", unit_ns=MS),
+    ("long", "timestamp-micros"): Type("timestamp", unit_ns=US),
+    ("long", "local-timestamp-millis"): Type("local-timestamp", unit_ns=MS),
+    ("long", "local-timestamp-micros"): Type("local-timestamp", unit_ns=US),
+}
+
+
+def type_of_avro(avro: Any, named: Mapping[str, Any]) -> Type:
+    """Translate a valid schema with full names. `named` has the definitions of the named types."""
+    return _Translation(named).type_of(avro, ())
+
+
+class _Translation:
+    def __init__(self, named: Mapping[str, Any]) -> None:
+        self._named, self._expansion = named, Expansion()
+
+    def type_of(self, avro: Any, enclosing: tuple[str, ...]) -> Type:
+        if self._expansion.is_exhausted(len(enclosing)):
+            return ANY
+        if isinstance(avro, list):
+            rest = [branch for branch in avro if branch not in ("null", {"type": "null"})]
+            found = union_of([self.type_of(branch, enclosing) for branch in rest], nullable=len(rest) < len(avro))
+            return replace(found, wire="union") if found.kind == "union" else found
+        if isinstance(avro, str):
+            if avro in enclosing:
+                return Type("recursion", name=avro)
+            avro = self._named.get(avro) or {"type": avro}
+        found = self._plain(avro, enclosing)
+        if found.kind == "any":
+            return found
+        if avro["type"] in ("record", "error", "enum", "fixed"):
+            found = replace(found, name=avro["name"], aliases=tuple(avro.get("aliases", ())), size=avro.get("size", 0))
+        return annotated(replace(found, wire=avro["type"]), avro.get("connect.name"), avro.get("connect.parameters"))
+
+    def _plain(self, avro: Mapping[str, Any], enclosing: tuple[str, ...]) -> Type:
+        match base := avro["type"]:
+            case "record" | "error":
+                inner = (*enclosing, avro["name"])
+                return Type("record", fields=tuple(_field(f, self.type_of(f["type"], inner)) for f in avro["fields"]))
+            case "array" | "map":
+                element = self.type_of(avro["items" if base == "array" else "values"], (*enclosing, ""))
+                return Type("array" if base == "array" else "map", parts=(element,))
+            case "enum":
+                return Type("enum", symbols=tuple(avro["symbols"]), default_symbol=avro.get("default") or "")
+            case "bytes" | "fixed" if avro.get("logicalType") == "decimal":
+                return Type("decimal", precision=avro.get("precision", 38), scale=avro.get("scale", 0))
+        if base not in _PRIMITIVES:
+            return ANY
+        return AVRO_LOGICAL.get((base, str(avro.get("logicalType")))) or Type(_PRIMITIVES[base])
+
+
+def _field(avro: Mapping[str, Any], type_: Type) -> Field:
+    default = avro.get("default", UNSET)
+    if isinstance(default, str) and type_.kind in ("bytes", "decimal"):
+        data = default.encode("latin-1", errors="replace")
+        default = base64.b64encode(data).decode() if type_.kind == "bytes" else decimal_of(data, type_.scale)
+    return Field(avro["name"], type_, default, tuple(avro.get("aliases", ())))

@@ -1,0 +1,148 @@
+"""The logical types of Kafka Connect and Debezium, by the name of their schema.
+
+A format stores such a value as a plain number, text or bytes, and only the name says what it means. The names and
+units are those of `org.apache.kafka.connect.data` and of Debezium's `io.debezium.time` and `io.debezium.data`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from functools import partial
+from typing import Any, Final
+from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ottla._common.iso_times import parse_date, parse_datetime
+from ottla._schemas.types import MS, US, Kind, Type, decimal_of, unscaled
+
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+DAY: Final = 86_400_000 * MS
+INFINITE: Final = {"infinity": 9_223_372_036_825_200_000, "-infinity": -9_223_372_036_832_400_000}
+"""PostgreSQL's infinite timestamps, as the numbers that Debezium writes in any unit."""
+_MICROSECOND: Final = timedelta(microseconds=1)
+_LOCAL_EPOCH: Final = EPOCH.replace(tzinfo=None)
+
+
+class Logical(Struct, frozen=True):
+    """A logical type. `base` is the kind that is stored, and `unit_ns` the unit of a date or a time in a number."""
+
+    kind: Kind
+    base: Kind
+    unit_ns: int = 0
+
+
+LOGICAL: Final[Mapping[str | None, Logical]] = {
+    "org.apache.kafka.connect.data.Date": Logical("date", "int", DAY),
+    "org.apache.kafka.connect.data.Decimal": Logical("decimal", "bytes"),
+    "org.apache.kafka.connect.data.Time": Logical("time", "int", MS),
+    "org.apache.kafka.connect.data.Timestamp": Logical("timestamp", "long", MS),
+    "io.debezium.time.Date": Logical("date", "int", DAY),
+    "io.debezium.time.IsoDate": Logical("date", "string"),
+    "io.debezium.time.Time": Logical("time", "int", MS),
+    "io.debezium.time.MicroTime": Logical("time", "long", US),
+    "io.debezium.time.NanoTime": Logical("time", "long", 1),
+    "io.debezium.time.IsoTime": Logical("time", "string"),
+    "io.debezium.time.ZonedTime": Logical("time", "string"),
+    "io.debezium.time.Timestamp": Logical("local-timestamp", "long", MS),
+    "io.debezium.time.MicroTimestamp": Logical("local-timestamp", "long", US),
+    "io.debezium.time.NanoTimestamp": Logical("local-timestamp", "long", 1),
+    "io.debezium.time.IsoTimestamp": Logical("local-timestamp", "string"),
+    "io.debezium.time.ZonedTimestamp": Logical("timestamp", "string"),
+    "io.debezium.data.Json": Logical("json", "string"),
+    "io.debezium.data.Uuid": Logical("uuid", "string"),
+    "io.debezium.data.VariableScaleDecimal": Logical("decimal", "record"),
+}
+
+
+def logical_type(type_: Type) -> Type:
+    """Return what a type means by its `connect_name`. Its parts stay as they are, and `wire` keeps the stored kind."""
+    found = LOGICAL.get(type_.connect_name)
+    if found is None or type_.kind not in (found.base, "long" if found.base == "int" else found.base):
+        return type_
+    meant = replace(type_, kind=found.kind, unit_ns=found.unit_ns or US, wire=type_.wire or type_.kind)
+    if found.kind != "decimal":
+        return meant
+    if found.base == "record":
+        return replace(meant, precision=0, scale=0)
+    parameters = dict(type_.connect_parameters)
+    try:
+        precision = int(parameters.get("connect.decimal.precision", 38))
+        return replace(meant, precision=precision, scale=int(parameters["scale"]))
+    except (KeyError, ValueError):
+        return type_
+
+
+def reader_of(logical: Logical, scale: int = 0) -> Callable[[Any], Any]:
+    """Return the conversion from a stored value to a `date`, `time`, `datetime`, `Decimal`, `UUID` or JSON text.
+
+    It raises `ValueError` for what Python cannot hold: an infinite time, a time of day outside one day, or a number
+    with a fraction of a microsecond. A time of day is naive and in UTC.
+    """
+    if logical.unit_ns:
+        return partial(moment_of, logical.kind, logical.unit_ns)
+    if logical.base == "record":
+        return lambda found: decimal_of(found["value"], found["scale"])
+    if logical.kind == "decimal":
+        return lambda data: decimal_of(data, scale)
+    return {"json": str, "uuid": UUID}.get(logical.kind) or partial(parse_moment, logical.kind)
+
+
+def writer_of(logical: Logical, scale: int = 0) -> Callable[[Any], Any]:
+    """Return the inverse of `reader_of`. A time is rounded down to its unit, and a decimal may raise `ValueError`."""
+    if logical.unit_ns:
+        return lambda value: nanoseconds_of(value) // logical.unit_ns
+    if logical.base == "record":
+        return _with_scale
+    if logical.kind == "decimal":
+        return lambda value: unscaled(value, scale)
+    return str if logical.kind in ("json", "uuid") else _zulu
+
+
+def moment_of(kind: Kind, unit_ns: int, number: int) -> Any:
+    """Convert a number of units since 1970, or since midnight, to a value of this kind. May raise `ValueError`."""
+    microseconds, rest = divmod(number * unit_ns, US)
+    if rest:
+        raise ValueError(f"{number} ns has a fraction of a microsecond, which Python's times cannot hold")
+    if kind == "time" and not 0 <= number * unit_ns < DAY:
+        raise ValueError(f"{microseconds} µs is not a time of day")
+    try:
+        moment = (EPOCH if kind == "timestamp" else _LOCAL_EPOCH) + microseconds * _MICROSECOND
+    except OverflowError:
+        raise ValueError(f"{number} is not a {kind} between the years 1 and 9999") from None
+    return moment.date() if kind == "date" else moment.time() if kind == "time" else moment
+
+
+def parse_moment(kind: Kind, text: str) -> Any:
+    """Parse ISO 8601 text as a value of this kind, in UTC. May raise `ValueError`."""
+    if kind == "date":
+        return parse_date(text.removesuffix("Z"))
+    moment = datetime.combine(EPOCH.date(), time.fromisoformat(text)) if kind == "time" else parse_datetime(text)
+    try:
+        moment = moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)
+    except OverflowError:
+        raise ValueError(f"{text} is not between the years 1 and 9999 in UTC") from None
+    return moment.time() if kind == "time" else moment if kind == "timestamp" else moment.replace(tzinfo=None)
+
+
+def nanoseconds_of(value: date | time) -> int:
+    """Return the time since 1970, or since midnight for a time of day. A naive value is treated as UTC."""
+    if isinstance(value, time):
+        return nanoseconds_of(datetime.combine(EPOCH.date(), value)) % DAY
+    if not isinstance(value, datetime):
+        return (value - EPOCH.date()).days * DAY
+    return (value - (EPOCH if value.tzinfo else _LOCAL_EPOCH)) // _MICROSECOND * US
+
+
+def _with_scale(value: Decimal) -> dict[str, Any]:
+    scale = max(0, -int(value.as_tuple().exponent))
+    return {"scale": scale, "value": unscaled(value, scale)}
+
+
+def _zulu(value: date | time) -> str:
+    kind: Kind = "time" if isinstance(value, time) else "local-timestamp" if isinstance(value, datetime) else "date"
+    text = moment_of(kind, 1, nanoseconds_of(value)).isoformat()
+    return f"{text.rstrip('0') if '.' in text else text}Z"
