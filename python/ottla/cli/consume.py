@@ -14,6 +14,7 @@ import typer
 
 from ottla._common.extras import MissingExtra
 from ottla._schemas.framing import is_framed
+from ottla._schemas.subjects import subject_for
 from ottla.cli.clients import REACH_TIMEOUT_MS, explain_missing_topic, find_topic, reach
 from ottla.cli.completion import complete_groups, complete_topics
 from ottla.cli.interruption import Interruption
@@ -145,7 +146,7 @@ def _deserializers(schemas: Schemas, topic: str, *, keys: bool) -> dict[str, Any
     """Return the consumer's keywords. Plain values are printed as they are, unless the topic has a schema."""
     from ottla._schemas.values import to_json
 
-    subject = f"{topic}-value"
+    subject = subject_for(topic)
 
     def of_value(data: bytes) -> bytes:
         if not is_framed(data) and not schemas.cached((subject,), lambda: schemas.latest_id(subject) is not None):

@@ -10,6 +10,7 @@ import typer
 
 from ottla._schemas.framing import with_id
 from ottla._schemas.lookup import Schemas
+from ottla._schemas.subjects import subject_for
 from ottla.errors import ErrorCode, KafkaError
 
 FORMATS: Final = {".avsc": "AVRO", ".proto": "PROTOBUF", ".json": "JSON"}
@@ -30,7 +31,7 @@ class LineEncoder:
     ) -> None:
         if file is not None and file.suffix not in FORMATS:
             raise typer.BadParameter(f"--schema takes a file that ends with one of {', '.join(FORMATS)}")
-        name = subject or f"{topic}-value"
+        name = subject or subject_for(topic)
         try:
             if file is None:
                 value_id = schemas.latest_id(name)
@@ -40,7 +41,7 @@ class LineEncoder:
             if value_id is None and (is_required or subject):
                 raise ValueError(f"the registry has no subject {name}: register a schema with --schema FILE")
             self._value = _writer(schemas, value_id)
-            self._key = _writer(schemas, schemas.latest_id(f"{topic}-key") if has_keys else None)
+            self._key = _writer(schemas, schemas.latest_id(subject_for(topic, is_key=True)) if has_keys else None)
         except ValueError as error:
             raise KafkaError(ErrorCode.INVALID_RECORD, f"nothing is written to {topic}: {error}") from None
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
 from ottla._common import fast_json
 from ottla._common.extras import needs_extra
+from ottla._schemas.subjects import subject_for
 
 if TYPE_CHECKING:
     import ssl
@@ -46,7 +47,7 @@ class Serde(Generic[T]):
     def serializer_for(self, topic: str | None, *, is_key: bool = False) -> Callable[[T], bytes]:
         """Return `serialize` for a topic's values or keys. A registry serde derives its default subject from that."""
         for_topic = getattr(self.serialize, "for_topic", None)
-        return partial(for_topic, f"{topic}-{'key' if is_key else 'value'}") if for_topic and topic else self.serialize
+        return partial(for_topic, subject_for(topic, is_key=is_key)) if for_topic and topic else self.serialize
 
     async def serialize_async(self, value: T) -> bytes:
         """Like `serialize`, but wait for a schema registry without blocking the event loop, as the producer does."""

@@ -9,6 +9,7 @@ from ottla._common.extras import MissingExtra
 from ottla._common.fast_json import loads
 from ottla._schemas.framing import split_id
 from ottla._schemas.lookup import codec_of
+from ottla._schemas.subjects import subject_for
 from ottla._schemas.values import Convert
 from ottla.connect.api import DataError, Schema, Setting
 from ottla.connect.convert.json import JsonConfig, JsonConverter
@@ -81,7 +82,9 @@ class AutoConverter(SchemaConverter):
             if len(self._is_key_framed) >= _IDS_MAX:
                 self._is_key_framed.clear()
             try:
-                self._is_key_framed[topic, beginning] = bool(self._run(self._registry.latest_id(f"{topic}-key")))
+                self._is_key_framed[topic, beginning] = bool(
+                    self._run(self._registry.latest_id(subject_for(topic, is_key=True)))
+                )
             except DataError:
                 self._is_key_framed[topic, beginning] = False
         return self._is_key_framed[topic, beginning]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Annotated, Any, ClassVar, TypeVar
 
 from ottla._config.definition import ConfigError
@@ -12,6 +13,7 @@ from ottla._http.credentials import Credentials
 from ottla._schemas.client import run
 from ottla._schemas.core import Operation, Registry, RequestRejected, url_problem
 from ottla._schemas.framing import split_id, with_id
+from ottla._schemas.subjects import subject_for
 from ottla.connect.api import DataError, Secret, Setting
 from ottla.connect.convert.json_values import decoder, encoder, read_json, write_json
 from ottla.connect.convert.names import with_allowed_names
@@ -85,7 +87,7 @@ class SchemaConverter:
     def __init__(self, config: RegistryConfig, *, is_key: bool = False) -> None:
         self._registry, self._credentials = Registry(config.schema_registry_url), config.credentials()
         self._register = config.auto_register_schemas
-        self._suffix = "-key" if is_key else "-value"
+        self._subject = partial(subject_for, is_key=is_key)
         self._writers: PerSchema[Write] = PerSchema(self._writer)
         self._readers: dict[int, Read] = {}
 
@@ -96,7 +98,7 @@ class SchemaConverter:
             raise DataError(f"{type(self).__name__} needs a value with a schema")
         text, write = self._writers(schema)
         schema_id = self._run(
-            self._registry.schema_id(topic + self._suffix, text, self.schema_type, register=self._register)
+            self._registry.schema_id(self._subject(topic), text, self.schema_type, register=self._register)
         )
         return with_id(schema_id, write(value))
 

@@ -17,6 +17,7 @@ from ottla._native import ConsumerRecord, RecordSlice
 from ottla._schemas.framing import is_framed, split_id
 from ottla._schemas.lookup import Schemas
 from ottla._schemas.pending import RegistryUnavailable
+from ottla._schemas.subjects import subject_for
 from ottla._schemas.types import ANY, NODES_MAX, Expansion, Field, Type
 from ottla._schemas.values import RowConverter, from_connect, is_json_column, mapped, to_text, width_of
 from ottla.client._consumer.arrow import load_pyarrow, record_batch
@@ -152,7 +153,7 @@ class Rows:
 
     def _find_type(self, sample: Callable[[], list[Sampled]]) -> tuple[Type, Callable[[bytes], Any]]:
         if (schemas := self._schemas) is not None:
-            if (latest_id := schemas.latest_id(f"{self._topic}-value")) is not None:
+            if (latest_id := schemas.latest_id(subject_for(self._topic))) is not None:
                 latest = schemas.codec(latest_id)
                 if latest.format == "PROTOBUF" and sample():  # the records say which message of the file is used
                     with suppress(ValueError):

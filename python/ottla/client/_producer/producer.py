@@ -17,6 +17,7 @@ import anyio
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import Delivery, RecordAccumulator
 from ottla._schemas.pending import DEFERS, SchemaPending
+from ottla._schemas.subjects import subject_for
 from ottla.client._base import Client
 from ottla.client._configuration import PRODUCER, accepts_config
 from ottla.client._deferred import wait_for_schema
@@ -296,11 +297,15 @@ class Producer(Client, Generic[K, V]):
         token = DEFERS.set(True)
         try:
             if key is not None and self._key_serializer is not None:
-                for_topic = topic and self._key_for_topic
-                key = for_topic(f"{topic}-key", key) if for_topic else self._key_serializer(key)
+                for_topic = self._key_for_topic
+                key = (
+                    for_topic(subject_for(topic, is_key=True), key)
+                    if topic and for_topic
+                    else self._key_serializer(key)
+                )
             if value is not None and self._value_serializer is not None:
-                for_topic = topic and self._value_for_topic
-                value = for_topic(f"{topic}-value", value) if for_topic else self._value_serializer(value)
+                for_topic = self._value_for_topic
+                value = for_topic(subject_for(topic), value) if topic and for_topic else self._value_serializer(value)
         finally:
             DEFERS.reset(token)
         return key, value

@@ -17,6 +17,7 @@ from starlette.responses import Response
 
 from ottla._common.time_limit import TimeLimitExceeded, call_within
 from ottla._schemas.codec import FORMAT_NAMES
+from ottla._schemas.subjects import topic_of
 from ottla.client import AclOperation
 from ottla.console.filters import BadInput
 from ottla.console.site import Handler, PageError, Site, integer, is_poll, matching, name_of, paged, pairs, segment
@@ -46,7 +47,7 @@ async def _visible(site: Site, names: list[str]) -> list[str]:
     async with site.request_slot():
         await site.watcher.poll_metadata()
     topics = site.snapshot.topics
-    return [name for name in names if name.endswith(("-key", "-value")) and name.rpartition("-")[0] in topics]
+    return [name for name in names if topic_of(name) in topics]
 
 
 async def subjects(site: Site, request: Request) -> Response:
