@@ -22,7 +22,7 @@ from ottla.connect.access import Access
 from ottla.connect.api import ConnectError, struct
 from ottla.connect.plugins import find
 from ottla.connect.settings import InvalidConfig, read_config
-from tests.kit import tables
+from tests.kit import sinks, tables
 from tests.kit.tables import TIDY, Topic, Writer, read, sync, table_at
 
 
@@ -386,3 +386,15 @@ def test_a_filter_finds_nan(topic: Topic, tmp_path: Path) -> None:
         topic.add({"x": number}, schema=struct({"x": api.FLOAT64}))
     assert sync(topic, tmp_path) == []
     assert [len(table_at(tmp_path).scan(row_filter=test).to_arrow()) for test in ("x is nan", "x != 3")] == [1, 1]
+
+
+@pytest.mark.parametrize("has_schema", [False, True])
+def test_flattened_events_keep_unchanged_values(topic: Topic, tmp_path: Path, has_schema: bool) -> None:
+    schema = struct(sinks.LARGE_SCHEMAS) if has_schema else None
+    changed = {"text": "changed"}
+    for batch in ([(1, sinks.LARGE), (2, sinks.LARGE), (1, {})], [(2, {}), (1, changed), (1, {}), (1, {}), (3, {})]):
+        for key, row in batch:
+            topic.add(sinks.OMITTED | row | {"n": len(topic.partitions[0])}, b"%d" % key, schema)
+        rejected = sync(topic, tmp_path, upsert=True)
+    assert read(tmp_path) == [sinks.LARGE | {"n": 3}, sinks.LARGE | changed | {"n": 6}]
+    assert [(offset, "leaves out text, data" in error) for offset, error in rejected] == [(7, True)]

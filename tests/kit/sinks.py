@@ -15,6 +15,14 @@ from ottla.client import ProducerRecord
 from ottla.connect import api
 
 PARTITION = api.TopicPartition("t", 0)
+_MARK = "__debezium_unavailable_value"
+LARGE = {"text": "large", "data": b"\xff", "texts": ["a", "b"], "blobs": [b"\0"], "numbers": [1, 2]}
+OMITTED = dict(zip(LARGE, (_MARK, _MARK.encode(), [_MARK], [_MARK.encode()], list(_MARK.encode())), strict=True))
+"""What Debezium writes for `LARGE` in an update that does not change it."""
+LARGE_SCHEMAS = dict(
+    zip(LARGE, (api.STRING, api.BYTES, *map(api.array, (api.STRING, api.BYTES, api.INT32))), strict=True)
+)
+LARGE_SCHEMAS["n"] = api.INT32
 
 
 def rows_of(files: Mapping[str, bytes]) -> list[Any]:

@@ -11,7 +11,9 @@ from ottla._http.credentials import Credentials
 from ottla._objects.opening import open_store
 from ottla._objects.store import Store
 from ottla.connect.api import ConfigError, Secret, Setting
+from ottla.connect.connectors.changes.envelope import UNAVAILABLE
 from ottla.connect.connectors.http_sink import check_url
+from ottla.connect.connectors.upserts import Placeholder
 from ottla.connect.paths import local_path
 from ottla.connect.settings import other_security_keys, texts_of
 
@@ -46,7 +48,7 @@ class IcebergConfig:
     ] = "fail"
     unavailable_value_placeholder: Annotated[
         str, Setting("What change events hold instead of an unchanged large value.")
-    ] = "__debezium_unavailable_value"
+    ] = UNAVAILABLE
     store_url: Annotated[
         str | None, Setting("The URL of an S3-compatible store. Default: AWS_ENDPOINT_URL.", check=check_url)
     ] = None
@@ -102,6 +104,10 @@ class IcebergConfig:
             "secret_access_key": self.aws_secret_access_key and self.aws_secret_access_key.reveal(),
         }
         return {name: value for name, value in options.items() if value}
+
+    @cached_property
+    def placeholder(self) -> Placeholder:
+        return Placeholder(self.unavailable_value_placeholder)
 
     def store(self) -> Store:
         return open_store(self.location, options=self._s3_options)

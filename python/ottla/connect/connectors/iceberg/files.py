@@ -6,6 +6,7 @@ import io
 import re
 import struct
 import uuid
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -47,6 +48,8 @@ OWN_NAME: Final = re.compile(
 sequence number of the oldest. It has the form of a UUID, because SeaweedFS's table buckets accept no other manifests.
 """
 ROW_GROUP_BYTES: Final = 32 << 20
+KEYED_COLUMN_BYTES: Final = 512 << 10
+"""The size of the largest column in a row group of an upsert table. Reading one unchanged value decodes that much."""
 _BOUND_BYTES_MAX: Final = 64
 _BOUNDS: Final = {"INT32": struct.Struct("<i"), "INT64": struct.Struct("<q"), "BOOLEAN": struct.Struct("?")}
 _ALIASES: Final = re.compile(r"^(?:(file):/+|(s3)[an]?://|/)")
@@ -78,19 +81,27 @@ def _with_statistics(fields: Any, prefix: str = "") -> Iterator[str]:
             yield prefix + field.name
 
 
-def encode(batches: Iterable[Any], schema: Any, *, bound_bytes_max: int = _BOUND_BYTES_MAX) -> Encoded:
+def encode(
+    batches: Iterable[Any], schema: Any, *, is_keyed: bool = False, bound_bytes_max: int = _BOUND_BYTES_MAX
+) -> Encoded:
     """Write record batches as Parquet, with the columns and the field ids of `schema`."""
     out, group, group_bytes = pa.BufferOutputStream(), [], 0
     options = {"dictionary_pagesize_limit": 1 << 17, "write_statistics": list(_with_statistics(schema))}
     with pq.ParquetWriter(out, schema, compression="zstd", store_schema=False, **options) as w:
+
+        def write() -> None:
+            table = pa.Table.from_batches(group)
+            widest = max(column.nbytes for column in table.columns)
+            w.write_table(table, max(1, len(table) * KEYED_COLUMN_BYTES // max(1, widest)) if is_keyed else None)
+
         for part in (part for batch in batches if len(batch) for part in conformed_slices(batch, schema)):
             group.append(part)
             group_bytes += part.nbytes
             if group_bytes >= ROW_GROUP_BYTES:
-                w.write_table(pa.Table.from_batches(group))
+                write()
                 group, group_bytes = [], 0
         if group:
-            w.write_table(pa.Table.from_batches(group))
+            write()
     content = out.getvalue()
     footer = pq.read_metadata(pa.BufferReader(content))
     return Encoded(content, footer.num_rows, _metrics(footer, schema, bound_bytes_max) if footer.num_rows else {})
@@ -195,8 +206,8 @@ class _DeleteManifestWriter(ManifestWriterV2):
 class Files:
     """Access to the files below a table's location. Whatever the metadata says, nothing outside it is used."""
 
-    def __init__(self, store: Store) -> None:
-        self.store, self.location = store, normalized(store.url)
+    def __init__(self, store: Store, *, is_keyed: bool = False) -> None:
+        self.store, self.location, self.is_keyed = store, normalized(store.url), is_keyed
 
     def checked(self, key: str) -> str:
         """Check a key just before its use, because a link in a local directory may lead elsewhere."""
@@ -229,21 +240,25 @@ class Files:
         source = _Ranges(self.store, self.key_of(file.file_path), file.file_size_in_bytes)
         return pq.ParquetFile(pa.PythonFile(source, "r"), pre_buffer=False)
 
-    def batches(self, file: DataFile, schema: Any, *, whole: bool = False, row: int | None = None) -> Iterator[Any]:
-        """Yield a data file's rows, or only the one at position `row`. Columns are matched with `schema` by id."""
+    def batches(
+        self, file: DataFile, schema: Any, *, whole: bool = False, rows: Sequence[int] | None = None
+    ) -> Iterator[Any]:
+        """Yield the rows of a data file, or those at the sorted positions `rows`. Columns are matched by id."""
         parquet, wanted = self.parquet(file, whole=whole), {id_of(field) for field in schema}
         stored = [field for field in parquet.schema_arrow if id_of(field) in wanted] or [parquet.schema_arrow[0]]
-        current = list(renamed(pa.struct(stored), schema))
-        for number in range(parquet.num_row_groups):
-            if row is not None and row >= (rows := parquet.metadata.row_group(number).num_rows):
-                row -= rows
-                continue
-            group = parquet.read_row_group(number, [field.name for field in stored], use_threads=False)
-            for batch in (group if row is None else group.slice(row, 1)).to_batches(20_000):
-                arrays = [batch.column(old.name).view(new.type) for old, new in zip(stored, current, strict=True)]
-                yield from conformed_slices(pa.RecordBatch.from_arrays(arrays, [f.name for f in current]), schema)
-            if row is not None:
-                return
+        current, names = renamed(pa.struct(stored), schema), [field.name for field in stored]
+        footer, parts, end = parquet.metadata, [], 0
+        for number in range(footer.num_row_groups):
+            start, end = end, end + footer.row_group(number).num_rows
+            if rows is None:
+                parts.append(parquet.read_row_group(number, names, use_threads=False))
+            elif own := [row - start for row in rows[bisect_left(rows, start) : bisect_left(rows, end)]]:
+                parts.append(parquet.read_row_group(number, names, use_threads=False).take(pa.array(own, pa.int64())))
+            if parts and (rows is None or rows[-1] < end):
+                for batch in pa.concat_tables(parts).combine_chunks().to_batches(20_000):
+                    arrays = [column.view(new.type) for column, new in zip(batch.columns, current, strict=True)]
+                    yield from conformed_slices(pa.RecordBatch.from_arrays(arrays, current.names), schema)
+                parts = []
 
 
 class SnapshotFiles:

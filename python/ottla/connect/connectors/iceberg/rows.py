@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -13,9 +13,10 @@ import pyarrow.compute as pc
 from ottla._native import RecordSlice
 from ottla.client.lowlevel import record_batch
 from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord, struct
-from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY
+from ottla.connect.connectors import upserts
 from ottla.connect.connectors.footprint import CELLS_MAX, too_large
-from ottla.connect.connectors.iceberg.columns import KAFKA_COLUMNS, KEY, check_names, footprint_of, merged
+from ottla.connect.connectors.iceberg.columns import KAFKA_COLUMNS, KEY, check_names, conformed, footprint_of, merged
+from ottla.connect.connectors.iceberg.config import IcebergConfig
 from ottla.connect.connectors.iceberg.keys import Version
 from ottla.connect.connectors.iceberg.values import Typed, declared, inferred, shape_of
 from ottla.connect.schema import PerSchema
@@ -43,7 +44,8 @@ class Change(NamedTuple):
     key: bytes | None
     row: dict[str, Any] | None
     schema: Schema | None
-    is_event: bool = False
+    omitted: Sequence[str] = ()
+    """The columns that keep their values. They are null in `row`."""
     is_truncation: bool = False
 
 
@@ -57,28 +59,11 @@ def key_of(record: SinkRecord) -> bytes | None:
     return (key if isinstance(key, str) else _KEY_TEXT(key)).encode(errors="surrogatepass")
 
 
-def is_moved_away(change: Change) -> bool:
-    """Return whether this is the deletion with which PostgreSQL's change of a key begins.
-
-    The insertion that follows leaves out the row's large values.
-    """
-    record = change.record
-    if change.row is not None or not change.is_event or not any(header.key == NEW_KEY for header in record.headers):
-        return False
-    return isinstance(source := record.value.get("source"), dict) and source.get("connector") == "postgresql"
-
-
 def old_keys(record: SinkRecord) -> list[bytes]:
     """Return the possible identities of a row's previous key, if the record changes the key."""
-    found: list[bytes] = []
-    for key in (header.value for header in record.headers if header.key == OLD_KEY):
-        if isinstance(key, bytes | str):
-            found.append(key if isinstance(key, bytes) else key.encode(errors="surrogatepass"))
-        with suppress(ValueError, TypeError, RecursionError):
-            fields = json.loads(key) if isinstance(key, bytes | str) else key
-            is_wrapped = isinstance(fields, dict) and fields.keys() == {"schema", "payload"}
-            found.append(_KEY_TEXT(fields["payload"] if is_wrapped else fields).encode(errors="surrogatepass"))
-    return found
+    found = upserts.old_keys(record) if record.headers else ()
+    texts = (key if isinstance(key, bytes | str) else _KEY_TEXT(key) for key in found)
+    return [text if isinstance(text, bytes) else text.encode(errors="surrogatepass") for text in texts]
 
 
 def is_event(names: Any) -> bool:
@@ -86,10 +71,10 @@ def is_event(names: Any) -> bool:
     return "op" in names and "after" in names and ("source" in names or "before" in names)
 
 
-def change_of(record: SinkRecord, *, upsert: bool) -> Change:
+def change_of(record: SinkRecord, config: IcebergConfig) -> Change:
     """Interpret a record, or raise `DataError`."""
-    key, row, schema = key_of(record), record.value, record.value_schema
-    if is_change := upsert and isinstance(row, dict) and is_event(row):
+    key, row, schema, upsert = key_of(record), record.value, record.value_schema, config.upsert
+    if upsert and isinstance(row, dict) and is_event(row):
         operation = row["op"]
         if operation == "t":
             return Change(record, None, None, None, is_truncation=True)
@@ -102,16 +87,17 @@ def change_of(record: SinkRecord, *, upsert: bool) -> Change:
         row, schema = {"value": row}, _wrapped(schema)
     if row is not None and not isinstance(row, dict):
         raise DataError(f"the value is a {type(row).__name__}, and a row needs an object: see the transform HoistField")
-    return Change(record, key, row, schema, is_change)
+    if upsert and row and (omitted := config.placeholder.columns(row, schema)):
+        return Change(record, key, row | dict.fromkeys(omitted), schema, omitted)
+    return Change(record, key, row, schema)
 
 
-def converted(changes: Sequence[Change], columns: Any, kept: Mapping[str, Any] | None = None) -> tuple[Any, Any]:
+def converted(changes: Sequence[Change], columns: Any) -> tuple[Any, Any]:
     """Return the changes as a record batch, and the value columns that it needs.
 
     Args:
         changes: The changes. One without a row becomes a row of nulls.
         columns: The value columns so far, as a struct type.
-        kept: Values from the table that replace those of each row.
 
     Raises:
         DataError: A row does not fit the columns.
@@ -125,7 +111,7 @@ def converted(changes: Sequence[Change], columns: Any, kept: Mapping[str, Any] |
                 columns = merged(columns, inferred(shape) if schema is None else _declared(schema)[0])
             if schema is not None and (convert := _declared(schema)[1]) is not None:
                 row = convert(row)
-            rows.append({**row, **kept} if kept else row)
+            rows.append(row)
         if columns != before:
             check_names(columns)
         if not footprint_of(columns).fits(rows):
@@ -206,6 +192,51 @@ def from_json(records: RecordSlice, schema: Any, key_prefixes: Sequence[bytes]) 
     return pa.RecordBatch.from_arrays([*values.columns, *kafka], names), raw.column("value").is_null()
 
 
+def may_omit(records: RecordSlice, batch: Any, placeholder: upserts.Placeholder) -> bool:
+    """Return whether a value of these records, whose rows are `batch`, may be the placeholder."""
+    data = bytes(record_batch(records).column("value").buffers()[2] or b"")
+    lengths = (pc.list_value_length(column) for column in batch.columns[:-1] if pa.types.is_list(column.type))
+    return any(mark in data for mark in placeholder.marks) or any(
+        pc.any(pc.is_in(found, pa.array(placeholder.lengths, found.type))).as_py() for found in lengths
+    )
+
+
+def with_earlier_values(batch: Any, changes: Sequence[Change], earlier: Any, moved: Mapping[bytes, Any]) -> Any:
+    """Fill in the values that changes omit, from earlier changes of their keys or else from `earlier`.
+
+    Args:
+        batch: The rows of the changes.
+        changes: The changes, in order.
+        earlier: A table with `KEY` and the omitted columns, for the keys that had a row before these changes.
+        moved: By old key, the rows that a change of their key has deleted.
+
+    Raises:
+        DataError: There is no earlier value.
+    """
+    last: dict[bytes | None, int] = {key: at for at, key in enumerate(earlier[KEY].to_pylist(), len(batch))}
+    gone = {key: at for at, key in enumerate(moved, len(batch) + len(earlier))}
+    earlier = pa.concat_tables([earlier, *(pa.table(conformed(row, earlier.schema)) for row in moved.values())])
+    sources = {name: list(range(len(batch) + len(earlier))) for name in earlier.schema.names if name != KEY}
+    for at, change in enumerate(changes):
+        if change.omitted:
+            old = [gone.get(key, last.get(key)) for key in old_keys(change.record)]
+            if (source := next((found for found in old if found is not None), last.get(change.key))) is None:
+                raise DataError(
+                    f"the change event leaves out {', '.join(change.omitted)}, and the table has no row with its key: "
+                    "use REPLICA IDENTITY FULL for the source table"
+                )
+            for name in change.omitted:
+                sources[name][at] = sources[name][source]
+        if change.row is None:
+            last.pop(change.key, None)
+        else:
+            last[change.key] = at
+    for name, rows in sources.items():
+        values = pa.concat_arrays([batch[name], *earlier[name].chunks]).take(rows[: len(batch)])
+        batch = batch.set_column(batch.schema.get_field_index(name), name, values)
+    return batch
+
+
 def versions(batch: Any) -> Iterator[tuple[bytes, int | None, int | None]]:
     """Yield the key, the partition and the timestamp in µs of each row."""
     keys, partitions, times = map(batch.column, VERSION_NAMES)
@@ -240,16 +271,10 @@ class Buffer:
         self.batches.append(batch)
         self.rows, self._arrow_bytes = self.rows + len(batch), self._arrow_bytes + batch.nbytes
 
-    def row(self, number: int, names: Sequence[str]) -> dict[str, Any]:
+    def take(self, rows: Iterable[int]) -> Iterator[Any]:
+        """Yield batches with these rows."""
+        wanted, start = sorted(rows), 0
         for batch in self.batches:
-            if number < len(batch):
-                break
-            number -= len(batch)
-        return {name: batch.column(name)[number].as_py() for name in names if name in batch.schema.names}
-
-    def only(self, rows: set[int]) -> Iterator[Any]:
-        """Yield the batches with only these rows."""
-        start = 0
-        for batch in self.batches:
-            yield batch.filter(pa.array([row in rows for row in range(start, start + len(batch))], pa.bool_()))
+            if own := wanted[bisect_left(wanted, start) : bisect_left(wanted, start + len(batch))]:
+                yield batch if len(own) == len(batch) else batch.take([row - start for row in own])
             start += len(batch)

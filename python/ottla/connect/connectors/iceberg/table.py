@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import time
-from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
@@ -110,7 +109,7 @@ def rewrite(
                 yield batch
 
     rows = _union(sources) - deleted
-    encoded = encode(batches(), schema) if rows else None
+    encoded = encode(batches(), schema, is_keyed=files.is_keyed) if rows else None
     if encoded is not None and encoded.rows != len(rows):
         raise ConnectError(f"data files of {files.location} do not have the number of rows that their manifest gives")
     return Rewrite(sources, rows, encoded)
@@ -214,13 +213,12 @@ class Table:
             for batch in live_batches(self.files, live, self.deleted, old):
                 deque(conformed_slices(batch, new), 0)
 
-    def row(self, serial: int, names: Sequence[str]) -> dict[str, Any]:
-        """Read some columns of one row."""
-        live = self.data[bisect_right(self.data, serial, key=lambda live: live.rows.min()) - 1]
-        if not (fields := [field for field in self.schema if field.name in names]):
-            return {}
-        (batch,) = self.files.batches(live.file, pa.schema(fields), row=live.rows.rank(serial) - 1)
-        return dict(batch.to_pylist()[0])
+    def take(self, serials: BitMap64, names: Sequence[str]) -> Iterator[Any]:
+        """Read some columns of some rows."""
+        schema = pa.schema([field for field in self.schema if field.name in names])
+        for live in self.data:
+            if positions := [live.rows.rank(row) - 1 for row in live.rows & serials]:
+                yield from self.files.batches(live.file, schema, rows=positions)
 
     def to_compact(self, target_bytes: int) -> list[Live]:
         """Return the adjacent files of the sink that are most worth a rewrite, if any."""

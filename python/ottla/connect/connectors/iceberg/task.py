@@ -6,7 +6,7 @@ import logging
 import sqlite3
 import threading
 import time
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError, Executor, Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from itertools import chain
@@ -23,6 +23,7 @@ from ottla.connect.connectors.iceberg import core, rows
 from ottla.connect.connectors.iceberg.catalogs import Conflict, FileCatalog, RestCatalog
 from ottla.connect.connectors.iceberg.cleanup import clean_up
 from ottla.connect.connectors.iceberg.columns import (
+    KAFKA_COLUMNS,
     KEY,
     Evolution,
     arrow_type,
@@ -36,7 +37,7 @@ from ottla.connect.connectors.iceberg.files import Files, encode
 from ottla.connect.connectors.iceberg.keys import KeyIndex
 from ottla.connect.connectors.iceberg.rows import Buffer, Change
 from ottla.connect.connectors.iceberg.table import Rewrite, Table, live_batches, rewrite
-from ottla.connect.connectors.sql_sink.rows import omitted_columns
+from ottla.connect.connectors.upserts import is_moved_away
 from ottla.connect.runtime.topic_sink import TopicSinkTask
 
 log = logging.getLogger("ottla.connect.iceberg")
@@ -77,7 +78,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         """A replay of dead letters never calls `advance`, and cannot seek."""
         self._handled: set[int] = set()
         """The ids of the records that a retry of `put` must skip."""
-        self._moved: dict[bytes, dict[str, Any]] = {}
+        self._moved: dict[bytes, Any] = {}
         """By old key, the rows that a change of their key has deleted, until the event with the new key arrives."""
         self._is_full = False
         """Whether `_put` needs a `flush` to go on: rows can take far more space than records, or the table is stale."""
@@ -102,7 +103,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
     def start(self) -> None:
         config = self.config
         with self._explained():
-            files = Files(config.store())
+            files = Files(config.store(), is_keyed=config.upsert)
             catalog = RestCatalog(config, files.location) if config.catalog_url else FileCatalog(files)
             properties = {"ottla.topic": config.topics[0], "ottla.upsert": str(config.upsert).lower()}
             self.table = Table(files, catalog, properties, config.snapshots_max)
@@ -193,7 +194,9 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         if (found := rows.from_json(records, self._json_schema, key_prefixes)) is None:
             return False
         batch, tombstones = found
-        if self.config.upsert and batch.column(KEY).null_count:
+        if self.config.upsert and (
+            batch.column(KEY).null_count or rows.may_omit(records, batch, self.config.placeholder)
+        ):
             return False
         self._buffer.add(batch, tombstones.to_pylist() if self.config.upsert else None)
         self._records += len(batch)
@@ -223,10 +226,9 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         changes: list[Change] = []
         for record in records:
             try:
-                change = rows.change_of(record, upsert=self.config.upsert)
-                omitted = self._omitted(change)
-                is_special = omitted or change.is_truncation or rows.is_moved_away(change)
-                if not is_special and len(changes) < BATCH_ROWS:
+                change = rows.change_of(record, self.config)
+                is_moved = change.row is None and self.config.upsert and is_moved_away(record)
+                if not (is_moved or change.is_truncation) and len(changes) < BATCH_ROWS:
                     changes.append(change)
                     continue
                 if not self._add(changes):  # the record may depend on these
@@ -235,9 +237,9 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
                 if change.is_truncation:
                     self._truncate(record)
                     continue
-                if change.key is not None and rows.is_moved_away(change):
+                if is_moved and change.key is not None:
                     self._keep_moved(change.key)
-                self._buffer_rows([change], self._earlier_values(change, omitted))
+                changes = [change]
             except DataError as error:
                 if not self._add(changes) or not self._reject(record, error):
                     return
@@ -269,11 +271,18 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         ends = {(record.original_topic, record.original_partition): record.offset + 1 for record in records}
         self._positions |= {TopicPartition(*origin): end for origin, end in ends.items()}
 
-    def _buffer_rows(self, changes: Sequence[Change], kept: Mapping[str, Any] | None = None) -> None:
+    def _buffer_rows(self, changes: Sequence[Change]) -> None:
         """Buffer all changes, or raise `DataError` and change nothing."""
-        batch, columns = rows.converted(changes, self._columns, kept)
-        if columns != self._columns:
+        batch, columns = rows.converted(changes, self._columns)
+        if is_changed := columns != self._columns:
             self._check_widening(columns)
+        if names := {name for change in changes for name in change.omitted}:
+            omitting = (change for change in changes if change.omitted)
+            keys = {key for change in omitting for key in (change.key or b"", *rows.old_keys(change.record))}
+            earlier = self._rows(keys, pa.schema([field for field in batch.schema if field.name in {KEY, *names}]))
+            moved = {key: row for key, row in self._moved.items() if key in keys}
+            batch = rows.with_earlier_values(batch, changes, earlier, moved)
+        if is_changed:
             self._set_columns(columns)
         self._buffer.add(batch, [change.row is None for change in changes] if self.config.upsert else None)
         self._records += len(changes)
@@ -297,37 +306,21 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
             self._lossy = [*self._lossy[-9:], columns]
         raise DataError(f"{', '.join(changed.names)} would need a type that cannot hold the earlier values exactly")
 
-    def _omitted(self, change: Change) -> Sequence[str]:
-        if not change.is_event or change.row is None:
-            return ()
-        return omitted_columns(change.row, change.schema, self.config.unavailable_value_placeholder)
-
-    def _earlier_values(self, change: Change, names: Sequence[str]) -> dict[str, Any]:
-        """Return the values that a change event leaves out because they are large and unchanged."""
-        if not names or change.key is None:
-            return {}
-        for key in rows.old_keys(change.record) or [change.key]:
-            moved = self._moved.get(key) if key != change.key else None
-            if (row := moved or self._row(key, names)) is not None:
-                return {name: row.get(name) for name in names}
-        raise DataError(
-            f"the change event leaves out {', '.join(names)}, and the table has no row with its key: use REPLICA "
-            "IDENTITY FULL for the source table"
-        )
-
     def _keep_moved(self, key: bytes) -> None:
-        self._moved.pop(key, None)
-        if (row := self._row(key, [field.name for field in self._columns])) is not None:
+        for row in self._rows([key], pa.schema([*self._columns, KAFKA_COLUMNS[KEY]])).to_batches():
+            self._moved.pop(key, None)
             self._moved[key] = row
         if len(self._moved) > MOVED_ROWS_MAX:
             del self._moved[next(iter(self._moved))]
 
-    def _row(self, key: bytes, names: Sequence[str]) -> dict[str, Any] | None:
-        """Return some columns of a key's current row."""
-        if (buffered := self._buffer.latest.get(key)) is not None:
-            return None if buffered.row is None else self._buffer.row(buffered.row, names)
-        stored = None if self._buffer.is_truncated else self._keys().find([key]).get(key)
-        return None if stored is None else self.table.row(stored.row or 0, names)
+    def _rows(self, keys: Collection[bytes], schema: Any) -> Any:
+        """Return the current rows of these keys, as a table with the columns of `schema`."""
+        latest = self._buffer.latest
+        buffered = [row for key in keys if key in latest and (row := latest[key].row) is not None]
+        stored = {} if self._buffer.is_truncated else self._keys().find([key for key in keys if key not in latest])
+        serials = BitMap64([found.row for found in stored.values() if found.row is not None])
+        batches = chain(self._buffer.take(buffered), self.table.take(serials, schema.names))
+        return pa.Table.from_batches([conformed(batch, schema) for batch in batches], schema)
 
     def _truncate(self, record: SinkRecord) -> None:
         if self._is_replay or len(self.context.assignment) > 1:
@@ -406,7 +399,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         table.commit(
             offsets,
             evolution=evolution,
-            added=encode(buffer.only({row for row, _, _ in added}), schema),
+            added=encode(buffer.take(row for row, _, _ in added), schema, is_keyed=True),
             deleted=deleted,
             rewrites=emptied,
             operation="append" if not (deleted or emptied) else "overwrite" if added else "delete",

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Annotated, ClassVar, Final
 
 from ottla.connect.api import ConfigError, ConnectError, Secret, Setting
 from ottla.connect.connectors.certificates import TRUSTED
+from ottla.connect.connectors.changes.envelope import UNAVAILABLE
 from ottla.connect.connectors.http_sink import check_url
+from ottla.connect.connectors.upserts import Placeholder
 from ottla.connect.settings import other_security_keys
 
 
@@ -93,6 +96,9 @@ class OpenSearchConfig:
             *("fail", "report", "ignore", "warn"),
         ),
     ] = "fail"
+    unavailable_value_placeholder: Annotated[
+        str, Setting("The source's placeholder for an unchanged large value. Such a field keeps its value.")
+    ] = UNAVAILABLE
     drop_invalid_message: Annotated[bool, Setting("Skip a record that cannot be converted to a document.")] = False
     data_stream_enabled: Annotated[bool, Setting("Create a missing target as a data stream.")] = False
     data_stream_timestamp_field: Annotated[
@@ -131,6 +137,10 @@ class OpenSearchConfig:
         if self.creates_data_streams and self.write_method == "upsert":
             name = "index.write.method" if self.index_write_method else "write.method"
             raise ConfigError(name, f"a data stream only appends documents: set {name}=insert")
+
+    @cached_property
+    def placeholder(self) -> Placeholder:
+        return Placeholder(self.unavailable_value_placeholder)
 
     @property
     def creates_data_streams(self) -> bool:

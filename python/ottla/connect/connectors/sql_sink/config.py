@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Annotated, ClassVar, Final
 from urllib.parse import SplitResult, parse_qsl, urlsplit
 
 from ottla.connect.api import ConfigError, Secret, Setting
 from ottla.connect.connectors.changes.envelope import UNAVAILABLE
+from ottla.connect.connectors.upserts import Placeholder
 from ottla.connect.paths import url_paths
 from ottla.connect.settings import other_tls_keys
 
@@ -98,6 +100,10 @@ class JdbcConfig:
     @property
     def lowers_names(self) -> bool:
         return False
+
+    @cached_property
+    def placeholder(self) -> Placeholder:
+        return Placeholder(self.unavailable_value_placeholder)
 
     @property
     def url(self) -> SplitResult:

@@ -5,19 +5,17 @@ from __future__ import annotations
 import json
 import re
 import struct
-from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
-from functools import cache
 from typing import Any, Final, NamedTuple
 
-from ottla.connect.api import BYTES, STRING, DataError, Schema, SinkRecord
+from ottla.connect.api import DataError, Schema, SinkRecord
 from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY, Converter
-from ottla.connect.connectors.changes.types import EPOCH, MICROSECOND, clock_text, unavailable
+from ottla.connect.connectors.changes.types import EPOCH, MICROSECOND, clock_text
 from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcConfig
 from ottla.connect.convert.logical import date_of, decimal_of
-from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, TIME_NAME, TIMESTAMP_NAME, PerSchema
+from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, TIME_NAME, TIMESTAMP_NAME
 
 _BITS: Final = "io.debezium.data.Bits"
 _COORDINATES: Final = ("__connect_topic", "__connect_partition", "__connect_offset")
@@ -123,23 +121,6 @@ def _cells(row: Mapping[str, Any], schema: Schema | None) -> dict[str, Cell]:
     return {name: _cell(name, value, schemas.get(name)) for name, value in row.items()}
 
 
-@cache
-def _placeholders(placeholder: str) -> tuple[list[Any], PerSchema[dict[str, Any]]]:
-    """Return the forms of the placeholder without a schema, and a function that gives its form for each field."""
-    text, data = unavailable(STRING, placeholder), unavailable(BYTES, placeholder)
-    by_field = PerSchema(lambda row: {field.name: unavailable(field.schema, placeholder) for field in row.fields})
-    return [text, data, [text], list(data), b64encode(data).decode()], by_field
-
-
-def omitted_columns(row: Mapping[str, Any], schema: Schema | None, placeholder: str) -> tuple[str, ...]:
-    """Return the columns that hold the placeholder for an unchanged large value."""
-    plain, by_field = _placeholders(placeholder)
-    if schema is None:
-        return tuple(name for name, value in row.items() if value in plain)
-    forms = by_field(schema)
-    return tuple(name for name, value in row.items() if value is not None and value == forms.get(name))
-
-
 def _move(record: SinkRecord, key: dict[str, Cell], source: Mapping[str, Any]) -> Move | None:
     headers = {header.key: header.value for header in record.headers}
     if not headers.keys() & {OLD_KEY, NEW_KEY} or source.get("connector", "postgresql") != "postgresql":
@@ -217,7 +198,7 @@ def write_of(config: JdbcConfig, record: SinkRecord) -> Write | None:
         return _with_move(config, record, source, Write(table, "DELETE", key, {}))
     if not isinstance(row, dict):
         raise DataError(f"the value is {type(row).__name__} and has no fields: check value.converter and transforms")
-    omitted = omitted_columns(row, schema, config.unavailable_value_placeholder)
+    omitted: Sequence[str] = config.placeholder.columns(row, schema)
     cells = _cells(row | dict.fromkeys(omitted) if omitted else row, schema)
     key = _key(config, record, cells)
     omitted = tuple(name for name in omitted if config.is_written(record.topic, name))
