@@ -398,3 +398,30 @@ def test_flattened_events_keep_unchanged_values(topic: Topic, tmp_path: Path, ha
         rejected = sync(topic, tmp_path, upsert=True)
     assert read(tmp_path) == [sinks.LARGE | {"n": 3}, sinks.LARGE | changed | {"n": 6}]
     assert [(offset, "leaves out text, data" in error) for offset, error in rejected] == [(7, True)]
+
+
+@pytest.mark.parametrize("is_text", [False, True])
+@pytest.mark.parametrize("change", sinks.KEY_CHANGES)
+def test_a_changed_key_finds_its_row_or_stops(topic: Topic, tmp_path: Path, change: str, is_text: bool) -> None:
+    form: Any = (lambda key: json.dumps(key).encode()) if is_text else dict
+    for number in (1, 2):
+        topic.add({"n": number}, form({"id": number}))
+    sync(topic, tmp_path, upsert=True)
+    for number, value in ((1, {"n": 10}), (2, None)):
+        topic.add(value, form(sinks.KEY_CHANGES[change](number)))
+    rejected = sync(topic, tmp_path, upsert=True)
+    stops = bool(change or is_text)
+    assert [(change or "'region' was added") in error for _, error in rejected] == [True, True] * stops
+    assert read(tmp_path) == ([{"n": 1}, {"n": 2}] if stops else [{"n": 10}])
+    topic.add({"n": 3}, form({"other": 1}))
+    assert sync(topic, tmp_path, upsert=True, on_key_change="continue") == []
+
+
+def test_a_deletion_outlives_its_commit_for_older_records_of_other_partitions(tmp_path: Path) -> None:
+    """A new schema id moves a key to another partition, which may be read first."""
+    topic = Topic()
+    with Writer(topic, DirectoryStore(tmp_path), upsert=True) as writer:
+        for writer.timestamp_ms, value, partition in ((2, None, 1), (1, {"n": 1}, 0)):
+            topic.add(value, b"k", partition=partition)
+            writer.sync()
+    assert read(tmp_path) == []

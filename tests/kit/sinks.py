@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import pytest
@@ -36,6 +36,15 @@ def rows_of(files: Mapping[str, bytes]) -> list[Any]:
         else:
             rows += map(json.loads, data.splitlines())
     return rows
+
+
+KEY_CHANGES: dict[str, Callable[[int], dict[str, Any]]] = {
+    "": lambda n: {"region": None, "id": n},
+    "'id' was replaced by 'key'": lambda n: {"key": n},
+    "'region' was added": lambda n: {"id": n, "region": "eu"},
+    "'id' changed from number to text": lambda n: {"id": str(n)},
+}
+"""The later forms of the key `{"id": n}`, by the error that they cause, if any."""
 
 
 def records_of(values: Sequence[Any], schema: api.Schema | None = None) -> list[api.SinkRecord]:

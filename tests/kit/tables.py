@@ -80,7 +80,7 @@ class Record(NamedTuple):
 class Topic:
     partitions: list[list[Record]] = field(default_factory=lambda: [[], []])
 
-    def add(self, value: Any, key: bytes | None = None, schema: Schema | None = None, partition: int = 0) -> None:
+    def add(self, value: Any, key: Any = None, schema: Schema | None = None, partition: int = 0) -> None:
         self.partitions[partition].append(Record(partition, len(self.partitions[partition]), key, value, schema))
 
     def add_random(self, chance: random.Random, count: int) -> None:
@@ -142,6 +142,8 @@ class Inline(Executor):
 class Writer:
     """An Iceberg task, driven as its runner would."""
 
+    timestamp_ms = 1
+
     def __init__(self, topic: Topic, store: DirectoryStore, **settings: Any) -> None:
         class Config(IcebergConfig):
             def store(self) -> DirectoryStore:
@@ -169,7 +171,7 @@ class Writer:
             self.task.must_reopen = False
             self.task.advance(self._positions)
         read = [r for p, at in self._positions.items() for r in self._topic.partitions[p.partition][at : at + count]]
-        place = {"topic": "t", "original_topic": "t", "timestamp_ms": 1}
+        place = {"topic": "t", "original_topic": "t", "timestamp_ms": self.timestamp_ms}
         self.task.put(
             [
                 SinkRecord(

@@ -19,9 +19,10 @@ from aiosmtpd.smtp import AuthResult
 
 from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
-from ottla.connect.api import ConnectError
+from ottla.connect.api import ConnectError, Header, SinkRecord, struct
+from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY
 from ottla.connect.runtime.sink import Context
-from tests.kit.sinks import PARTITION, records_of, rows_of
+from tests.kit.sinks import KEY_CHANGES, LARGE, LARGE_SCHEMAS, OMITTED, PARTITION, records_of, rows_of
 from tests.systems.pipes import Pipe, connector
 from tests.systems.servers import OpenSearch, Server, free_port
 from tests.systems.targets import Collector, Elasticsearch, Hdfs, MailServer, Minio, Prometheus
@@ -207,6 +208,43 @@ def test_search_engine_and_http(feed: Feed, tmp_path: Path, kind: type[OpenSearc
         feed.arrives(numbers)
         feed.write(1, n="no number")
         feed.fails("search", "failed to parse field [n]")
+
+
+def test_search_documents_survive_omitted_values_and_changed_keys(tmp_path: Path) -> None:
+    def put(index: str, *records: SinkRecord, **more: Any) -> list[str]:
+        """Write with a new task, as after a restart, and return the errors."""
+        settings = {"connector.class": "OpenSearchSink", "topics": "t", "connection.url": server.url}
+        made = connector(settings, index_name=index, **more)
+        task = made.task_type(made.config, Context("search", 0))
+
+        async def run() -> None:
+            await task.start()
+            await task.open([PARTITION])
+            await task.put(records)
+            await task.stop()
+
+        trio.run(run)
+        return [str(error) for _, error in task.context.reported]
+
+    def record(key: Any, value: Any, *headers: Header) -> SinkRecord:
+        (made,) = records_of([value], struct(LARGE_SCHEMAS))
+        return made.derive(key=key, headers=headers, timestamp_ms=time.time_ns() // 10**6)
+
+    with OpenSearch(tmp_path / "search") as server:
+        large = LARGE | {"data": "/w==", "blobs": ["AA=="]}
+        for method in ("insert", "upsert"):
+            first = (record({"id": n}, row | {"n": n}) for n, row in ((1, LARGE), (2, LARGE), (2, OMITTED)))
+            assert not put(method, *first, write_method=method, batch_size=3)
+            move = (
+                record({"id": 2}, None, Header(NEW_KEY, {"id": 3})),
+                record({"id": 3}, OMITTED, Header(OLD_KEY, {"id": 2})),
+            )
+            assert not put(method, record({"id": 1}, OMITTED | {"n": 9}), *move, write_method=method, batch_size=1)
+            assert server.documents(method) == {"1": large | {"n": 9}, "3": large | {"n": None}}
+        for change, key_of in reversed(KEY_CHANGES.items()):
+            errors = put("insert", record(key_of(1), LARGE | {"n": 10}), record(key_of(3), None))
+            assert [change in error for error in errors] == [True, True] * bool(change)
+        assert server.documents("insert") == {"1": large | {"n": 10}}
 
 
 def test_email_logs_in_over_tls(tmp_path: Path) -> None:

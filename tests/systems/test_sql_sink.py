@@ -27,6 +27,7 @@ from ottla.connect.api import (
 from ottla.connect.connectors.changes.envelope import UNAVAILABLE
 from ottla.connect.connectors.changes.types import named
 from ottla.connect.runtime.sink import Context
+from tests.kit.sinks import LARGE, LARGE_SCHEMAS, OMITTED
 from tests.systems.databases import PostgreSql
 from tests.systems.pipes import Pipe, connector
 from tests.systems.servers import MariaDb, MySql
@@ -246,3 +247,26 @@ def test_a_table_name_is_never_truncated(server: Any) -> None:
         pytest.raises((ConfigError, ConnectError), match=r"63 bytes|too long|Incorrect table name"),
     ):
         task.put(records(({"id": 1}, {"n": 1})))
+
+
+@pytest.mark.parametrize("is_deletion", [False, True])
+@pytest.mark.parametrize("key", [{"key": 1, "b": 1}, {"a": 1, "b": 1, "region": None}, {"a": 1}])
+def test_a_changed_key_changes_no_row(server: Any, key: dict[str, Any], is_deletion: bool) -> None:
+    with sink(server) as task:
+        task.put(records(*(({"a": 1, "b": b}, {"n": b}) for b in (1, 2))))
+        try:
+            task.put(records((key, None if is_deletion else {"n": 3})))
+            ((_, error),) = task.context.reported
+        except ConfigError as raised:
+            error = raised
+    assert ("no 'region'" if "region" in key else "has a key on a, b") in str(error)
+    assert server.execute("SELECT * FROM shop.t ORDER BY b") == [(1, 1, 1), (1, 2, 2)]
+
+
+def test_flattened_events_keep_unchanged_values(server: Any) -> None:
+    with sink(server) as task:
+        task.put(records((1, LARGE | {"n": 1}), value_schema=struct(LARGE_SCHEMAS)))
+        (before,) = server.execute("SELECT * FROM shop.t")
+        for schema in (struct(LARGE_SCHEMAS), None):
+            task.put(records((1, OMITTED | {"n": 2}), value_schema=schema))
+    assert server.execute("SELECT * FROM shop.t") == [(*before[:-1], 2)]

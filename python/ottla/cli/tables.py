@@ -35,6 +35,8 @@ _ADVICE: Final = {
     "set schema.registry.url": "pass --registry URL",
     "set catalog.url": "pass --catalog URL",
     "set on.data.loss=continue": "pass --config on.data.loss=continue",
+    "set on.key.change=continue": "pass --config on.key.change=continue",
+    "Write to a new target": "Sync to a new --location",
 }
 """The connector's messages name its settings, and the command's name its options."""
 

@@ -1,4 +1,4 @@
-"""What all sinks that keep one row for each key must know about change events, flattened or not."""
+"""What all sinks that keep one row for each key share: omitted values, moved rows, and changes of the key's fields."""
 
 from __future__ import annotations
 
@@ -7,12 +7,21 @@ from base64 import b64encode
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
-from ottla.connect.api import BOOLEAN, BYTES, STRING, Schema, SinkRecord, array
+from ottla._common.fast_json import loads
+from ottla._schemas.keys import Shape, key_change
+from ottla.connect.api import BOOLEAN, BYTES, STRING, DataError, Schema, Setting, SinkRecord, array
 from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY
 from ottla.connect.connectors.changes.types import unavailable
 from ottla.connect.schema import PerSchema
+
+ON_KEY_CHANGE: Final = Setting(
+    "The response to a key with other fields than earlier keys. continue: treat it as another key.",
+    choices=("fail", "continue"),
+)
+_KINDS: Final = {"int": "number", "float": "number", "Decimal": "number", "str": "text", "UUID": "text", "NoneType": ""}
+_KEY_FIELDS_MAX: Final = 100
 
 
 class Placeholder:
@@ -62,3 +71,60 @@ def old_keys(record: SinkRecord) -> list[Any]:
         with suppress(ValueError, RecursionError):
             found.append(json.loads(text))
     return [key["payload"] if isinstance(key, dict) and key.keys() == {"schema", "payload"} else key for key in found]
+
+
+def has_fields(key: Any) -> bool:
+    """Return whether a key is a struct, or may be the text of a JSON object."""
+    return key[:1] in (b"{", "{") if type(key) in (bytes, str) else isinstance(key, dict)
+
+
+class KeyFields:
+    """The fields of a target's keys. After most changes to them, a key would no longer find its row.
+
+    Args:
+        shape: The `shape` that was stored with the target.
+        is_fixed: The target cannot tell keys apart by a field that the first key lacks.
+
+    Attributes:
+        shape: The kind of each field, in the order of the first key. It is empty for a field that was always null.
+    """
+
+    def __init__(self, shape: Shape, *, is_fixed: bool = False) -> None:
+        self.shape, self._is_fixed = shape, is_fixed
+
+    def check(self, key: Any, schema: Schema | None) -> None:
+        """Note the fields of a key, or raise `DataError` if they have changed. Keys without fields are not checked."""
+        if not has_fields(key):
+            return
+        if is_text := not isinstance(key, dict):
+            try:
+                key = loads(key)
+            except (ValueError, RecursionError):
+                return
+        if (shape := {name: _kind(part) for name, part in key.items()}) == self.shape:
+            return
+        known = self.shape or shape
+        optional = {f.name for f in schema.fields if f.schema.optional and f.schema.default is None} if schema else ()
+        old = {name: kind for name, kind in known.items() if kind}
+        new = {
+            name: (kind or old[name]) + "?" * (name in known or (name in optional and not self._is_fixed))
+            for name, kind in shape.items()
+            if kind or name in old
+        }
+        change = key_change(old, new)
+        if is_text and (differing := shape.keys() ^ known.keys()):  # the text is the identity, with its nulls
+            change = change or f"the key's field {min(differing)!r} was added or removed"
+        if change:
+            raise DataError(
+                f"{change}, so the key may not find its earlier row. Write to a new target, or restore the key with "
+                "the transform ReplaceField$Key. If the topic has unrelated keys, set on.key.change=continue"
+            )
+        learned = {name: kind or known.get(name, "") for name, kind in shape.items() if name in known or name in new}
+        if len(known) + len(learned) <= 2 * _KEY_FIELDS_MAX:
+            self.shape = known | learned
+
+
+def _kind(value: Any) -> str:
+    if type(value) is dict:
+        return f"a record of {', '.join(sorted(map(str, value)))}"
+    return _KINDS.get(type(value).__name__, type(value).__name__)

@@ -13,7 +13,7 @@ from ottla._objects.store import Store
 from ottla.connect.api import ConfigError, Secret, Setting
 from ottla.connect.connectors.changes.envelope import UNAVAILABLE
 from ottla.connect.connectors.http_sink import check_url
-from ottla.connect.connectors.upserts import Placeholder
+from ottla.connect.connectors.upserts import ON_KEY_CHANGE, Placeholder
 from ottla.connect.paths import local_path
 from ottla.connect.settings import other_security_keys, texts_of
 
@@ -46,6 +46,7 @@ class IcebergConfig:
     on_data_loss: Annotated[
         str, Setting("The response to a recreated topic, or to deleted unread records.", choices=("fail", "continue"))
     ] = "fail"
+    on_key_change: Annotated[str, ON_KEY_CHANGE] = "fail"
     unavailable_value_placeholder: Annotated[
         str, Setting("What change events hold instead of an unchanged large value.")
     ] = UNAVAILABLE

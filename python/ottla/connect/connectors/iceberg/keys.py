@@ -39,10 +39,9 @@ class KeyIndex:
             found |= {key: Version(row, partition, time) for key, row, partition, time in rows}
         return found
 
-    def update(self, rows: Iterable[tuple[bytes, int, int | None, int | None]], deleted: Iterable[bytes] = ()) -> None:
-        """Set `(key, row, partition, timestamp in µs)` entries, and remove the `deleted` keys."""
+    def update(self, rows: Iterable[tuple[bytes, int | None, int | None, int | None]]) -> None:
+        """Set `(key, row, partition, timestamp in µs)` entries. A deletion stays, to supersede older records."""
         with self._database:
-            self._database.executemany("DELETE FROM keys WHERE key = ?", zip(deleted))
             self._database.executemany("INSERT OR REPLACE INTO keys VALUES (?, ?, ?, ?)", rows)
 
     def close(self) -> None:

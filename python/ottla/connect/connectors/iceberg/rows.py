@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -11,6 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ottla._native import RecordSlice
+from ottla._schemas.keys import identity
 from ottla.client.lowlevel import record_batch
 from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord, struct
 from ottla.connect.connectors import upserts
@@ -27,12 +27,6 @@ EXACT_MAX: Final = 2**53
 """A double holds all integers up to this one."""
 VERSION_NAMES: Final = (KEY, "_kafka_partition", "_kafka_timestamp")
 _JSON_TYPES: Final = {pa.null(), pa.bool_(), pa.int32(), pa.int64(), pa.float64(), pa.string()}
-_KEY_TEXT: Final = json.JSONEncoder(
-    separators=(",", ":"),
-    ensure_ascii=False,
-    sort_keys=True,
-    default=lambda value: value.hex() if isinstance(value, bytes) else str(value),
-).encode
 _declared: Final[PerSchema[Typed]] = PerSchema(declared)
 _wrapped: Final[PerSchema[Schema]] = PerSchema(lambda schema: struct({"value": schema}))
 
@@ -50,20 +44,16 @@ class Change(NamedTuple):
 
 
 def key_of(record: SinkRecord) -> bytes | None:
-    """Return the identity of a key: its bytes or, if it has a structure, its JSON text, which no schema id changes."""
+    """Return the identity of a record's key, which no schema id changes."""
     key, raw = record.key, record.consumed.key
-    if key is None or isinstance(key, bytes):
-        return key
     if isinstance(key, str) and raw is not None and "\ufffd" in key and raw.decode(errors="replace") == key:
         return bytes(raw)  # StringConverter has replaced the bytes that tell binary keys apart
-    return (key if isinstance(key, str) else _KEY_TEXT(key)).encode(errors="surrogatepass")
+    return None if key is None else identity(key)
 
 
 def old_keys(record: SinkRecord) -> list[bytes]:
     """Return the possible identities of a row's previous key, if the record changes the key."""
-    found = upserts.old_keys(record) if record.headers else ()
-    texts = (key if isinstance(key, bytes | str) else _KEY_TEXT(key) for key in found)
-    return [text if isinstance(text, bytes) else text.encode(errors="surrogatepass") for text in texts]
+    return list(map(identity, upserts.old_keys(record))) if record.headers else []
 
 
 def is_event(names: Any) -> bool:

@@ -196,6 +196,9 @@ class Table:
         self.data, self._deletes, self._manifests = data, deletes, manifests
         self.deleted, self.next_row, self.generation = _union(deletes), next_row, self.generation + 1
 
+    def note(self, name: str) -> dict[str, Any]:
+        return dict(json.loads(self.metadata.get("properties", {}).get(name, "{}")))
+
     def evolution(self, columns: Any) -> Evolution:
         return Evolution(core.current_schema(self.metadata), self.metadata["last-column-id"], columns)
 
@@ -240,6 +243,7 @@ class Table:
         added: Encoded | None = None,
         deleted: BitMap64 | None = None,
         rewrites: Iterable[Rewrite] = (),
+        notes: Mapping[str, Any] | None = None,
         operation: str,
     ) -> None:
         """Commit one snapshot, if no other writer has committed since `load`.
@@ -250,6 +254,7 @@ class Table:
             added: New rows, whose serial numbers begin at `next_row`.
             deleted: The rows to delete.
             rewrites: Replacements of data files. Each is stored before the next one is requested.
+            notes: Table properties to set, as JSON values. `note` returns them.
             operation: The snapshot's operation, such as `append`.
         """
         out = SnapshotFiles(self.files, self.metadata["table-uuid"], self.metadata["last-sequence-number"] + 1)
@@ -286,7 +291,7 @@ class Table:
             snapshot,
             schema if evolved else None,
             evolution.last_column_id if evolution else self.metadata["last-column-id"],
-            properties | self._properties,
+            properties | self._properties | {name: json.dumps(note) for name, note in (notes or {}).items() if note},
             core.to_expire(self.metadata, self._snapshots_max),
         )
         metadata = self.catalog.commit(self.metadata, commit)

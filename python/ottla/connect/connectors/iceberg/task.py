@@ -18,7 +18,7 @@ from pyroaring import BitMap64
 from ottla._native import RecordSlice
 from ottla._objects.store import ObjectMissing, StoreError, StoreRejected
 from ottla._schemas.values import EXPANDED_BYTES_MAX
-from ottla.connect.api import ConnectError, DataError, RetriableError, SinkContext, SinkRecord, TopicPartition
+from ottla.connect.api import ConnectError, DataError, RetriableError, Schema, SinkContext, SinkRecord, TopicPartition
 from ottla.connect.connectors.iceberg import core, rows
 from ottla.connect.connectors.iceberg.catalogs import Conflict, FileCatalog, RestCatalog
 from ottla.connect.connectors.iceberg.cleanup import clean_up
@@ -37,7 +37,7 @@ from ottla.connect.connectors.iceberg.files import Files, encode
 from ottla.connect.connectors.iceberg.keys import KeyIndex
 from ottla.connect.connectors.iceberg.rows import Buffer, Change
 from ottla.connect.connectors.iceberg.table import Rewrite, Table, live_batches, rewrite
-from ottla.connect.connectors.upserts import is_moved_away
+from ottla.connect.connectors.upserts import KeyFields, is_moved_away
 from ottla.connect.runtime.topic_sink import TopicSinkTask
 
 log = logging.getLogger("ottla.connect.iceberg")
@@ -125,6 +125,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         self._lossy: list[Any] = []
         """Column types to which a stored value cannot be converted."""
         self._set_columns(value_columns(self.table.schema))
+        self._key_fields = KeyFields(self.table.note(core.KEY_FIELDS))
 
     def _set_columns(self, columns: Any) -> None:
         self._columns, self._json_schema = columns, rows.json_schema(columns, upsert=self.config.upsert)
@@ -198,6 +199,11 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
             batch.column(KEY).null_count or rows.may_omit(records, batch, self.config.placeholder)
         ):
             return False
+        try:
+            for key in batch.column(KEY).to_pylist() if self.config.upsert else ():
+                self._check_key(key, None)
+        except DataError:
+            return False
         self._buffer.add(batch, tombstones.to_pylist() if self.config.upsert else None)
         self._records += len(batch)
         return True
@@ -227,6 +233,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         for record in records:
             try:
                 change = rows.change_of(record, self.config)
+                self._check_key(record.key, record.key_schema)
                 is_moved = change.row is None and self.config.upsert and is_moved_away(record)
                 if not (is_moved or change.is_truncation) and len(changes) < BATCH_ROWS:
                     changes.append(change)
@@ -245,6 +252,10 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
                     return
                 changes = []
         self._add(changes)
+
+    def _check_key(self, key: Any, schema: Schema | None) -> None:
+        if self.config.upsert and self.config.on_key_change == "fail":
+            self._key_fields.check(key, schema)
 
     def _add(self, changes: Sequence[Change]) -> bool:
         """Buffer changes, and bisect to find those that do not fit. Return whether later records may be added."""
@@ -393,7 +404,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         table, buffer, first_row = self.table, self._buffer, self.table.next_row
         stored = self._keys().find(list(buffer.latest)) if buffer.latest and not buffer.is_truncated else {}
         winners = {key: new for key, new in buffer.latest.items() if key not in stored or new.supersedes(stored[key])}
-        deleted = BitMap64([old.row or 0 for key, old in stored.items() if key in winners])
+        deleted = BitMap64([old.row for key, old in stored.items() if key in winners and old.row is not None])
         added = sorted((new.row, key, new) for key, new in winners.items() if new.row is not None)
         emptied = [Rewrite(table.data, BitMap64(), None)] if buffer.is_truncated and table.data else []
         table.commit(
@@ -402,15 +413,14 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
             added=encode(buffer.take(row for row, _, _ in added), schema, is_keyed=True),
             deleted=deleted,
             rewrites=emptied,
+            notes={core.KEY_FIELDS: self._key_fields.shape},
             operation="append" if not (deleted or emptied) else "overwrite" if added else "delete",
         )
         if buffer.is_truncated:
             self._drop_index()
         elif winners:
-            self._keys().update(
-                ((key, row, new.partition, new.timestamp_us) for row, (_, key, new) in enumerate(added, first_row)),
-                deleted=(key for key in stored if key in winners and winners[key].row is None),
-            )
+            written = ((key, row, *new[1:]) for row, (_, key, new) in enumerate(added, first_row))
+            self._keys().update(chain(written, ((key, *new) for key, new in winners.items() if new.row is None)))
 
     def _keys(self) -> KeyIndex:
         """Return the key index. It is built from the key columns at first, and after another writer's commit."""

@@ -29,8 +29,10 @@ from ottla.connect.connectors.opensearch.bulk import (
 )
 from ottla.connect.connectors.opensearch.cluster import Cluster
 from ottla.connect.connectors.opensearch.config import AivenConfig, ConfluentConfig, OpenSearchConfig
+from ottla.connect.connectors.opensearch.keyed import Earlier, Ids
 from ottla.connect.connectors.opensearch.versions import Versions, first_writer_version, is_same_topic
 from ottla.connect.connectors.templates import field_of, record_id
+from ottla.connect.connectors.upserts import has_fields, is_moved_away
 
 log = logging.getLogger("ottla.connect.opensearch")
 
@@ -50,6 +52,8 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
         """By index with a mapping: the monotonic time of the next check."""
         self._write_indices: dict[str, str] = {}
         self._warned: set[tuple[str, str]] = set()
+        self._ids: dict[str, Ids] = {}
+        self._earlier = Earlier()
 
     async def stop(self) -> None:
         if hasattr(self, "_cluster"):
@@ -63,6 +67,18 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
         is_appended = self.config.creates_data_streams or index in self._data_streams
         return not is_appended and self.config.id_strategy(topic) == "record.key"
 
+    def _ids_of(self, topic: str) -> Ids | None:
+        """Return the ids of a topic's documents, if they are keyed."""
+        if not self._is_keyed(topic, index := self.config.index_of(topic)):
+            return None
+        if topic not in self._ids:
+            self._ids[topic] = Ids(self._cluster, index, topic, is_checked=self.config.on_key_change == "fail")
+        return self._ids[topic]
+
+    def _omitted(self, record: SinkRecord) -> Sequence[str]:
+        is_row = isinstance(record.value, dict)
+        return self.config.placeholder.columns(record.value, record.value_schema) if is_row else ()
+
     def target_key(self, record: SinkRecord) -> Hashable | None:
         index = self.config.index_of(record.topic)
         has_effect = record.value is not None or self.config.behavior_on_null_values == "delete"
@@ -74,7 +90,7 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
     def without_newer(self, record: SinkRecord, newer: SinkRecord) -> SinkRecord | None:
         if self.config.write_method == "upsert" and record.value is not None and newer.value is not None:
             with suppress(DataError):
-                if rest := without_fields(self._document(record), self._document(newer)):
+                if rest := without_fields(*(self._document(each, self._omitted(each)) for each in (record, newer))):
                     return record.derive(value=rest, value_schema=None)
         return None
 
@@ -87,8 +103,23 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
 
     async def _put_batch(self, records: Sequence[SinkRecord]) -> None:
         await self._prepare(records)
+        keyed = {topic: self._ids_of(topic) for topic in {record.topic for record in records}}
+        with_fields = [ids for topic in {r.topic for r in records if has_fields(r.key)} if (ids := keyed[topic])]
+        for ids in with_fields:
+            await ids.exchange()
+        omitted = [self._omitted(record) if keyed[record.topic] else () for record in records]
+        needed = {
+            place
+            for record, names in zip(records, omitted, strict=True)
+            if (names or (record.value is None and is_moved_away(record))) and (own := keyed[record.topic])
+            for place in own.candidates(record)
+        }
+        self._earlier.documents = await self._cluster.documents(sorted(needed)) if needed else {}
         now_ms = time.time_ns() // 1_000_000
-        conflicts = await self._send([made for record in records if (made := self._action(record, now_ms))])
+        actions = (self._action(record, now_ms, names) for record, names in zip(records, omitted, strict=True))
+        conflicts = await self._send(list(filter(None, actions)))
+        for ids in with_fields:
+            await ids.exchange()
         for _ in range(self.config.max_retries + 1):
             if not conflicts:
                 break
@@ -111,13 +142,14 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
                     await self._cluster.create_mapping(index, mapping(schema, converts_times=not config.is_compatible))
                 self._mapped[index] = time.monotonic() + MAPPING_CHECK_S
 
-    def _document(self, record: SinkRecord) -> dict[str, Any]:
-        source = document(record.value, None if self.config.is_compatible else record.value_schema)
+    def _document(self, record: SinkRecord, omitted: Sequence[str] = ()) -> dict[str, Any]:
+        value = record.value | dict.fromkeys(omitted) if omitted else record.value
+        source = document(value, None if self.config.is_compatible else record.value_schema)
         if not isinstance(source, dict):
             raise DataError(f"A document is an object, and this record's value is of type {type(source).__name__}")
-        return source
+        return {name: part for name, part in source.items() if name not in omitted} if omitted else source
 
-    def _action(self, record: SinkRecord, now_ms: int) -> Action | None:
+    def _action(self, record: SinkRecord, now_ms: int, omitted: Sequence[str] = ()) -> Action | None:
         config, index = self.config, self.config.index_of(record.topic)
         is_keyed = self._is_keyed(record.topic, index)
         if record.value is None and not (is_keyed and config.behavior_on_null_values == "delete"):
@@ -125,13 +157,9 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
                 self.context.report(record, DataError("The record has no value (behavior.on.null.values=fail)"))
             return None
         try:
-            source = None if record.value is None else self._document(record)
-            if is_keyed and config.write_method == "upsert":
-                return action(record, "delete" if source is None else "update", index, document_id(record.key), source)
+            source = None if record.value is None else self._document(record, omitted)
             if is_keyed:
-                version = self._versions.of(record, self.context.topic_ids, now_ms)
-                operation = "delete" if source is None else "index"
-                return action(record, operation, index, document_id(record.key), source, version)
+                return self._keyed_action(record, index, source, omitted, now_ms)
             if source is not None and index in self._data_streams:
                 return action(record, "create", index, self._record_id(record), self._timed(record, source, now_ms))
             if self._has_short_ids(record.topic):
@@ -147,6 +175,21 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
             else:
                 self._reject(record, error)
             return None
+
+    def _keyed_action(self, record: SinkRecord, index: str, source: Any, omitted: Sequence[str], now_ms: int) -> Action:
+        ids = self._ids[record.topic]
+        name = ids.of(record.key, record)
+        if omitted:
+            places = ids.candidates(record)
+            is_partial = self.config.write_method == "upsert" and len(places) == 1
+            if is_partial or (kept := self._earlier.values(omitted, places)) is None:
+                return action(record, "update", index, name, source)
+            source |= kept
+        self._earlier.on_written(record, (index, name), source)
+        if self.config.write_method == "upsert":
+            return action(record, "delete" if source is None else "update", index, name, source)
+        version = self._versions.of(record, self.context.topic_ids, now_ms)
+        return action(record, "delete" if source is None else "index", index, name, source, version)
 
     def _has_short_ids(self, topic: str) -> bool:
         """Return whether a topic's document ids lack the topic id, so that a recreated topic repeats them."""

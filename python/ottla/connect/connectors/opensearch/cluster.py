@@ -95,6 +95,23 @@ class Cluster:
             return sorted((await self._request("GET", f"/_alias/{alias}")).json())
         return []
 
+    async def documents(self, places: Sequence[tuple[str, str]]) -> dict[tuple[str, str], Any]:
+        """Return the current documents with these indices and ids, or none if the user may not read them."""
+        wanted = [{"_index": index, "_id": name} for index, name in places]
+        response = await self._request("POST", "/_mget", 403, 404, json={"docs": wanted})
+        found = response.json().get("docs", ()) if response.is_success else ()
+        return {place: each["_source"] for place, each in zip(places, found, strict=False) if "_source" in each}
+
+    async def note(self, index: str, name: str, text: str | None = None) -> str | None:
+        """Return an entry of the mapping's `_meta`, after setting a missing one to `text`, if the user may."""
+        response = await self._request("GET", f"/{index}/_mapping", 403, 404)
+        for part in response.json().values() if response.is_success else ():
+            meta = part.get("mappings", {}).get("_meta", {})
+            if text is not None and name not in meta:
+                await self._request("PUT", f"/{index}/_mapping", 400, 403, 404, json={"_meta": meta | {name: text}})
+            return meta.get(name, text)  # type: ignore[no-any-return]
+        return None
+
     async def create_data_stream(self, name: str) -> None:
         """Create a missing data stream, and an index template for it if none matches."""
         if (await self._request("GET", f"/_data_stream/{name}", 404)).is_success:

@@ -11,7 +11,7 @@ from ottla.connect.api import ConfigError, ConnectError, Secret, Setting
 from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.changes.envelope import UNAVAILABLE
 from ottla.connect.connectors.http_sink import check_url
-from ottla.connect.connectors.upserts import Placeholder
+from ottla.connect.connectors.upserts import ON_KEY_CHANGE, Placeholder
 from ottla.connect.settings import other_security_keys
 
 
@@ -96,6 +96,7 @@ class OpenSearchConfig:
             *("fail", "report", "ignore", "warn"),
         ),
     ] = "fail"
+    on_key_change: Annotated[str, ON_KEY_CHANGE] = "fail"
     unavailable_value_placeholder: Annotated[
         str, Setting("The source's placeholder for an unchanged large value. Such a field keeps its value.")
     ] = UNAVAILABLE

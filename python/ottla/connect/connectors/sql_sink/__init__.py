@@ -171,10 +171,17 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
             self._columns[table] = target.columns(table) or {}
         if write.move:
             self._moves.prepare(write, write.move)
-        if write.action == "UPSERT" and (table, *write.key) not in self._keys:
+        # MySQL's upsert would add a second row, and a deletion by a part of the key would delete many.
+        if write.key and self.config.insert_mode.upper() == "UPSERT" and (table, *write.key) not in self._keys:
             indexes = target.unique_keys(table)
-            if frozenset(map(target.folded, write.key)) not in indexes:  # MySQL's upsert would add a second row
-                raise ConfigError("pk.fields", f"{table} needs a primary key on {', '.join(write.key)} (pk.fields)")
+            if frozenset(map(target.folded, write.key)) not in indexes:
+                found = " or ".join(sorted(", ".join(sorted(index)) for index in indexes))
+                remedy = (
+                    f", and has a key on {found}. If the key's fields have changed, ALTER the table" if found else ""
+                )
+                raise ConfigError(
+                    "pk.fields", f"{table} needs a primary key on {', '.join(write.key)} (pk.fields){remedy}"
+                )
             self._keys.add((table, *write.key))
             if len(indexes) > 1:
                 self._with_other_keys.add(table)

@@ -155,7 +155,10 @@ def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dic
         values = {name: _cell(name, record.key, record.key_schema)}
     key = {name: values.get(name, Cell("", None)) for name in config.pk_fields or values or ("id",)}
     if missing := [name for name, cell in key.items() if cell.value is None]:
-        raise DataError(f"the record has no {missing[0]!r} for the primary key: check pk.mode and pk.fields")
+        raise DataError(
+            f"the record has no {missing[0]!r} for the primary key: check pk.mode and pk.fields. If the key has gained "
+            "that field, name the table's key in pk.fields"
+        )
     return key
 
 
