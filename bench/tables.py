@@ -1,9 +1,11 @@
-"""Measure `ottla tables sync`: `python -m bench.tables [rate] [lag] [commits] [--records N] [--runs N]`.
+"""Measure `ottla tables sync`: `python -m bench.tables [rate] [unchanged] [lag] [commits] [--records N] [--runs N]`.
 
-rate: MiB of JSON per CPU second, against `ottla.scan` writing the same topic to one Parquet file with pyarrow's
-defaults. Each side is a whole process. They alternate, and medians are shown, also without the CPU time of a run on a
-topic with 1,000 records. lag: the time from a record's acknowledgement until a reader can see it. commits: the CPU time
-of the commits around the 10th and around the 1000th, with the compaction and the cleanup that they cause.
+rate: rows per CPU second in JSON, Avro and Protobuf, as a share of the limit, which is one thread of pyarrow converting
+the same values from a file of JSON lines to Parquet. The sides alternate, and medians are shown, without the CPU time
+of starting a process. unchanged: the CPU time of an update that omits a large value, and of an ordinary one, in a table
+of twice as many rows.
+lag: the time from a record's acknowledgement until a reader can see it. commits: the CPU time of the commits around the
+10th and around the 1000th, with the compaction and the cleanup that they cause.
 """
 
 from __future__ import annotations
@@ -11,34 +13,44 @@ from __future__ import annotations
 import argparse
 import json
 import random
-import resource
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from collections import deque
-from contextlib import suppress
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, redirect_stdout, suppress
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
+
+import msgspec
 
 from bench.servers import Ottla
-from ottla.client import NewTopic, TopicPartition
+from ottla.cli.tables import app
+from ottla.client import NewTopic, TopicPartition, serializers
 from ottla.client.sync import Admin, Producer
+from ottla.connect.api import SinkRecord
+from ottla.connect.connectors.changes.envelope import UNAVAILABLE
+from ottla.connect.connectors.iceberg.config import IcebergConfig
+from ottla.connect.connectors.iceberg.task import IcebergTask
+from ottla.connect.runtime.sink import Context
 
 OTTLA = str(Path(sys.executable).with_name("ottla"))
-SCAN = """
-import sys, ottla, pyarrow.parquet as pq
-schema = {"id": int, "customer": str, "country": str, "amount": float, "paid": bool, "at": str, "note": str}
-scan = ottla.scan(sys.argv[2], servers=sys.argv[1], schema=schema)
-with pq.ParquetWriter(sys.argv[3], scan.schema) as writer:
-    for batch in scan.batches():
-        writer.write_batch(batch)
+LIMIT = """
+import sys, time, pyarrow as pa, pyarrow.json, pyarrow.parquet as pq
+pa.set_cpu_count(1)
+for _ in range(2):  # the first run loads the libraries' code
+    began_s = time.process_time()
+    pq.write_table(pa.json.read_json(sys.argv[1], pa.json.ReadOptions(use_threads=False)), sys.argv[2])
+print(time.process_time() - began_s)
 """
+FORMATS = ("json", "avro", "protobuf")
 WORDS = ["gift", "wrap", "leave", "at", "the", "door", "call", "before", "delivery", "fragile", "urgent", "second"]
 
 
-def order(number: int, chance: random.Random) -> dict[str, object]:
+def order(number: int, chance: random.Random) -> dict[str, Any]:
     return {
         "id": number,
         "customer": f"customer-{chance.randrange(100_000)}",
@@ -50,44 +62,114 @@ def order(number: int, chance: random.Random) -> dict[str, object]:
     }
 
 
-def fill(servers: str, topic: str, records: int) -> int:
-    """Create a topic with orders, and return the size of their values in bytes."""
-    chance, size_bytes = random.Random(1), 0
+class Order(msgspec.Struct):
+    id: int
+    customer: str
+    country: str
+    amount: float
+    paid: bool
+    at: str
+    note: str
+
+
+def serializer(name: str, registry: str, topic: str) -> Callable[[dict[str, Any]], Any]:
+    if name == "json":
+        return msgspec.json.encode
+    serde = getattr(serializers, name)(registry, Order, subject=f"{topic}-value")
+    return lambda row: serde.serialize(Order(**row))
+
+
+def fill(servers: str, topic: str, values: Sequence[bytes]) -> None:
     with Admin(servers) as admin, Producer(servers) as producer:
         admin.topics.create([NewTopic(name=topic, partitions=4)])
-        for start in range(0, records, 10_000):
-            values = [json.dumps(order(n, chance)).encode() for n in range(start, min(records, start + 10_000))]
-            size_bytes += sum(map(len, values))
-            producer.send_many(values, topic=topic).wait()
-    return size_bytes
+        for start in range(0, len(values), 10_000):
+            producer.send_many(values[start : start + 10_000], topic=topic).wait()
 
 
-def cpu_s(command: list[str]) -> float:
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+@contextmanager
+def schema_registry(servers: str) -> Iterator[str]:
+    command = [OTTLA, "registry", "--port", "0", "-b", servers]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
+        try:
+            assert process.stdout is not None
+            yield process.stdout.readline().split()[-1]
+        finally:
+            process.terminate()
 
 
-def rate(servers: str, records: int, runs: int) -> None:
-    mib = {topic: fill(servers, topic, count) / 2**20 for topic, count in (("large", records), ("small", 1_000))}
-    found: dict[tuple[str, str], list[float]] = {}
-    for _ in range(runs):
-        for topic in mib:
-            with tempfile.TemporaryDirectory() as out:
-                commands = {
-                    "scan": [sys.executable, "-c", SCAN, servers, topic, f"{out}/scan.parquet"],
-                    "sync": [OTTLA, "tables", "sync", topic, "--location", f"{out}/t", "--until-end", "-b", servers],
-                }
-                for side, command in commands.items():
-                    found.setdefault((side, topic), []).append(cpu_s(command))
-    cpu = {key: statistics.median(times) for key, times in found.items()}
-    print(
-        f"{mib['large']:.0f} MiB of JSON; startup: scan {cpu['scan', 'small']:.1f} s, sync {cpu['sync', 'small']:.1f} s"
-    )
-    for name, share in (("whole process", 0), ("without startup", 1)):
-        scan, sync = (mib["large"] / (cpu[side, "large"] - share * cpu[side, "small"]) for side in ("scan", "sync"))
-        print(f"{name}: scan {scan:.1f}, sync {sync:.1f} MiB per CPU second; ratio {sync / scan:.2f}")
+def sync_s(servers: str, topic: str, *options: str) -> float:
+    """Run the command in this process, and return its CPU time."""
+    with tempfile.TemporaryDirectory() as out, redirect_stdout(None):
+        began_s = time.process_time()
+        app(["sync", topic, "--location", out, "--until-end", "-b", servers, *options], standalone_mode=False)
+        return time.process_time() - began_s
+
+
+def rate(servers: str, directory: Path, records: int, runs: int) -> None:
+    chance, found = random.Random(1), defaultdict[str, list[float]](list)
+    rows = [order(number, chance) for number in range(records)]
+    (lines := directory / "orders.jsonl").write_bytes(msgspec.json.Encoder().encode_lines(rows))
+    with schema_registry(servers) as registry:
+        for name in FORMATS:
+            fill(servers, name, values := list(map(serializer(name, registry, name), rows)))
+            fill(servers, f"{name}-few", values[:100])
+        del rows, values
+        for _ in range(runs):
+            command = [sys.executable, "-c", LIMIT, str(lines), str(directory / "orders.parquet")]
+            found["limit"].append(float(subprocess.check_output(command)))
+            for name in FORMATS:
+                topics = f"{name}-few", f"{name}-few", name
+                _, few, many = (sync_s(servers, topic, "--registry", registry) for topic in topics)
+                found[name].append(many - few)
+    for name, times in found.items():
+        share = statistics.median(found["limit"]) / (cpu_s := statistics.median(times))
+        print(f"{name}: {records / cpu_s:,.0f} rows per CPU second, {share:.2f} of the limit")
+
+
+class Feeder:
+    """Passes records to a task, without a broker."""
+
+    def __init__(self, location: Path, *, upsert: bool) -> None:
+        config = IcebergConfig(topics=("t",), location=f"file://{location}", upsert=upsert)
+        self.task, self._offset = IcebergTask(config, Context("c", 0)), 0
+        self.task.start()
+
+    def commit(self, pairs: Sequence[tuple[int, Any]]) -> float:
+        """Commit keys and values, and return the CPU time in seconds."""
+        records = []
+        for offset, (key, value) in enumerate(pairs, self._offset):
+            raw = SimpleNamespace(key=b"%d" % key, partition=0, offset=offset, headers=())
+            place: dict[str, Any] = {"topic": "t", "original_topic": "t", "original_partition": 0, "offset": offset}
+            records.append(SinkRecord(key=raw.key, value=value, consumed=raw, **place))
+        self._offset += len(records)
+        began_s = time.process_time()
+        self.task.put(records)
+        self.task.advance({TopicPartition("t", 0): self._offset})
+        self.task.flush()
+        return time.process_time() - began_s
+
+
+def unchanged(location: Path, rows: int, runs: int, value_bytes: int) -> None:
+    """Update random keys, in commits of several sizes."""
+    chance, feeder = random.Random(1), Feeder(location, upsert=True)
+
+    def event(key: int, text: str | None = None) -> tuple[int, Any]:
+        row = {"id": key, "n": chance.randrange(1000), "text": text or chance.randbytes(value_bytes // 2).hex()}
+        return key, {"op": "u", "before": None, "after": row, "source": {}}
+
+    for start in range(0, rows, 100_000):
+        feeder.commit([event(key) for key in range(start, min(rows, start + 100_000))])
+    for count in (10, 100, 1000, 10_000):
+        costs: dict[str | None, list[float]] = {None: [], UNAVAILABLE: []}
+        for _ in range(runs):
+            for text, times in costs.items():
+                times.append(feeder.commit([event(chance.randrange(rows), text) for _ in range(count)]))
+                feeder.task.maintain()
+        ordinary, omitting = (statistics.median(times) / count * 1e6 for times in costs.values())
+        print(
+            f"{count} updates: ordinary {ordinary:.0f} µs, unchanged {omitting:.0f} µs: {omitting / ordinary:.1f} times"
+        )
+    feeder.task.stop()
 
 
 def visible_offset(location: Path) -> int:
@@ -127,44 +209,32 @@ def lag(servers: str, location: Path, seconds: float) -> None:
 
 def commits(location: Path, *, upsert: bool) -> None:
     """Commit 100 records at a time, without a broker. Each window has 15 commits and at least one compaction."""
-    from ottla.connect.api import SinkRecord
-    from ottla.connect.connectors.iceberg.config import IcebergConfig
-    from ottla.connect.connectors.iceberg.task import IcebergTask
-    from ottla.connect.runtime.sink import Context
-
-    task = IcebergTask(IcebergConfig(topics=("t",), location=f"file://{location}", upsert=upsert), Context("c", 0))
-    chance, costs_ms = random.Random(1), []
-    task.start()
+    chance, feeder, costs_ms = random.Random(1), Feeder(location, upsert=upsert), []
     for commit in range(1007):
-        records = []
-        for offset in range(commit * 100, commit * 100 + 100):
-            raw = SimpleNamespace(key=b"%d" % chance.randrange(20_000), partition=0, offset=offset, headers=())
-            place = {"topic": "t", "original_topic": "t", "original_partition": 0, "offset": offset}
-            records.append(SinkRecord(key=raw.key, value=order(offset, chance), consumed=raw, **place))
-        began_s = time.process_time()
-        task.put(records)
-        task.advance({TopicPartition("t", 0): commit * 100 + 100})
-        task.flush()
-        costs_ms.append((time.process_time() - began_s) * 1000)
-    task.stop()
+        pairs = [(chance.randrange(20_000), order(commit * 100 + number, chance)) for number in range(100)]
+        costs_ms.append(feeder.commit(pairs) * 1000)
+    feeder.task.stop()
     early, late, all_late = (statistics.mean(part) for part in (costs_ms[2:17], costs_ms[-15:], costs_ms[500:]))
     print(
         f"{'upsert' if upsert else 'append'}: commits 3 to 17 cost {early:.1f} ms of CPU each, "
         f"993 to 1007 {late:.1f} ms (ratio {late / early:.2f}), 501 to 1007 {all_late:.1f} ms; "
-        f"{len(task.table.data)} data files remain"
+        f"{len(feeder.task.table.data)} data files remain"
     )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", default=["rate", "lag", "commits"])
-    parser.add_argument("--records", type=int, default=3_000_000)
+    parser.add_argument("parts", nargs="*", default=["rate", "unchanged", "lag", "commits"])
+    parser.add_argument("--records", type=int, default=300_000)
+    parser.add_argument("--value-bytes", type=int, default=500)
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=60)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, Ottla(directory := Path(name)) as broker:
         if "rate" in options.parts:
-            rate(broker.bootstrap, options.records, options.runs)
+            rate(broker.bootstrap, directory, options.records, options.runs)
+        if "unchanged" in options.parts:
+            unchanged(directory / "unchanged", 2 * options.records, options.runs, options.value_bytes)
         if "lag" in options.parts:
             lag(broker.bootstrap, directory / "live", options.seconds)
         if "commits" in options.parts:

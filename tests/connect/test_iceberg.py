@@ -425,3 +425,17 @@ def test_a_deletion_outlives_its_commit_for_older_records_of_other_partitions(tm
             topic.add(value, b"k", partition=partition)
             writer.sync()
     assert read(tmp_path) == []
+
+
+@pytest.mark.parametrize("condition", ["n != 7", "n not in (7, 8)", "x != 7.0", "s != 'b'"])
+def test_a_deletion_by_pyiceberg_keeps_the_nulls(topic: Topic, tmp_path: Path, condition: str) -> None:
+    """It drops a whole file if the file's statistics seem to match."""
+    for rows in ([{"n": 1, "x": 0.5, "s": "a"}, {"other": 1}], [{"other": 2}]):
+        for row in rows:
+            topic.add(row)
+        sync(topic, tmp_path)
+    from pyiceberg.expressions import visitors
+
+    scan = table_at(tmp_path).scan(row_filter=condition)
+    matches_all = visitors._StrictMetricsEvaluator(scan.projection(), scan.row_filter).eval
+    assert [matches_all(task.file) for task in table_at(tmp_path).scan().plan_files()] == [False, False]

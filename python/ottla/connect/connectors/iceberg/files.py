@@ -108,7 +108,10 @@ def encode(
 
 
 def _metrics(footer: Any, schema: Any, bound_bytes_max: int) -> dict[str, Any]:
-    """Return the counts and bounds of the top-level columns, by which readers skip files."""
+    """Return the counts and bounds of the top-level columns, by which readers skip files.
+
+    A column with nulls gets only their number. With more, `delete("n != 7")` of pyiceberg 0.12.0 drops the whole file.
+    """
     fields = {field.name: field for field in schema if not pa.types.is_nested(field.type)}
     groups = [footer.row_group(number) for number in range(footer.num_row_groups)]
     counts, nulls, lower, upper = {}, {}, {}, {}
@@ -119,9 +122,11 @@ def _metrics(footer: Any, schema: Any, bound_bytes_max: int) -> dict[str, Any]:
         if not all(each is not None and each.has_null_count for each in found):
             continue
         field_id, physical = id_of(field), found[0].physical_type
-        counts[field_id], nulls[field_id] = footer.num_rows, sum(each.null_count for each in found)
-        found = [each for each in found if each.num_values]
-        if found and all(each.has_min_max for each in found):
+        nulls[field_id] = sum(each.null_count for each in found)
+        if nulls[field_id]:
+            continue
+        counts[field_id] = footer.num_rows
+        if all(each.has_min_max for each in found):
             bounds = min(each.min_raw for each in found), max(each.max_raw for each in found)
             if physical in _BOUNDS:
                 lower[field_id], upper[field_id] = map(_BOUNDS[physical].pack, bounds)
