@@ -192,7 +192,7 @@ def test_runs_and_flushed_columns_have_the_results_of_single_records_in_kafkas_c
 
     monkeypatch.setattr("ottla.streams.stores.cache._STEP_ENTRIES", 5)
     fast = results(True)
-    monkeypatch.setattr("ottla.streams.core.sink._LOSSLESS", ())
+    monkeypatch.setattr("ottla.streams.serdes.LOSSLESS", ())
     assert fast == results(False)
     assert len(fast[0]) > 80
 

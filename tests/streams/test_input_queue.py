@@ -10,10 +10,11 @@ from ottla.streams.records import InputRecord
 
 
 def test_a_few_large_records_fill_a_queue() -> None:
-    serde = SimpleNamespace(deserialize=len)
+    serde = SimpleNamespace(serialize=bytes, deserialize=len)
     settings: Any = SimpleNamespace(
         key_serde=serde,
         value_serde=serde,
+        copies_keys=False,
         timestamp_extractor=None,
         default_timestamp_extractor=None,
         kafka_exact=False,

@@ -13,6 +13,7 @@ from ottla._schemas.framing import SchemaId
 
 CONTENT_TYPE: Final = "application/vnd.schemaregistry.v1+json"
 REFERENCES_MAX: Final = 200
+VERSIONS_MAX: Final = 1000
 
 
 class Request(NamedTuple):
@@ -101,6 +102,19 @@ class Registry:
     def latest_id(self, subject: str) -> Operation[int]:
         """Return the id of a subject's latest schema. The result is not cached."""
         return int((yield from self._call(f"{_subject_path(subject)}/versions/latest"))["id"])
+
+    def version_ids(self, subject: str) -> Operation[list[int]]:
+        """Return the ids of a subject's versions, oldest first, or none if there is no such subject. Not cached."""
+        try:
+            latest = yield from self._call(f"{_subject_path(subject)}/versions/latest")
+        except ValueError:
+            return []
+        ids = []
+        for version in range(max(1, latest["version"] - VERSIONS_MAX), latest["version"]):
+            with suppress(ValueError):  # it was deleted permanently; records outlive a soft deletion
+                found = yield from self._call(f"{_subject_path(subject)}/versions/{version}?deleted=true")
+                ids.append(int(found["id"]))
+        return [*ids, int(latest["id"])]
 
     def schema(self, schema_id: SchemaId) -> Operation[str]:
         """Return the text of a schema."""

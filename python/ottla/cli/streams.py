@@ -121,7 +121,10 @@ def describe(
 
     Example: ottla streams describe examples/word_count.py:topology --svg words.svg
     """
-    topology = load(source)
+    from ottla.streams import StreamsConfig
+    from ottla.streams.placement import placed
+
+    topology = placed(load(source), StreamsConfig())
     if svg is None:
         if as_json:
             print_json({"topology": topology.describe()})

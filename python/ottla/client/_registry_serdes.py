@@ -24,25 +24,29 @@ class Serializer:
     def __init__(
         self, schemas: Schemas, subject: str | None, name: str | None, register: Register | None, write: Write
     ) -> None:
-        self._schemas, self._subject, self._name, self._register, self._write = schemas, subject, name, register, write
+        self.schemas, self.subject, self._name, self._register, self._write = schemas, subject, name, register, write
 
     def __call__(self, value: Any) -> bytes:
-        if (subject := self._subject or self._name) is None:
+        if (subject := self.subject or self._name) is None:
             raise ValueError('writing without a topic needs a subject, such as subject="orders-value"')
         return self._to_subject(subject, value)
 
     def for_topic(self, default_subject: str, value: Any) -> bytes:
         """Serialize for a producer or a sink, which passes `TOPIC-key` or `TOPIC-value`."""
-        return self._to_subject(self._subject or default_subject, value)
+        return self._to_subject(self.subject or default_subject, value)
 
     def _to_subject(self, subject: str, value: Any) -> bytes:
-        prefix, codec = self._schemas.cached((subject,), partial(self._find, subject))
+        prefix, codec = self.schemas.cached((subject,), partial(self._find, subject))
         return prefix + self._write(codec, value)
 
     def _find(self, subject: str) -> tuple[bytes, Codec]:
-        schemas = self._schemas
-        schema_id = self._register(subject) if self._register else schemas.run(schemas.registry().latest_id(subject))
-        return with_id(schema_id, b""), schemas.codec(schema_id)
+        schema_id = self.schema_id(subject)
+        return with_id(schema_id, b""), self.schemas.codec(schema_id)
+
+    def schema_id(self, subject: str) -> int:
+        """Return the id with which it writes to a subject. Blocking and uncached."""
+        schemas = self.schemas
+        return self._register(subject) if self._register else schemas.run(schemas.registry().latest_id(subject))
 
 
 Functions = tuple[Serializer, Callable[[bytes], Any]]

@@ -146,7 +146,8 @@ def avro(
         schema: A pydantic model, a dataclass or a `msgspec.Struct`: its schema is derived, and values are instances.
             Or an Avro schema: values are dicts, and are resolved to it when read. None: write with the subject's
             latest schema, and read each value as it was written.
-        subject: By default `TOPIC-value` or `TOPIC-key`. Without a topic, as in a state store, the name of the class.
+        subject: By default `TOPIC-value` or `TOPIC-key`. A state store's topic is its changelog. In a direct call,
+            the name of the class.
         auto_register: False: the schema must be in the subject already.
         ssl_context: Custom TLS settings for an `https` registry.
         registry_config: The login and the key stores for the registry, by Confluent's names: `basic.auth.user.info`,

@@ -20,6 +20,7 @@ from ottla.streams.dsl.api import (
 from ottla.streams.dsl.builder import StreamsBuilder
 from ottla.streams.dsl.table import GlobalKTable
 from ottla.streams.errors import (
+    KeyIdentityError,
     ProcessorStateError,
     SerializationError,
     StorageError,
@@ -67,6 +68,7 @@ __all__ = [
     "MemberState",
     "Processor",
     "ProcessorContext",
+    "KeyIdentityError",
     "ProcessorStateError",
     "RangeQuery",
     "Record",

@@ -19,6 +19,7 @@ import anyio.to_thread
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError
 from ottla.streams.node_specs import SourceSpec
+from ottla.streams.placement import placed
 from ottla.streams.queries import KeyQueryMetadata, Query, Row
 from ottla.streams.runtime.environment import Environment, Restoration, StandbyEvent
 from ottla.streams.runtime.global_thread import GlobalThread
@@ -78,8 +79,8 @@ class Streams:
         uncaught_exception_handler: Callable[[BaseException], Reaction] | None = None,
         kafka_exact: bool = False,
     ) -> None:
-        self.topology = topology
         self.config = StreamsConfig.parse(config, kafka_exact=kafka_exact)
+        self.topology = placed(topology, self.config)
         self.settings = RuntimeSettings.parse(config)
         for spec in topology.nodes.values():
             if self.settings.group_protocol == "streams" and isinstance(spec, SourceSpec) and spec.pattern is not None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ottla.streams.config import StreamsConfig
+from ottla.streams.placement import placed
 from ottla.streams.topology import Topology
 
 
 def differences(old: Topology, new: Topology, config: StreamsConfig) -> list[str]:
     """One line for each change that affects state or topics. Empty if the new version is a drop-in replacement."""
+    old, new = placed(old, config), placed(new, config)
     found = []
     stores = old.stores.keys(), new.stores.keys()
     for name in sorted(stores[1] - stores[0]):

@@ -35,6 +35,10 @@ class TaskCorruptedError(StorageError):
     """A task's state file is corrupt, and will be restored from changelogs. Kafka's `TaskCorruptedException`."""
 
 
+class KeyIdentityError(StreamsError):
+    """Equal keys would not meet, or different ones would, because of their schemas. No handler can skip this error."""
+
+
 class SerializationError(ValueError):
     """A value cannot be serialized, or bytes do not have the expected format. Kafka's `SerializationException`."""
 

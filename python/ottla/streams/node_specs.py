@@ -5,13 +5,16 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 from ottla.client.lowlevel import partition_for
 from ottla.streams.operators.node import Node
 from ottla.streams.records import RecordMetadata
 from ottla.streams.serdes import Serde
 from ottla.streams.timestamps import TimestampExtractor
+
+if TYPE_CHECKING:
+    from ottla.streams.placement import WritersPlacement
 
 TopicExtractor: TypeAlias = Callable[[Any, Any, RecordMetadata], str]
 """Called as `(key, value, metadata)`. Returns the topic to write to. Kafka's `TopicNameExtractor`."""
@@ -46,6 +49,12 @@ class SourceSpec:
     timestamp_extractor: TimestampExtractor | None = None
     offset_reset: OffsetReset | None = None
     parents: tuple[str, ...] = ()
+    has_whole_keys: bool = False
+    """Whether the serde must keep every field of a key, since stores tell rows apart by it."""
+    copies_keys: bool = False
+    """Whether the keys have a schema id, although they are read as bytes."""
+    placement: WritersPlacement | None = None
+    """Checks that keys with a schema id are in the expected partitions."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -28,6 +28,13 @@ class WindowedSerde(Serde[Windowed[K]]):
     """Whether the window's end precedes its start in the serialized key, or `None` for a custom format."""
 
 
+@dataclass(frozen=True)
+class ChangedSerde(Serde[Change]):
+    """The result of `changed`."""
+
+    inner: Serde[Any]
+
+
 def _number(kind: str, form: str) -> Serde[Any]:
     packing = Struct(form)
     pack, unpack, size = packing.pack, packing.unpack, packing.size
@@ -71,6 +78,8 @@ DOUBLE: Final[Serde[float]] = _number("a double", ">d")
 """A big-endian 64-bit IEEE 754 number."""
 JSON: Final[Serde[Any]] = Serde(fast_json.encoder(allow_nan=True), fast_json.loads)
 """Compact JSON in UTF-8, as the `json` module maps it."""
+LOSSLESS: Final = (STRING, JSON, LONG, BYTES, INTEGER, SHORT, DOUBLE)
+"""The serdes that write the same bytes again after they have read them. For internal use."""
 
 _START: Final = Struct(">q")
 _END_AND_START: Final = Struct(">qq")
@@ -164,4 +173,4 @@ def changed(inner: Serde[Any]) -> Serde[Change]:
         end = start + (sum((byte & 0x7F) << 7 * position for position, byte in enumerate(body[:start])) >> 1)
         return Change(inner.deserialize(body[start:end]), inner.deserialize(body[end:]), is_latest)
 
-    return Serde(serialize, deserialize)
+    return ChangedSerde(serialize, deserialize, inner)

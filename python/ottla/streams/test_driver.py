@@ -12,8 +12,10 @@ from ottla.streams.config import StreamsConfig
 from ottla.streams.core.collector import OutputRecord
 from ottla.streams.core.task import Task
 from ottla.streams.errors import UnknownTopicError
+from ottla.streams.placement import placed
 from ottla.streams.records import NO_HEADERS, Headers, InputRecord, Record, checked_timestamp
 from ottla.streams.runtime.bridge import EventLoop
+from ottla.streams.schema_keys import for_topic
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.typed import KeyValueStore, TimestampedKeyValueStore, VersionedKeyValueStore
 from ottla.streams.stores.windowed import SessionStore, WindowStore
@@ -199,7 +201,7 @@ class TopologyTestDriver:
         elif kafka_exact:
             config = replace(config, kafka_exact=True)
         self.config = config
-        self.topology = topology
+        self.topology = topology = placed(topology, config)
         self._now_ms = initial_wall_clock_time_ms
         self._produced: dict[str, deque[OutputRecord]] = {}
         self._written: set[str] = set()
@@ -242,7 +244,9 @@ class TopologyTestDriver:
             The writer.
         """
         start_ms = self._now_ms if start_timestamp_ms is None else start_timestamp_ms
-        return TestInputTopic(self, topic, self._serdes(key_serde, value_serde), start_ms, auto_advance_ms)
+        keys, values = self._serdes(key_serde, value_serde)
+        serdes = for_topic(keys, topic, is_key=True), for_topic(values, topic)
+        return TestInputTopic(self, topic, serdes, start_ms, auto_advance_ms)
 
     def create_output_topic(
         self, topic: str, key_serde: Serde[K] | None = None, value_serde: Serde[V] | None = None

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from ottla.streams.config import StreamsConfig
 from ottla.streams.describe import describe
@@ -27,6 +27,9 @@ from ottla.streams.processor import FixedKeyProcessor, Processor, UserNode
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.builders import StoreBuilder
 from ottla.streams.timestamps import TimestampExtractor
+
+if TYPE_CHECKING:
+    from ottla.streams.placement import Placement
 
 ProcessorSupplier: TypeAlias = Callable[[], Processor[Any, Any, Any, Any]]
 
@@ -60,6 +63,10 @@ class Topology:
         """Store -> the source topic that also serves as its changelog."""
         self.copartitioned: list[set[str]] = []
         """Groups of sources whose topics must have equal partition counts."""
+        self.is_placed = False
+        """Whether this is the result of `placement.placed`."""
+        self.placements: dict[str, Placement] = {}
+        """Store -> how its keys are partitioned, if not by their bytes."""
         self._internal_topics: dict[str, int | None] = {}
         self._groups: dict[str, str] = {}
 
@@ -414,7 +421,7 @@ class Topology:
         """
         if store in self.changelogs:
             return self.changelogs[store]
-        return f"{application_id}-{store}-changelog" if self.stores[store].logging else None
+        return self.stores[store].topic(application_id) if self.stores[store].logging else None
 
     def internal_topics(self, config: StreamsConfig) -> list[InternalTopic]:
         """Return the repartition and changelog topics that the application needs, sorted by name."""
@@ -438,3 +445,12 @@ class Topology:
 
     def _union(self, one: str, other: str) -> None:
         self._groups[self._root(one)] = self._root(other)
+
+
+def united(groups: Iterable[set[str]]) -> list[set[str]]:
+    """Merge the groups of sources that share one. For internal use."""
+    merged: list[set[str]] = []
+    for group in groups:
+        touched = [each for each in merged if each & group]
+        merged = [*(each for each in merged if each not in touched), group.union(*touched)]
+    return merged

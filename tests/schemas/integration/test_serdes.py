@@ -220,7 +220,7 @@ def test_streams_uses_the_same_serdes_and_skips_nothing_in_an_outage(broker: Emb
     with TopologyTestDriver(topology(serde)) as driver:
         driver.create_input_topic("lines", STRING, serde).pipe_input("a", Line("tea"))
         assert driver.create_output_topic("copies", STRING, serde).read_values_to_list() == [Line("tea")]
-    assert {"Line", "copies-value"} <= set(httpx.get(f"{broker.registry_url}/subjects").json())
+    assert {"lines-value", "copies-value"} <= set(httpx.get(f"{broker.registry_url}/subjects").json())
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         down = serializers.avro(f"http://127.0.0.1:{unused.getsockname()[1]}", Line)

@@ -10,7 +10,7 @@ from ottla._schemas.pending import RegistryUnavailable
 from ottla.streams.config import ErrorHandler, FailedRecord
 from ottla.streams.core.collector import OutputRecord
 from ottla.streams.core.context import TaskContext
-from ottla.streams.errors import StorageError, StreamsError
+from ottla.streams.errors import KeyIdentityError, StorageError, StreamsError
 from ottla.streams.operators.node import Node
 from ottla.streams.records import SourceRecord
 
@@ -34,7 +34,7 @@ def handle_error(context: TaskContext, handler: ErrorHandler, node: str, error: 
 
 def should_fail(context: TaskContext, handler: ErrorHandler, node: str, error: Exception) -> bool:
     """Call the handler for the current record, and write a dead letter if a topic is configured."""
-    if isinstance(error, StorageError | RegistryUnavailable):  # the record is not at fault
+    if isinstance(error, StorageError | RegistryUnavailable | KeyIdentityError):  # the record is not at fault
         return True
     at = context.source
     failed = FailedRecord(node, at.topic, at.partition, at.offset, context.timestamp, at.headers, at.key, at.value)

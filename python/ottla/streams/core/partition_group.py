@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import compress
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from ottla._common import fast_json
 from ottla._native import RecordSlice, SourceRecords, SourceRun, source_records
+from ottla._schemas.framing import ID_HEADERS, framed
 from ottla.streams.config import StreamsConfig
 from ottla.streams.core.context import TaskContext
 from ottla.streams.core.heap import Heap
@@ -14,6 +16,7 @@ from ottla.streams.errors import StreamsError
 from ottla.streams.node_specs import SourceSpec
 from ottla.streams.operators.node import Columns, Node, convert_all
 from ottla.streams.records import NO_TIMESTAMP, InputRecord, Record, SourceRecord
+from ottla.streams.schema_keys import registry_of
 
 QUEUE_BYTES_MAX = 8 << 20
 
@@ -37,6 +40,7 @@ class RecordQueue:
     __slots__ = (
         "_extractor",
         "_head",
+        "_id_headers",
         "_is_exact",
         "_key",
         "_on_error",
@@ -58,6 +62,7 @@ class RecordQueue:
         spec: SourceSpec,
         config: StreamsConfig,
         on_error: Callable[[str, SourceRecord, Exception], None],
+        read_key: Callable[[bytes], Any] | None = None,
     ) -> None:
         """`on_error` is called for a record that cannot be deserialized, and raises unless it is to be skipped."""
         self.node = node
@@ -67,8 +72,10 @@ class RecordQueue:
         self.time = NO_TIMESTAMP
         """The partition time: the highest timestamp taken so far."""
         self._topic = topic
-        self._key = (spec.key_serde or config.default_key_serde).deserialize
-        self._value = (spec.value_serde or config.default_value_serde).deserialize
+        keys, values = spec.key_serde or config.default_key_serde, spec.value_serde or config.default_value_serde
+        self._key, self._value = read_key or keys.deserialize, values.deserialize
+        has_ids = registry_of(values), registry_of(keys) or spec.copies_keys
+        self._id_headers = frozenset(compress(ID_HEADERS, has_ids))
         self._quick_value = fast_json.strict_loads if self._value is fast_json.loads else self._value
         """If this fails, `read_head` tries `_value`."""
         self._extractor = spec.timestamp_extractor or config.default_timestamp_extractor
@@ -107,6 +114,8 @@ class RecordQueue:
                 SourceRecord(r.topic, r.partition, InputRecord(r.offset, r.timestamp, r.key, r.value, r.headers))
                 for r in source_records(records)
             ]
+        if self._id_headers:
+            records = _with_schema_ids(records, self._id_headers)
         old_bytes = self._size * len(self)
         self._size = (old_bytes + self._raw.extend(records)) / max(len(self), 1)
         self.added += len(records)
@@ -277,6 +286,24 @@ class RecordQueue:
             raise StreamsError(
                 f"the timestamp extractor failed for a record of {self._topic}", node=self.node.name
             ) from error
+
+
+def _with_schema_ids(
+    records: RecordSlice | Sequence[SourceRecord], names: frozenset[str]
+) -> RecordSlice | Sequence[SourceRecord]:
+    """Move schema ids from these headers into the keys and values. A header would be wrong for the output's schema."""
+    sources = source_records(records) if isinstance(records, RecordSlice) else records
+    if names.isdisjoint([name for record in sources for name, _ in record.headers]):
+        return records
+    moved = []
+    for record in sources:
+        ids = [header for header in record.headers if header[0] in names]
+        key = None if record.key is None else framed(record.key, ids, is_key=True)
+        value = None if record.value is None else framed(record.value, ids)
+        headers = tuple(header for header in record.headers if header[0] not in names)
+        content = InputRecord(record.offset, record.timestamp, key, value, headers)
+        moved.append(SourceRecord(record.topic, record.partition, content))
+    return moved
 
 
 class PartitionGroup:

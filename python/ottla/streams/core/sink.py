@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import repeat
 from operator import add
 from struct import Struct
-from typing import Any, Final
+from typing import Any
 
 from ottla._native import append_rows
 from ottla.client.lowlevel import partition_for
@@ -20,29 +20,46 @@ from ottla.streams.errors import StreamsError
 from ottla.streams.node_specs import SinkSpec, WindowedPartitioner
 from ottla.streams.operators.node import Columns, Node, Run, convert_all
 from ottla.streams.records import Headers, RecordMetadata
+from ottla.streams.schema_keys import for_topic, registry_of
 from ottla.streams.stores.changes import Changes
 
-_LOSSLESS: Final = (serdes.STRING, serdes.JSON, serdes.LONG, serdes.BYTES, serdes.INTEGER, serdes.SHORT, serdes.DOUBLE)
-"""Bytes that these serdes have written need not be read and written again."""
 _pack_start, _pack_bounds = Struct(">q").pack, Struct(">qq").pack
 
 
 class SinkNode(Node):
     """Appends records to the task's collector. `topic` is None if a function chooses it for each record."""
 
-    __slots__ = ("_collector", "_is_plain", "_serialize_key", "_serialize_value", "_spec", "_topic", "count")
+    __slots__ = (
+        "_chooses_subject",
+        "_collector",
+        "_is_plain",
+        "_serdes",
+        "_serialize_key",
+        "_serialize_value",
+        "_spec",
+        "_topic",
+        "count",
+    )
 
     def __init__(self, spec: SinkSpec, context: TaskContext, topic: str | None) -> None:
         self.count = 0
         self._spec = spec
         self.context, self._collector = context, context.collector
         self._topic = topic or ""
-        self._serialize_key = (spec.key_serde or context.config.default_key_serde).serializer_for(topic, is_key=True)
-        self._serialize_value = (spec.value_serde or context.config.default_value_serde).serializer_for(topic)
+        config = context.config
+        self._serdes = spec.key_serde or config.default_key_serde, spec.value_serde or config.default_value_serde
+        self._serialize_key, self._serialize_value = self._serializers(self._topic)
+        self._chooses_subject = topic is None and any(map(registry_of, self._serdes))
         self._is_plain = topic is not None and spec.partitioner is None and not context.config.kafka_exact
 
+    def _serializers(self, topic: str) -> tuple[Callable[[Any], bytes], Callable[[Any], bytes]]:
+        keys, values = self._serdes
+        return for_topic(keys, topic, is_key=True).serialize, for_topic(values, topic).serialize
+
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        collector = self._collector
+        collector, topic = self._collector, self._topic
+        if self._chooses_subject:
+            self._serialize_key, self._serialize_value = self._serializers(topic := self._choose_topic(key, value))
         try:
             key_data = None if key is None else self._serialize_key(key)
             value_data = None if value is None else self._serialize_value(value)
@@ -63,8 +80,8 @@ class SinkNode(Node):
         if self._is_plain:
             collector.rows.append((self._topic, None, key_data, value_data, timestamp, headers))
             return
-        topic, partitions = self._route(key, value)
-        for partition in partitions:
+        topic = topic or self._choose_topic(key, value)
+        for partition in self._partitions(topic, key, value):
             collector.rows.append((topic, partition, key_data, value_data, timestamp, headers))
         if self.context.config.kafka_exact:
             self.context.source.key = self.context.source.value = None
@@ -80,16 +97,18 @@ class SinkNode(Node):
         finally:
             self.count = count + len(rows)
 
-    def _route(self, key: Any, value: Any) -> tuple[str, Iterable[int | None]]:
-        spec, context, topic = self._spec, self.context, self._topic
-        if callable(spec.topic):
-            topic = spec.topic(
-                key, value, RecordMetadata(context.source.topic, context.source.partition, context.source.offset)
-            )
-        if spec.partitioner is None:
-            return topic, (None,)
-        chosen = spec.partitioner(topic, key, value, self._partition_count(topic))
-        return topic, (None,) if chosen is None else chosen
+    def _choose_topic(self, key: Any, value: Any) -> str:
+        choose, source = self._spec.topic, self.context.source
+        assert callable(choose)
+        return choose(key, value, RecordMetadata(source.topic, source.partition, source.offset))
+
+    def _partitions(self, topic: str, key: Any, value: Any) -> Iterable[int | None]:
+        if (partitioner := self._spec.partitioner) is None:
+            return (None,)
+        if isinstance(partitioner, WindowedPartitioner) and registry_of(partitioner.inner):
+            partitioner = WindowedPartitioner(for_topic(partitioner.inner, topic, is_key=True))
+        chosen = partitioner(topic, key, value, self._partition_count(topic))
+        return (None,) if chosen is None else chosen
 
     def _partition_count(self, topic: str) -> int:
         try:
@@ -107,11 +126,8 @@ class SinkNode(Node):
 
     def process_changes(self, changes: Changes) -> bool:
         spec, config = self._spec, self.context.config
-        key_serde, value_serde = (
-            spec.key_serde or config.default_key_serde,
-            spec.value_serde or config.default_value_serde,
-        )
-        if config.kafka_exact or not self._topic or changes.key_serde not in _LOSSLESS:
+        key_serde, value_serde = self._serdes
+        if config.kafka_exact or not self._topic or changes.key_serde not in serdes.LOSSLESS:
             return False
         partitions: Iterable[int | None] = repeat(None)
         if changes.windows is None:
@@ -128,7 +144,7 @@ class SinkNode(Node):
             suffixes = map(_pack_bounds, ends, starts) if key_serde.has_end else map(_pack_start, starts)
             keys = list(map(add, changes.keys, suffixes))
         values: list[Any] | None = changes.values
-        if value_serde != changes.value_serde or value_serde not in _LOSSLESS:
+        if value_serde != changes.value_serde or value_serde not in serdes.LOSSLESS:
             values = convert_all(changes.value_serde.deserialize, changes.values)
             values = None if values is None else convert_all(self._serialize_value, values)
         return self._extend(partitions, keys, values, changes.timestamps, changes.headers)

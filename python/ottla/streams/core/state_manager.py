@@ -83,7 +83,8 @@ class StateManager:
             self.changelogs[topic] = name
         budget = self.budget if builder.caching and config.cache_max_bytes and not is_global else None
         engines = MemoryEngines() if builder.in_memory and not is_global else self._engines
-        store = builder.build(StoreSetup(config, self._context, log, budget, engines))
+        own_topic = builder.topic(config.application_id)
+        store = builder.build(StoreSetup(config, self._context, log, budget, engines, own_topic, is_global))
         if (cache := getattr(store, "_cache", None)) is not None:
             self.caches.append(cache)
         return store

@@ -32,7 +32,9 @@ from ottla.streams.node_specs import ProcessorSpec, SourceSpec
 from ottla.streams.operators.aggregate import StreamAggregate, StreamReduce, TableAggregate
 from ottla.streams.operators.batched import BufferingNode, MapBatches
 from ottla.streams.operators.node import Node
+from ottla.streams.placement import PlacedKeys, WritersPlacement
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, InputRecord, SourceRecord
+from ottla.streams.schema_keys import whole_keys
 from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.stores.engine import Engines
 from ottla.streams.topology import Topology
@@ -90,6 +92,7 @@ class Task:
         )
         self.state = StateManager(topology, self.context, budget, engines)
         self._nodes = build_nodes(topology, {name for number in chosen for name in groups[number]}, self.context)
+        self._placements: dict[str, WritersPlacement] = {}
         on_error = partial(handle_deserialization_error, self.context)
         for name, node in self._nodes.items():
             if isinstance(spec := topology.nodes[name], ProcessorSpec):
@@ -98,7 +101,9 @@ class Task:
                 pattern = "" if spec.pattern is None else spec.pattern.pattern
                 for topic in spec.topics or (matched_topics or {}).get(pattern, (pattern,)):
                     full = topology.full_topic_name(topic, config.application_id)
-                    self.inputs.queues[full] = RecordQueue(full, node, spec, config, on_error)
+                    self.inputs.queues[full] = RecordQueue(
+                        full, node, spec, config, on_error, self._key_reader(spec, full)
+                    )
         self._reads_context = reads_context(topology, self._nodes.values(), config)
         for cache in self.state.caches:
             cache.keeps_sources = cache.keeps_clean or self._reads_context
@@ -112,6 +117,16 @@ class Task:
         self._reads_context |= bool(self._expiring) or any(cache.keeps_sources for cache in self.state.caches)
         if opened:
             self.open()
+
+    def _key_reader(self, spec: SourceSpec, topic: str) -> Callable[[bytes], Any] | None:
+        """A deserializer that also checks keys with a schema id, if stores depend on them."""
+        if not spec.has_whole_keys or spec.key_serde is None:
+            return None
+        read = whole_keys(spec.key_serde, topic)
+        if spec.placement is None or (partitions := self.collector.partition_count(topic)) == 1:
+            return read
+        self._placements[f"{topic}/key-schema"] = spec.placement
+        return PlacedKeys(spec.placement, read, topic, self.context.partition, partitions).deserialize
 
     def _stores_read_by_key(self, source: Node, spec: SourceSpec) -> list[Any]:
         """The stores in which the children of a source look up the key of each record."""
@@ -312,7 +327,7 @@ class Task:
         times = {topic: queue.time for topic, queue in self.inputs.queues.items() if queue.time != NO_TIMESTAMP}
         for node in self._nodes.values():
             times |= {f"{node.name}/{name}": time for name, time in node.times().items() if time != NO_TIMESTAMP}
-        return times
+        return times | {name: each.schema_id for name, each in self._placements.items() if each.schema_id is not None}
 
     def restore_times(self, times: Mapping[str, int]) -> None:
         """Continue from the `times` of the task's previous owner. Call this after `open`."""
@@ -320,6 +335,8 @@ class Task:
         for topic, queue in self.inputs.queues.items():
             queue.time = max(queue.time, times.get(topic, NO_TIMESTAMP))
             self.context.stream_time = max(self.context.stream_time, queue.time)
+        for name in self._placements.keys() & times.keys():
+            self._placements[name].check_schema(times[name], name.partition("/")[0])
         for node in self._nodes.values():
             prefix = f"{node.name}/"
             node.restore_times({key.removeprefix(prefix): ms for key, ms in times.items() if key.startswith(prefix)})

@@ -14,12 +14,12 @@ from ottla.streams.operators.foreign_key import (
     RESPONSE,
     SUBSCRIPTION,
     ForeignTableJoin,
-    Response,
     ResponseJoin,
     SerdeChoice,
     SubscriptionJoin,
     SubscriptionReceive,
     SubscriptionSend,
+    to_subscriber,
 )
 from ottla.streams.operators.node import Node
 from ottla.streams.operators.table import TableSource
@@ -27,10 +27,6 @@ from ottla.streams.options import Materialized
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.builders import timestamped_key_value_store
 from ottla.streams.topology import Topology
-
-
-def _to_left_partition(topic: str, key: Any, value: Response, partitions: int) -> list[int]:
-    return [value.partition]
 
 
 def _to_other_partition(partitioner: Partitioner, topic: str, key: Any, value: Any, partitions: int) -> Any:
@@ -50,7 +46,6 @@ def join_foreign_key(
 ) -> Table:
     (flow, operator, _), (other_flow, other_operator, _) = this, other
     plan = flow.plan
-    choice = SerdeChoice(flow.key_serde, flow.value_serde, other_flow.key_serde, other_flow.value_serde)
     other_operator.send_old(force=True)
     operator.send_old(force=True)
 
@@ -81,6 +76,7 @@ def join_foreign_key(
     subscriptions = (
         plan.new_name("KTABLE-FK-JOIN-SUBSCRIPTION-REGISTRATION-", name, "-subscription-registration") + "-topic"
     )
+    choice = SerdeChoice(flow.key_serde, flow.value_serde, other_flow.key_serde, other_flow.value_serde, subscriptions)
     subscribe = SubscriptionSend(choice, foreign_key, left=left)
     sender = step(
         "KTABLE-FK-JOIN-SUBSCRIPTION-REGISTRATION-", "-subscription-registration-processor", subscribe, flow.step
@@ -111,7 +107,7 @@ def join_foreign_key(
     responses = plan.new_name("KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-", name, "-subscription-response") + "-topic"
     sink_name = plan.new_name("KTABLE-SINK-", name, "-subscription-response-sink")
     source_name = plan.new_name("KTABLE-SOURCE-", name, "-subscription-response-source")
-    sink, source = topic_steps(responses, sink_name, source_name, flow.key_serde, RESPONSE, _to_left_partition)
+    sink, source = topic_steps(responses, sink_name, source_name, flow.key_serde, RESPONSE, to_subscriber)
     plan.add(sink, responder)
     plan.add(sink, notifier)
     plan.add(source, sink)
@@ -122,7 +118,7 @@ def join_foreign_key(
     resolver = step(
         "KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-RESOLVER-PROCESSOR-",
         "-subscription-response-resolver",
-        ResponseJoin(choice, view, joiner, left=left),
+        ResponseJoin(choice, foreign_key, view, joiner, left=left),
         source,
         connected=view.store_names(),
     )

@@ -15,6 +15,7 @@ from ottla.streams.operators.stateless import Branch, SelectKey
 from ottla.streams.operators.table import TableSource
 from ottla.streams.options import Materialized
 from ottla.streams.processor import UserNode
+from ottla.streams.schema_keys import registry_of
 from ottla.streams.serdes import Serde, WindowedSerde
 from ottla.streams.topology import ProcessorSupplier, Topology
 
@@ -84,6 +85,8 @@ def repartition(
     plan, values = flow.plan, value_serde or flow.value_serde
     prefix = plan.new_name("KSTREAM-REPARTITION-") if name is None else checked_name(name)
     names = plan.repartition_names(prefix, given=name is not None)
+    if key_serde is None and flow.key_serde is not None and registry_of(flow.key_serde):
+        key_serde = flow.key_serde  # Kafka falls back on the default
     step = Repartition(names, key_serde, values, can_merge=False, partitioner=partitioner, partitions=partitions)
     plan.add(step, flow.step)
     return Flow(plan, step.name, step, frozenset([step.name]), key_serde or flow.key_serde, values)

@@ -20,7 +20,8 @@ from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import SerializationError
 from ottla.streams.operators.node import Node, View
 from ottla.streams.records import Change, Headers
-from ottla.streams.serdes import Serde
+from ottla.streams.schema_keys import for_topic
+from ottla.streams.serdes import LOSSLESS, Serde
 
 _SIZE: Final = Struct(">i")
 _WITHOUT_DIGEST: Final = 0x80
@@ -86,8 +87,9 @@ RESPONSE: Final[Serde[Response]] = Serde(
 """Kafka's SubscriptionResponseWrapper. The partition is only used for routing, and is not serialized."""
 
 
-def digest_of(serde: Serde[Any], value: Any) -> bytes:
-    return _NO_DIGEST if value is None else murmur3_128(serde.serialize(value))
+def to_subscriber(topic: str, key: Any, value: Response, partitions: int) -> list[int]:
+    """The partitioner of responses."""
+    return [value.partition]
 
 
 class SerdeChoice(NamedTuple):
@@ -97,6 +99,8 @@ class SerdeChoice(NamedTuple):
     value: Serde[Any] | None
     foreign_key: Serde[Any] | None
     foreign_value: Serde[Any] | None
+    topic: str
+    """The subscription topic. As in Kafka, subjects are those of its name with a suffix."""
 
 
 class _ForeignKeyNode(Node):
@@ -108,10 +112,24 @@ class _ForeignKeyNode(Node):
     def open(self, context: TaskContext) -> None:
         super().open(context)
         config, serdes = context.config, self._serdes
-        self._primary_key = serdes.primary_key or config.default_key_serde
-        self._value = serdes.value or config.default_value_serde
-        self._foreign_key = serdes.foreign_key or config.default_key_serde
-        self._foreign_value = serdes.foreign_value or config.default_value_serde
+        keys, values = config.default_key_serde, config.default_value_serde
+        topic = f"{config.application_id}-{serdes.topic}"
+        self._primary_key = for_topic(serdes.primary_key or keys, f"{topic}-pk", is_key=True, is_stored=True)
+        self._value = serdes.value or values
+        self._foreign_key = for_topic(serdes.foreign_key or keys, f"{topic}-fk", is_key=True, is_stored=True)
+        self._foreign_value = for_topic(serdes.foreign_value or values, f"{topic}-response")
+
+    def _digest(self, key: Any, value: Any, extractor: Callable[[Any, Any], Any]) -> bytes:
+        """Hash a left value, or only its foreign key if the value's bytes change when its class gets a new field.
+
+        Subscriptions are stored, so the hash of such bytes would make every later response look stale.
+        """
+        if value is None:
+            return _NO_DIGEST
+        if self._value in LOSSLESS or self.context.config.kafka_exact:
+            return murmur3_128(self._value.serialize(value))
+        foreign_key = extractor(key, value)
+        return murmur3_128(b"\0" if foreign_key is None else b"\1" + self._foreign_key.serialize(foreign_key))
 
 
 class SubscriptionSend(_ForeignKeyNode):
@@ -137,7 +155,7 @@ class SubscriptionSend(_ForeignKeyNode):
         def send(foreign_key: Any, instruction: Instruction) -> None:
             nonlocal digest
             if digest is None:
-                digest = digest_of(self._value, value.new)
+                digest = self._digest(key, value.new, self._extractor)
             subscription = Subscription(instruction, self.context.partition, digest, self._primary_key.serialize(key))
             self.forward(foreign_key, subscription, timestamp, headers)
 
@@ -256,10 +274,19 @@ class ForeignTableJoin(_ForeignKeyNode):
 class ResponseJoin(_ForeignKeyNode):
     """Joins a response with the left value, unless that value has changed since it subscribed."""
 
-    __slots__ = ("_getter", "_joiner", "_left", "_view")
+    __slots__ = ("_extractor", "_getter", "_joiner", "_left", "_view")
 
-    def __init__(self, serdes: SerdeChoice, view: View, joiner: Callable[[Any, Any], Any], *, left: bool) -> None:
+    def __init__(
+        self,
+        serdes: SerdeChoice,
+        extractor: Callable[[Any, Any], Any],
+        view: View,
+        joiner: Callable[[Any, Any], Any],
+        *,
+        left: bool,
+    ) -> None:
         super().__init__(serdes)
+        self._extractor = extractor
         self._view = view
         self._joiner = joiner
         self._left = left
@@ -271,7 +298,7 @@ class ResponseJoin(_ForeignKeyNode):
     def process(self, key: Any, value: Response, timestamp: int, headers: Headers) -> None:
         found = self._getter.get(key)
         current = None if found is None else found.value
-        if digest_of(self._value, current) != value.digest:
+        if self._digest(key, current, self._extractor) != value.digest:
             self.context.drop(self.name, "stale subscription response")
             return
         result = None

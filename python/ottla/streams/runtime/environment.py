@@ -14,16 +14,14 @@ from ottla.client import NewTopic, TopicPartition
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError
 from ottla.streams.node_specs import SourceSpec
-from ottla.streams.records import Headers
+from ottla.streams.placement import BY_KEY
 from ottla.streams.runtime.assignment import Assigned
 from ottla.streams.runtime.client import ThreadClient
 from ottla.streams.runtime.layout import Layout, TaskId, plan_layout, renumbered
 from ottla.streams.runtime.settings import RuntimeSettings
 from ottla.streams.runtime.snapshots import Snapshots
 from ottla.streams.runtime.state_directory import StateDirectory
-from ottla.streams.stores.builders import StoreSetup
 from ottla.streams.stores.cache import ENTRY_MEMORY_BYTES, CacheBudget
-from ottla.streams.stores.memory import MemoryEngines
 from ottla.streams.topology import Topology
 
 if TYPE_CHECKING:
@@ -118,7 +116,9 @@ class Environment:
         layout = plan_layout(self.topology, self.config, counts)
         if not self._is_prepared:
             self._check_renumbered(layout, counts)
-        for name, plan in sorted(layout.internal.items()):
+            self._check_placed(layout, counts)
+        # Repartition topics come first, so that `_check_placed` accepts a start that was interrupted.
+        for name, plan in sorted(layout.internal.items(), key=lambda item: (item[1].is_changelog, item[0])):
             configs = {"message.timestamp.type": "CreateTime"} | dict(plan.configs)
             configs |= {key: str(value) for key, value in self.settings.topic_configs.items()}
             if name not in counts and name in self.topic_ids:
@@ -157,6 +157,32 @@ class Environment:
                 )
             logger.warning("the topology has changed: %s replaces %s, whose records will not be read", new, old)
 
+    def _check_placed(self, layout: Layout, existing: Collection[str]) -> None:
+        """Raise StreamsError if the keys of a table that has been read would move to other partitions."""
+        prefix = f"{self.settings.application_id}-"
+        for topic in {partition.topic for partitions in layout.inputs.values() for partition in partitions}:
+            by_key = prefix + topic + BY_KEY
+            if by_key in existing and by_key not in layout.internal:
+                change = f"is no longer repartitioned through {by_key}"
+            elif by_key in layout.internal and by_key not in existing and self._has_state(by_key, existing):
+                change = "is now repartitioned by its keys"
+            else:
+                continue
+            raise StreamsError(
+                f"the topology has changed: the table of {topic} {change}, so its stored rows are in the wrong "
+                f"partitions. `ottla streams reset {self.settings.application_id}` rebuilds them from the input"
+            )
+
+    def _has_state(self, topic: str, existing: Collection[str]) -> bool:
+        """Whether the table that reads a topic has a changelog already."""
+        nodes, name = self.topology.nodes, topic.removeprefix(f"{self.settings.application_id}-")
+        reached = {spec.name for spec in nodes.values() if name in getattr(spec, "topics", ())}
+        for spec in nodes.values():
+            if reached.issuperset(spec.parents) and spec.parents:
+                reached.add(spec.name)
+        stores = [store for node in reached for store in getattr(nodes[node], "stores", ())]
+        return any(self.topology.changelog_topic(store, self.settings.application_id) in existing for store in stores)
+
     def stores(self, task: TaskId) -> list[str]:
         """The names of a task's stores."""
         nodes = set(self.topology.subtopologies()[task.subtopology])
@@ -181,8 +207,7 @@ class Environment:
         if name not in self.topology.stores:
             raise StreamsError(f"there is no store {name}: {', '.join(sorted(self.topology.stores)) or 'none'}")
         if name not in self._prototypes:
-            setup = StoreSetup(self.config, _NoRecord(), None, None, MemoryEngines())
-            self._prototypes[name] = self.topology.stores[name].build(setup)
+            self._prototypes[name] = self.topology.stores[name].prototype(self.config)
         return self._prototypes[name]
 
     def store_format(self, name: str) -> str:
@@ -229,11 +254,3 @@ class Environment:
     def database_bytes(self) -> int:
         """The memory budget of each open task's database."""
         return self._memory_bytes() // 2 // max(1, len(self.state.owned()))
-
-
-class _NoRecord:
-    """The context of a store that is never written."""
-
-    timestamp = -1
-    headers: Headers = ()
-    source = None

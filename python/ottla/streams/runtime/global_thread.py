@@ -53,8 +53,14 @@ class GlobalThread:
         """Raises StreamsError if a processor fails to initialize."""
         topology = environment.topology
         groups = [number for number, names in enumerate(topology.subtopologies()) if topology.is_global(names)]
+        self._counts: dict[str, int] = {}
         self._task = Task(
-            topology, environment.config, now_ms=wall_ms(), subtopologies=groups, engines=_SharedEngines()
+            topology,
+            environment.config,
+            now_ms=wall_ms(),
+            subtopologies=groups,
+            engines=_SharedEngines(),
+            partition_count=self._partition_count,
         )
         self._environment = environment
         self._on_error = on_error
@@ -63,6 +69,9 @@ class GlobalThread:
         self._is_stopping = False
         self._thread = threading.Thread(target=self._main, name=name, daemon=True)
         environment.global_stores = self._task.state.stores
+
+    def _partition_count(self, topic: str) -> int:
+        return self._counts[topic]
 
     def start(self) -> None:
         self._thread.start()
@@ -103,6 +112,7 @@ class GlobalThread:
                     f"the global store {topics[topic]} reads topic {topic}, which does not exist, or the principal "
                     "lacks Read on it"
                 )
+        self._counts = counts
         partitions = [TopicPartition(topic, partition) for topic in topics for partition in range(counts[topic])]
         bounds = call(self._client.bounds, partitions)
         call(self._client.assign, {partition: found.first for partition, found in bounds.items()}, {})
@@ -114,6 +124,7 @@ class GlobalThread:
         counts = environment.layout.counts if hasattr(environment, "layout") else {}
         known = {TopicPartition(t, p) for t in environment.topology.global_topics for p in range(counts.get(t, 0))}
         if added := known - ends.keys():
+            self._counts = self._counts | dict(counts)
             bounds = call(self._client.bounds, added)
             call(self._client.assign, dict.fromkeys(ends) | {p: found.first for p, found in bounds.items()}, {})
             ends |= {partition: found.end for partition, found in bounds.items()}

@@ -12,6 +12,7 @@ from ottla.streams.queries import KeyQueryMetadata, Query, RangeQuery, Row, deco
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.layout import TaskId
 from ottla.streams.runtime.store_json import kind_of
+from ottla.streams.schema_keys import SchemaKeySerde
 
 TIMEOUT_S: Final = 10.0
 RESULT_BYTES_MAX: Final = 256 << 20
@@ -61,17 +62,23 @@ class Interactive:
         Raises:
             StreamsError: The instance is starting, or no task has the store.
         """
-        return self._hosts(self._tasks(name, key, None)[0])
+        return self._hosts(self._tasks(name, key, None, needs_one=True)[0])
 
-    def _tasks(self, name: str, key: Any, partition: int | None) -> list[TaskId]:
-        """Return the store's task for `partition` if given, else for `key` if given, else all of its tasks."""
+    def _tasks(self, name: str, key: Any, partition: int | None, *, needs_one: bool = False) -> list[TaskId]:
+        """Return the store's task for `partition` if given, else for `key` if given, else all of its tasks.
+
+        If another writer's schema id decides where a key is, all tasks are returned for it, unless `needs_one` is set.
+        """
         environment, shape = self._environment, self.shape(name)
         if not hasattr(environment, "layout"):
             raise StreamsError(f"store {name} is not available: the instance is starting")
         users, groups = set(environment.topology.users_of(name)), environment.topology.subtopologies()
         tasks = [task for task in environment.layout.inputs if not users.isdisjoint(groups[task.subtopology])]
         if partition is None and key is not None and tasks:
-            partition = partition_for(shape.key_serde.serialize(key), len(tasks))
+            if (placement := environment.topology.placements.get(name)) is not None:
+                partition = placement.partition(key, len(tasks)) if placement.is_known or needs_one else None
+            elif needs_one or not isinstance(shape.key_serde, SchemaKeySerde):
+                partition = partition_for(shape.key_serde.serialize(key), len(tasks))
         if not (tasks := [task for task in tasks if partition in (None, task.partition)]):
             raise StreamsError(f"no task has store {name}" + ("" if partition is None else f", partition {partition}"))
         return tasks

@@ -14,7 +14,7 @@ from ottla._common.topic_partition import TopicPartition
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError, TopologyError
 from ottla.streams.node_specs import SinkSpec, SourceSpec
-from ottla.streams.topology import Topology
+from ottla.streams.topology import Topology, united
 
 
 class TaskId(NamedTuple):
@@ -89,7 +89,7 @@ def plan_layout(topology: Topology, config: StreamsConfig, counts: Mapping[str, 
 
     repartitions = _repartition_counts(topology, known, groups, topics_of)
     known |= repartitions
-    for sources in _united(topology.copartitioned):
+    for sources in united(topology.copartitioned):
         _check_copartitioned(sorted(sources), topics_of(sources), known)
 
     application_id = config.application_id
@@ -152,15 +152,6 @@ def _topics(topology: Topology, node: str, matched: Mapping[str, tuple[str, ...]
     return matched[spec.pattern.pattern] if spec.pattern is not None else spec.topics
 
 
-def _united(groups: Collection[set[str]]) -> list[set[str]]:
-    """Merge the co-partition groups that share a source."""
-    united: list[set[str]] = []
-    for group in groups:
-        touched = [each for each in united if each & group]
-        united = [*(each for each in united if each not in touched), group.union(*touched)]
-    return united
-
-
 def _repartition_counts(
     topology: Topology, known: Mapping[str, int], groups: Mapping[int, list[str]], topics_of: Callable[..., list[str]]
 ) -> dict[str, int]:
@@ -185,7 +176,7 @@ def _repartition_counts(
                 found = [count for source in sources if (count := known.get(source, counts.get(source, 0)))]
                 if found:
                     counts[topic] = max(counts.get(topic, 0), *found)
-        for group in _united(topology.copartitioned):
+        for group in united(topology.copartitioned):
             topics = set(topics_of(group))
             fixed = {known[t] for t in topics if t in known} | {counts[t] for t in topics if given.get(t) is not None}
             free = [topic for topic in topics if topic in given and given[topic] is None]

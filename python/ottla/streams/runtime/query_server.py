@@ -33,6 +33,7 @@ from ottla.streams.errors import StreamsError
 from ottla.streams.queries import KeyQuery, Query, RangeQuery, VersionsQuery, WindowQuery, decode_query, encode_rows
 from ottla.streams.runtime import store_json
 from ottla.streams.runtime.interactive import Interactive, Local
+from ottla.streams.schema_keys import SchemaKeySerde
 from ottla.streams.stores.windowed import SessionStore, WindowStore
 
 QUERY_BYTES_MAX: Final = 1024 * 1024
@@ -114,6 +115,8 @@ def _query_of(shape: Any, key: str | None, options: dict[str, str]) -> Query:
         with suppress(ValueError, TypeError, AttributeError, RecursionError):  # a number, or a key that is JSON
             if shape.key_serde.deserialize(shape.key_serde.serialize(parsed := json.loads(text))) == parsed:
                 return parsed
+        if isinstance(shape.key_serde, SchemaKeySerde):
+            return shape.key_serde.from_text(text.encode())
         return shape.key_serde.deserialize(text.encode())
 
     def accept(*names: str) -> None:

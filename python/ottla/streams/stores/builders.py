@@ -7,12 +7,15 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal, TypeAlias
 
 from ottla.streams.config import StreamsConfig
+from ottla.streams.records import Headers
+from ottla.streams.schema_keys import for_topic
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.stores.changes import ChangeLog
 from ottla.streams.stores.engine import Engines
 from ottla.streams.stores.expiry import ExpiryIndex
 from ottla.streams.stores.lru import LruStore
+from ottla.streams.stores.memory import MemoryEngines
 from ottla.streams.stores.typed import (
     KeyValueStore,
     StateStore,
@@ -40,14 +43,18 @@ class StoreSetup:
     budget: CacheBudget | None
     """None if the store has no cache."""
     engines: Engines
+    topic: str
+    """The name of the store's changelog, even if it has none. Serdes with a registry derive their subjects from it."""
+    is_global: bool = False
 
     def key_serde(self, serde: Serde[Any] | None) -> Serde[Any]:
         """The given serde, or else `default.key.serde`."""
-        return serde or self.config.default_key_serde
+        serde = serde or self.config.default_key_serde
+        return for_topic(serde, self.topic, is_key=True, is_stored=not self.is_global)
 
     def value_serde(self, serde: Serde[Any] | None) -> Serde[Any]:
         """The given serde, or else `default.value.serde`."""
-        return serde or self.config.default_value_serde
+        return for_topic(serde or self.config.default_value_serde, self.topic)
 
     def expiry(self, store: str, ttl_ms: int | None) -> ExpiryIndex | None:
         """The expiry index of a store, or None if it has no time to live."""
@@ -82,6 +89,16 @@ class StoreBuilder:
         if self.ttl_ms is not None and self.ttl_ms < 1:
             raise ValueError(f"store {self.name}: ttl_ms must be at least 1, got {self.ttl_ms}")
 
+    def topic(self, application_id: str) -> str:
+        """Return the name that the store's own changelog topic has, or would have."""
+        return f"{application_id}-{self.name}-changelog"
+
+    def prototype(self, config: StreamsConfig) -> Any:
+        """Create an empty store that is never written, for its type and its serdes. For internal use."""
+        return self.build(
+            StoreSetup(config, _NoRecord(), None, None, MemoryEngines(), self.topic(config.application_id))
+        )
+
     def changelog_config(self, additional_ms: int = _DAY_MS) -> dict[str, str]:
         """Compute the settings of the changelog topic.
 
@@ -97,6 +114,12 @@ class StoreBuilder:
         elif self.kind == "versioned":
             config.setdefault("min.compaction.lag.ms", str(min(self.retention_ms + _DAY_MS, _MAX)))
         return config
+
+
+class _NoRecord:
+    timestamp = -1
+    headers: Headers = ()
+    source = None
 
 
 def key_value_store(
