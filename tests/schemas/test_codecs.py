@@ -9,10 +9,11 @@ import pytest
 from referencing.exceptions import Unresolvable
 
 from ottla._schemas.avro_codec import AvroCodec
+from ottla._schemas.cells import Budget, Cells
 from ottla._schemas.json_codec import JsonCodec
 from ottla._schemas.protobuf import read_indexes, write_indexes
 from ottla._schemas.types import DECIMAL_BYTES_MAX, NODES_MAX, Field, Type
-from ottla._schemas.values import RowConverter, to_json, width_of
+from ottla._schemas.values import to_json, width_of
 
 
 def avro(schema: Any) -> AvroCodec:
@@ -72,7 +73,7 @@ def test_names_and_defaults_count_towards_the_size_of_a_value() -> None:
         to_json([{text: 1}] * 100)
     element = Type("record", fields=(Field("note", Type("string"), text),))
     with pytest.raises(ValueError, match="expands to more"):
-        RowConverter(Type("record", fields=(Field("all", Type("array", parts=(element,))),)))({"all": [{}] * 100})
+        Cells(Type("array", parts=(element,)), Budget())([{}] * 100)
 
 
 def test_json_schema_resolves_references_and_fetches_nothing() -> None:

@@ -21,6 +21,7 @@ _PRIMITIVES: Final[Mapping[str, Kind]] = {
     "long": "long",
     "string": "string",
 }
+_PRECISION: Final = "connect.decimal.precision"
 AVRO_LOGICAL: Final[Mapping[tuple[str, str], Type]] = {
     ("int", "date"): Type("date"),
     ("string", "uuid"): Type("uuid"),
@@ -48,7 +49,10 @@ class _Translation:
         if isinstance(avro, list):
             rest = [branch for branch in avro if branch not in ("null", {"type": "null"})]
             found = union_of([self.type_of(branch, enclosing) for branch in rest], nullable=len(rest) < len(avro))
-            return replace(found, wire="union") if found.kind == "union" else found
+            if found.kind == "any":
+                return found
+            null_at = next((at for at, branch in enumerate(avro) if branch not in rest), -1)
+            return replace(found, wire="union" if found.kind == "union" else found.wire, null_at=null_at)
         if isinstance(avro, str):
             if avro in enclosing:
                 return Type("recursion", name=avro)
@@ -71,15 +75,30 @@ class _Translation:
             case "enum":
                 return Type("enum", symbols=tuple(avro["symbols"]), default_symbol=avro.get("default") or "")
             case "bytes" | "fixed" if avro.get("logicalType") == "decimal":
-                return Type("decimal", precision=avro.get("precision", 38), scale=avro.get("scale", 0))
+                precision = avro.get("precision", 38)
+                if precision == 64 and "connect.name" in avro and _PRECISION not in avro.get("connect.parameters", ()):
+                    precision = 38  # Confluent's converter writes 64 if it does not know
+                return Type("decimal", precision=precision, scale=avro.get("scale", 0))
         if base not in _PRIMITIVES:
             return ANY
         return AVRO_LOGICAL.get((base, str(avro.get("logicalType")))) or Type(_PRIMITIVES[base])
 
 
 def _field(avro: Mapping[str, Any], type_: Type) -> Field:
-    default = avro.get("default", UNSET)
-    if isinstance(default, str) and type_.kind in ("bytes", "decimal"):
-        data = default.encode("latin-1", errors="replace")
-        default = base64.b64encode(data).decode() if type_.kind == "bytes" else decimal_of(data, type_.scale)
-    return Field(avro["name"], type_, default, tuple(avro.get("aliases", ())))
+    return Field(avro["name"], type_, _default(avro.get("default", UNSET), type_), tuple(avro.get("aliases", ())))
+
+
+def _default(value: Any, type_: Type) -> Any:
+    """Avro writes the bytes of a default as the characters with their numbers."""
+    if type_.kind == "union":
+        return _default(value, type_.parts[0])
+    if isinstance(value, str) and type_.kind in ("bytes", "decimal"):
+        data = value.encode("latin-1", errors="replace")
+        return base64.b64encode(data).decode() if type_.kind == "bytes" else decimal_of(data, type_.scale)
+    if isinstance(value, list) and type_.kind == "array":
+        return [_default(part, type_.parts[0]) for part in value]
+    if isinstance(value, dict) and type_.kind == "map":
+        return {key: _default(part, type_.parts[0]) for key, part in value.items()}
+    if isinstance(value, dict):
+        return value | {f.name: _default(value[f.name], f.type) for f in type_.fields if f.name in value}
+    return value

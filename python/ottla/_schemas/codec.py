@@ -17,11 +17,18 @@ class Codec:
     format: ClassVar[str]
     has_connect_types = False
     """Whether `read` converts JSON values that Connect has written for its logical types."""
+    has_only_types = False
+    """Whether this is a JSON Schema that says no more about a value than its `type` does."""
 
     @cached_property
     def type(self) -> Type:
         """The type of the values that are written."""
         raise NotImplementedError
+
+    @property
+    def types(self) -> tuple[Type, ...]:
+        """The types that payloads can have, `type` first."""
+        return (self.type,)
 
     def type_of(self, payload: bytes) -> Type:
         """Return the type of a payload. A Protobuf schema can have several."""

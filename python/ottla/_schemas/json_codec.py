@@ -38,6 +38,18 @@ _EXCLUSIVE: Final = frozenset(("properties", "additionalProperties", "items", "p
 _OVERLAPPING: Final = frozenset(
     ("patternProperties", "propertyNames", "contains", "unevaluatedProperties", "unevaluatedItems")
 )
+_TYPING: Final = frozenset(
+    ("type", "properties", "additionalProperties", "required", "items", "anyOf", "oneOf", "$ref", "format", "default")
+) | {
+    "title",
+    "description",
+    "connect.index",
+    "connect.type",
+    "connect.parameters",
+    "connect.version",
+    "precision",
+    "scale",
+}
 _BY_NAME: Final = ("properties", "patternProperties", "dependentSchemas", "dependencies")
 _REFERENCES: Final = ("$ref", "$dynamicRef", "$recursiveRef")
 _DROPPED: Final = frozenset(
@@ -100,6 +112,13 @@ class _Bundle:
             raise ValueError(f"it has more than {SUBSCHEMAS_MAX} subschemas or {PATTERNS_MAX} patterns")
         return copy
 
+    def has_only_types(self) -> bool:
+        """Return whether the schema has no constraints, and no alternatives other than null."""
+        choices = [node[key] for node in self._subschemas for key in ("anyOf", "oneOf") if key in node]
+        return all(node.keys() <= _TYPING for node in self._subschemas) and all(
+            len(choice) == 2 and {"type": "null"} in choice for choice in choices
+        )
+
     def _children(self, node: Mapping[str, Any], keywords: frozenset[str]) -> list[int]:
         found: list[Any] = []
         for key in keywords.intersection(node):
@@ -158,6 +177,7 @@ class JsonCodec(Codec):
             self._document, validate_formats=False, pattern_options=options, offline=True
         )
         self.has_connect_types = _has_connect_types(self.type)
+        self.has_only_types = bundle.has_only_types()
 
     @cached_property
     def type(self) -> Type:

@@ -1,4 +1,4 @@
-"""The translation of JSON Schema into `Type`. References must point into the root's `$defs`."""
+"""The translation of JSON Schema, and of the schemas in Connect's JSON, into `Type`."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from typing import Any, Final
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from ottla._schemas.logical import LOGICAL, logical_type
+from ottla._schemas.resolution import has_columns, row_type
 from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, union_of
 
 _SCALARS: Final[Mapping[str, Kind]] = {"boolean": "boolean", "integer": "long", "number": "double", "string": "string"}
@@ -19,17 +21,20 @@ _FORMATS: Final[Mapping[str, Kind]] = {
     "time": "time",
     "uuid": "uuid",
 }
-CONNECT_KINDS: Final[Mapping[str, Kind]] = {
-    "org.apache.kafka.connect.data.Date": "date",
-    "org.apache.kafka.connect.data.Decimal": "decimal",
-    "org.apache.kafka.connect.data.Time": "time",
-    "org.apache.kafka.connect.data.Timestamp": "timestamp",
+_OF_CONNECT: Final[Mapping[str, Kind]] = {
+    **{kind: kind for kind in ("boolean", "bytes", "double", "float", "string")},
+    **dict.fromkeys(("int8", "int16", "int32"), "int"),
+    "int64": "long",
 }
+_ALTERNATIVES: Final = ("anyOf", "oneOf", "then", "else", "dependentSchemas", "dependencies")
 _JSON_TYPES: Final = {bool: "boolean", int: "integer", float: "number", str: "string", type(None): "null"}
 
 
 def type_of_json_schema(document: Any, *, has_binary: bool = False) -> Type:
-    """Translate a valid schema. With `has_binary`, the format `binary`, which is pydantic's, stands for bytes."""
+    """Translate a valid schema, whose references point into its `$defs`.
+
+    With `has_binary`, the format `binary`, which is pydantic's, stands for bytes.
+    """
     return _Translation(document, has_binary).type_of(document, (), "")
 
 
@@ -54,7 +59,14 @@ class _Translation:
             own = {key: part for key, part in node.items() if key != "allOf"}
             return _combined([self.type_of(part, inner, name) for part in (*node["allOf"], own)])
         kinds = node.get("type")
-        if kinds is None and (branches := node.get("anyOf") or node.get("oneOf")):
+        branches = node.get("anyOf") or node.get("oneOf")
+        conditional = [node[key] for key in ("then", "else") if key in node]
+        conditional += [part for key in ("dependentSchemas", "dependencies") for part in node.get(key, {}).values()]
+        if "properties" in node and (branches or conditional):
+            own = {key: part for key, part in node.items() if key not in _ALTERNATIVES}
+            parts = [self.type_of(part, inner, "") for part in (*(branches or ()), *conditional)]
+            return _with_alternatives(self.type_of(own, inner, name), parts)
+        if kinds in (None, "object") and branches:
             rest = [branch for branch in branches if not (isinstance(branch, dict) and branch.get("type") == "null")]
             return union_of([self.type_of(branch, inner, "") for branch in rest], nullable=len(rest) < len(branches))
         if kinds is None:
@@ -76,8 +88,8 @@ class _Translation:
             items = [*node.get("prefixItems", ()), *([node["items"]] if node.get("items") else ())]
             is_uniform = bool(items) and all(item == items[0] for item in items)
             return Type("array", parts=(self.type_of(items[0], enclosing, "") if is_uniform else ANY,))
-        if (logical := CONNECT_KINDS.get(node.get("title", ""))) is not None:
-            return Type(logical, scale=int(node.get("connect.parameters", {}).get("scale", 0)), is_connect=True)
+        if (logical := _of_connect(node.get("title"), node.get("connect.parameters"))) is not None:
+            return logical
         return self._string(node, name) if kind == "string" else Type(_SCALARS[kind]) if kind in _SCALARS else ANY
 
     def _string(self, node: Mapping[str, Any], name: str) -> Type:
@@ -108,5 +120,51 @@ def _combined(parts: list[Type]) -> Type:
     """Return the type of a value that has all these types."""
     known = [part for part in parts if part.kind != "any"]
     if len(known) > 1 and all(part.kind == "record" for part in known):
-        return replace(known[0], fields=tuple({f.name: f for part in known for f in part.fields}.values()))
+        fields = {f.name: f for part in known for f in part.fields}
+        fields |= {f.name: f for part in known for f in part.fields if f.type.kind != "any"}
+        return replace(known[0], fields=tuple(fields.values()))
+    if len(known) > 1 and all(map(has_columns, known)):
+        return _combined(list(map(row_type, known)))
     return known[0] if known else ANY
+
+
+def _with_alternatives(own: Type, alternatives: list[Type]) -> Type:
+    """Add the fields that only some values of a record have."""
+    records = tuple(row_type(part) for part in alternatives if has_columns(part))
+    if own.kind != "record" or not records:
+        return own
+    fields = {field.name: field for field in own.fields}
+    for field in row_type(Type("union", parts=records)).fields:
+        if field.name not in fields or fields[field.name].type.kind == "any":
+            fields[field.name] = field
+    return replace(own, fields=tuple(fields.values()))
+
+
+def _of_connect(name: Any, parameters: Any) -> Type | None:
+    """Return the type for one of Connect's own logical types."""
+    if not str(name).startswith("org.apache.kafka.") or name not in LOGICAL:
+        return None
+    found = logical_type(annotated(Type(LOGICAL[name].base), name, {"scale": 0} | (parameters or {})))
+    return replace(found, is_connect=True, wire="")
+
+
+def type_of_envelope(schema: Any, expansion: Expansion | None = None, depth: int = 0) -> Type:
+    """Translate the `schema` that Connect's `JsonConverter` writes. A malformed part becomes `ANY`."""
+    if (expansion := expansion or Expansion()).is_exhausted(depth):
+        return ANY
+    try:
+        if (found := _of_connect(schema.get("name"), schema.get("parameters"))) is not None:
+            return found
+        match schema["type"]:
+            case "struct":
+                fields = {str(part["field"]): type_of_envelope(part, expansion, depth + 1) for part in schema["fields"]}
+                found = Type("record", fields=tuple(Field(*entry) for entry in fields.items()))
+            case "array":
+                found = Type("array", parts=(type_of_envelope(schema["items"], expansion, depth + 1),))
+            case "map" if schema["keys"]["type"] == "string":
+                found = Type("map", parts=(type_of_envelope(schema["values"], expansion, depth + 1),))
+            case other:
+                found = Type(_OF_CONNECT[other])
+        return annotated(found, schema.get("name"), schema.get("parameters"))
+    except (AttributeError, LookupError, TypeError, ValueError, OverflowError):
+        return ANY

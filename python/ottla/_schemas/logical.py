@@ -63,7 +63,7 @@ def logical_type(type_: Type) -> Type:
     found = LOGICAL.get(type_.connect_name)
     if found is None or type_.kind not in (found.base, "long" if found.base == "int" else found.base):
         return type_
-    meant = replace(type_, kind=found.kind, unit_ns=found.unit_ns or US, wire=type_.wire or type_.kind)
+    meant = replace(type_, kind=found.kind, unit_ns=found.unit_ns or type_.unit_ns, wire=type_.wire or type_.kind)
     if found.kind != "decimal":
         return meant
     if found.base == "record":

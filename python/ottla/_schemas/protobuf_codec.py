@@ -12,7 +12,7 @@ from google.protobuf import descriptor_pb2, message_factory
 
 from ottla._schemas import protobuf_types
 from ottla._schemas.codec import Codec
-from ottla._schemas.protobuf import MessageReader, fill, pool_of, read_indexes
+from ottla._schemas.protobuf import MessageReader, fill, pool_of, read_indexes, write_indexes
 from ottla._schemas.protobuf_imports import META
 from ottla._schemas.protobuf_types import MESSAGES, SCALARS, type_of_message
 from ottla._schemas.types import Type, unscaled
@@ -37,6 +37,12 @@ class ProtobufCodec(Codec):
     @cached_property
     def type(self) -> Type:
         return self.type_of(b"\0")
+
+    @cached_property
+    def types(self) -> tuple[Type, ...]:
+        """The messages at the top level of the file."""
+        count = len(self._reader.message_type((0,)).file.message_types_by_name)
+        return tuple(self.type_of(write_indexes((at,))) for at in range(min(count, 100)))
 
     def type_of(self, payload: bytes) -> Type:
         path, _ = read_indexes(payload)

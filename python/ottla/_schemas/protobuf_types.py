@@ -10,6 +10,7 @@ from functools import cache
 from typing import Any, Final
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from ottla._schemas.protobuf_imports import META, built_in
@@ -20,7 +21,6 @@ DATE: Final = "google.type.Date"
 TIME: Final = "google.type.TimeOfDay"
 TIMESTAMP: Final = "google.protobuf.Timestamp"
 _FIELD: Final = descriptor_pb2.FieldDescriptorProto
-UNDECLARED_SCALE: Final = 18
 SCALARS: Final[Mapping[Kind, str]] = {
     "boolean": "BOOL",
     "bytes": "BYTES",
@@ -95,9 +95,20 @@ def _record(message_type: Any, expansion: Expansion, enclosing: tuple[str, ...])
             key = _TYPES[entry["key"].type]
             type_ = Type("map", parts=(type_,), key=None if key.kind == "string" else key)
         elif field.is_repeated:
-            type_ = Type("array", parts=(type_,))
-        fields.append(Field(field.name, replace(type_, nullable=True), number=field.number))  # it may be left unset
+            type_ = Type("array", parts=(type_,), wire="repeated")
+        oneof = field.containing_oneof.name if field.containing_oneof and field.containing_oneof.fields[1:] else ""
+        type_ = replace(type_, nullable=True)  # every field may be left unset
+        fields.append(Field(field.name, type_, _zero(field, type_), number=field.number, oneof=oneof))
     return Type("record", name=name, fields=tuple(fields), wire="message")
+
+
+def _zero(field: Any, type_: Type) -> Any:
+    """Return what a field without presence has if it is absent."""
+    if field.is_repeated:
+        return {} if type_.kind == "map" else []
+    if field.has_presence:
+        return UNSET
+    return type_.symbols[0] if type_.symbols else "" if type_.kind == "bytes" else field.default_value
 
 
 def _element(field: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Type:
@@ -109,8 +120,10 @@ def _element(field: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Ty
     if field.message_type is None:
         return _TYPES[field.type]
     if field.message_type.full_name == DECIMAL:
-        scale = int(params_of(field.GetOptions()).get("scale", UNDECLARED_SCALE))
-        return Type("decimal", scale=scale, wire="message")
+        params = params_of(field.GetOptions())
+        precision = int(params.get("precision", 38)) if "scale" in params else 0
+        return Type("decimal", precision=precision, scale=int(params.get("scale", 0)), wire="message")
     if field.message_type.full_name in _LOGICAL:
         return Type(_LOGICAL[field.message_type.full_name], wire="message")
-    return _record(field.message_type, expansion, enclosing)
+    found = _record(field.message_type, expansion, enclosing)
+    return replace(found, wire="group") if field.type == field.TYPE_GROUP else found

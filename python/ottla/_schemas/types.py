@@ -38,6 +38,8 @@ class Field(Struct, frozen=True):
     aliases: tuple[str, ...] = ()
     number: int = 0
     """The number of a Protobuf field, which identifies it in all versions of its message."""
+    oneof: str = ""
+    """The Protobuf oneof that the field is a member of."""
 
 
 class Type(Struct, frozen=True):
@@ -70,6 +72,8 @@ class Type(Struct, frozen=True):
     """The numbers of a Protobuf enum's symbols."""
     default_symbol: str = ""
     """What an Avro enum reads for a symbol that it lacks."""
+    null_at: int | None = None
+    """The position of null in the Avro union that holds this type: -1 if it has none, and None without a union."""
     key: Type | None = None
     """The key of a map, unless it is a string."""
 

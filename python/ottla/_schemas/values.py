@@ -7,20 +7,21 @@ import reprlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
-from decimal import Context, Decimal, Inexact, InvalidOperation
+from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
 import msgspec
-from msgspec import UNSET
 
 from ottla._common.iso_times import parse_date, parse_datetime
-from ottla._schemas.types import Field, Type, decimal_of
+from ottla._schemas.types import Type, decimal_of
 
 Convert = Callable[[Any], Any]
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 EXPANDED_BYTES_MAX: Final = 64 << 20
 """The limit for one value as JSON or as a row. A schema's names, symbols and defaults take no bytes in a record."""
+EXACT_MAX: Final = 2**53
+"""A double holds all integers up to this one."""
 _RANGES: Final = {"int": range(-(2**31), 2**31), "long": range(-(2**63), 2**63), "unsigned": range(2**64)}
 _encode: Final = msgspec.json.Encoder(decimal_format="number", enc_hook=str).encode
 _decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
@@ -131,10 +132,10 @@ class Converter:
                 return lambda value: self._records[type_.name](value)  # noqa: PLW0108  # not built yet
             case "array":
                 element = self._build(type_.parts[0])
-                return lambda value: list(map(element, _of(value, list | tuple)))
+                return lambda value: list(map(element, of_class(value, list | tuple)))
             case "map":
                 entry = self._build(type_.parts[0])
-                return lambda value: {_key_text(key): entry(part) for key, part in _of(value, Mapping).items()}
+                return lambda value: {_key_text(key): entry(part) for key, part in of_class(value, Mapping).items()}
             case "union":
                 return self._union(type_)
         return _scalar(type_)
@@ -159,7 +160,7 @@ class Converter:
 
         def convert(value: Any) -> dict[str, Any]:
             found = {}
-            for name, part in _of(value, Mapping).items():
+            for name, part in of_class(value, Mapping).items():
                 try:
                     if name not in fields:
                         raise Mismatch("is not in the schema")
@@ -167,75 +168,6 @@ class Converter:
                 except Mismatch as error:
                     error.path.insert(0, str(name)[:100])
                     raise
-            return found
-
-        return convert
-
-
-class RowConverter(Converter):
-    """Converts values of any version of a schema to the columns of one version.
-
-    Fields are matched by name or alias. A missing field gets its default, or else null. Values without a column type,
-    such as unions, become JSON text.
-
-    Attributes:
-        size_bytes: The size of the last row, without the text and bytes that the record itself holds.
-    """
-
-    size_bytes = 0
-
-    def __init__(self, row: Type) -> None:
-        self._records = {}
-        self._convert = self._record(row)
-
-    def __call__(self, value: Any) -> Any:
-        self.size_bytes = 0
-        return super().__call__(value)
-
-    def _allows_null(self, type_: Type) -> bool:
-        return True
-
-    def _spend(self, size_bytes: int) -> None:
-        self.size_bytes += size_bytes
-        if self.size_bytes > EXPANDED_BYTES_MAX:
-            raise Mismatch(f"expands to more than {EXPANDED_BYTES_MAX} bytes")
-
-    def _counted(self, text: str) -> str:
-        self._spend(len(text))
-        return text
-
-    def _not_null(self, type_: Type) -> Convert:
-        if is_json_column(type_):
-            return lambda value: self._counted(to_text(value).decode())
-        if type_.kind in ("string", "enum", "uuid"):
-            return lambda value: self._counted(value) if type(value) is str else self._counted(_as_text(value))
-        if type_.kind == "decimal":
-            unit, exact = Decimal(1).scaleb(-type_.scale), Context(prec=38, traps=[Inexact, InvalidOperation])
-            return lambda value: _decimal(value, type_).quantize(unit, context=exact)
-        if type_.kind in ("array", "map"):  # Arrow reserves space for all fields of a null element
-            convert, element_bytes = super()._not_null(type_), 8 * width_of(type_)
-
-            def counted(value: Any) -> Any:
-                self._spend(len(value) * element_bytes)
-                return convert(value)
-
-            return counted
-        return super()._not_null(type_)
-
-    def _record(self, type_: Type) -> Convert:
-        fields = [(field.name, self._build(field.type), field) for field in type_.fields]
-
-        def convert(value: Any) -> dict[str, Any]:
-            if type(value) is not dict:
-                raise _mismatch(value, type_)
-            self._spend(8 * len(fields))
-            found, name = {}, ""
-            try:
-                for name, convert_field, field in fields:
-                    found[name] = convert_field(value[name] if name in value else _missing(field, value))
-            except Mismatch as error:
-                error.path.insert(0, name)
-                raise
             return found
 
         return convert
@@ -259,11 +191,6 @@ def from_connect(value: Any, type_: Type) -> Any:
     return Converter(type_)(value)
 
 
-def _as_text(value: Any) -> str:
-    """Convert a value that is a string in JSON."""
-    return _encode(_of(value, UUID | Decimal | date | time | bytes)).decode().strip('"')
-
-
 def is_json_column(type_: Type) -> bool:
     """Return whether a column holds values of this type as JSON text."""
     if type_.kind == "decimal":
@@ -276,22 +203,17 @@ def width_of(type_: Type) -> int:
     return 1 + sum(map(width_of, (*type_.parts, *(field.type for field in type_.fields))))
 
 
-def _missing(field: Field, value: Mapping[str, Any]) -> Any:
-    for alias in field.aliases:
-        if alias in value:
-            return value[alias]
-    return None if field.default is UNSET else field.default
-
-
 def _mismatch(value: Any, type_: Type) -> Mismatch:
     wanted = f"one of {reprlib.repr(list(type_.symbols))}" if type_.kind == "enum" else f"of type {type_.kind}"
     if type_.kind == "decimal":
         wanted = f"a decimal with at most {type_.scale} places"
+    elif type_.kind == "time":
+        wanted = "a time of day"
     shown = "null" if value is None else reprlib.repr(float(value) if isinstance(value, Decimal) else value)
     return Mismatch(f"is {shown}, which is not {wanted}")
 
 
-def _of(value: Any, kind: Any) -> Any:
+def of_class(value: Any, kind: Any) -> Any:
     if not isinstance(value, kind):
         raise TypeError
     return value
@@ -301,23 +223,25 @@ def _scalar(type_: Type) -> Convert:
     """Return a converter that raises `TypeError`, `ValueError` or `ArithmeticError` for a value that does not fit."""
     match type_.kind:
         case "boolean":
-            return lambda value: _of(value, bool)
+            return lambda value: of_class(value, bool)
         case "string":
-            return lambda value: _of(value, str)
+            return lambda value: of_class(value, str)
         case "enum":
             symbols = frozenset(type_.symbols)
-            return lambda value: _of(value, str if value in symbols else ())
+            return lambda value: of_class(value, str if value in symbols else ())
         case "int" | "long" | "unsigned":
             bounds = _RANGES[type_.kind]
             return lambda value: value if type(value) is int and value in bounds else _whole(value, bounds)
         case "float" | "double":
             return _float
         case "decimal":
-            return lambda value: _decimal(value, type_)
+            return lambda value: to_decimal(value, type_)
         case "bytes":
-            return lambda value: value if isinstance(value, bytes) else base64.b64decode(_of(value, str), validate=True)
+            return lambda value: (
+                value if isinstance(value, bytes) else base64.b64decode(of_class(value, str), validate=True)
+            )
         case "uuid":
-            return lambda value: value if isinstance(value, UUID) else UUID(_of(value, str))
+            return lambda value: value if isinstance(value, UUID) else UUID(of_class(value, str))
         case "date":
             return _date
         case "time":
@@ -341,7 +265,7 @@ def _float(value: Any) -> float:
     raise TypeError
 
 
-def _decimal(value: Any, type_: Type) -> Decimal:
+def to_decimal(value: Any, type_: Type) -> Decimal:
     if type_.is_connect and isinstance(value, str):
         return decimal_of(base64.b64decode(value, validate=True), type_.scale)
     if type(value) not in (Decimal, int, float, str) or not (number := Decimal(str(value))).is_finite():

@@ -3,41 +3,67 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, suppress
-from functools import cache, cached_property
-from itertools import groupby
+from decimal import Decimal
+from functools import cached_property, lru_cache, partial
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from ottla._common import fast_json
 from ottla._native import ConsumerRecord, RecordSlice
-from ottla._schemas.framing import is_framed, split_id
+from ottla._schemas.arrow import arrow_type, type_of_arrow, values_of
+from ottla._schemas.batches import by_schema, decode, exact_json, gathered, writer_types
+from ottla._schemas.cells import TooLarge
+from ottla._schemas.framing import ID_HEADERS, SchemaId, framed, is_framed, split_id
+from ottla._schemas.inference import inferred
+from ottla._schemas.json_types import type_of_envelope
 from ottla._schemas.lookup import Schemas
 from ottla._schemas.pending import RegistryUnavailable
+from ottla._schemas.resolution import branch_for, branches_of, has_columns, merged, row_type
 from ottla._schemas.subjects import subject_for
-from ottla._schemas.types import ANY, NODES_MAX, Expansion, Field, Type
-from ottla._schemas.values import RowConverter, from_connect, is_json_column, mapped, to_text, width_of
-from ottla.client._consumer.arrow import load_pyarrow, record_batch
+from ottla._schemas.types import ANY, NODES_MAX, NULL, Type
+from ottla._schemas.values import to_text, width_of
+from ottla.client._consumer.arrow import record_batch
 from ottla.client._consumer.decoding import DecodeError, OnDecodeError, dead_letter_headers
-from ottla.offline.columns import arrow_type, inferred, is_envelope, type_of_arrow, type_of_envelope, widened
 
 log = logging.getLogger("ottla.client")
 
 SAMPLE_RECORDS: Final = 1000
 SAMPLE_BYTES_MAX: Final = 4 << 20
-SAMPLE_SCHEMAS_MAX: Final = 20
-BATCH_BYTES: Final = 16 << 20
+SURVEY_BYTES_MAX: Final = 256 << 20
+"""How much of a topic is searched for further kinds of records, if it may have several."""
+SCHEMAS_MAX: Final = 100
 METADATA: Final = {"_partition": "partition", "_offset": "offset", "_timestamp": "timestamp", "_key": "key"}
 """The columns that follow those of the value, and their sources in a batch of undecoded records."""
 RAW: Final = {"_headers": "headers", "_value": "value"}
 """More such columns, which only SQL has."""
 
 OnError = Callable[[ConsumerRecord, Exception], None]
-Sampled = tuple[str, bytes]
-"""The position of a record, as text, and its value."""
+Batches = Callable[[], Iterator[Any]]
+"""Yields batches of undecoded records."""
+
+
+class _Envelope(msgspec.Struct, forbid_unknown_fields=True):
+    """JSON with a schema, as Connect's `JsonConverter` writes it."""
+
+    schema: msgspec.Raw
+    payload: msgspec.Raw
+
+
+def _number(text: str) -> float | Decimal:
+    """A double never needs more than 17 digits."""
+    return float(text) if len(text.lower().partition("e")[0].replace(".", "").strip("-0")) <= 17 else Decimal(text)
+
+
+_envelope: Final = msgspec.json.Decoder(_Envelope).decode
+_sampled_json: Final = msgspec.json.Decoder(float_hook=_number).decode
 
 
 class BadRecords:
@@ -85,32 +111,44 @@ class BadRecords:
         log.warning("%s (%s)", text, self._policy)
 
 
-def sample_of(batches: Iterator[Any]) -> list[Sampled]:
-    """Return the first values of undecoded batches, and close their generator."""
-    found: list[Sampled] = []
-    size_bytes = 0
+def sample_of(batches: Iterator[Any]) -> list[Any]:
+    """Return the first records with values of undecoded batches, and close their generator."""
+    found, count, size_bytes = [], 0, 0
     with closing(batches):  # type: ignore[type-var]
         for batch in batches:
-            topic = batch.schema.metadata[b"topic"].decode()
-            with_values = batch.filter(batch["value"].is_valid()).slice(0, SAMPLE_RECORDS)
-            for row in with_values.select(["partition", "offset", "value"]).to_pylist():
-                found.append((f"{topic}-{row['partition']} at offset {row['offset']}", row["value"]))
-                size_bytes += len(row["value"])
-                if len(found) == SAMPLE_RECORDS or size_bytes > SAMPLE_BYTES_MAX:
-                    return found
-    return found
+            found.append(batch.filter(batch["value"].is_valid()).slice(0, SAMPLE_RECORDS - count))
+            count, size_bytes = count + found[-1].num_rows, size_bytes + found[-1].nbytes
+            if count == SAMPLE_RECORDS or size_bytes > SAMPLE_BYTES_MAX:
+                break
+    return [batch for batch in found if batch.num_rows]
+
+
+def _with_ids(batch: Any, *, is_key: bool = False) -> Any:
+    """Return the keys or the values, with the schema ids of their headers in front."""
+    column, headers = batch["key" if is_key else "value"], batch["headers"]
+    entries = headers.flatten()
+    if not len(entries) or not (is_id := pc.equal(entries.field("key"), ID_HEADERS[is_key])).true_count:
+        return column
+    ids = entries.field("value").filter(is_id)
+    distinct = pc.unique(ids)
+    prefixes = pa.array([framed(b"", [(ID_HEADERS[is_key], one)], is_key) for one in distinct.to_pylist()], pa.binary())
+    owners, rows = pc.list_parent_indices(headers).filter(is_id), pc.indices_nonzero(pa.repeat(True, len(column)))
+    last = ids[::-1].take(pc.index_in(rows.cast(pa.int64()), owners[::-1]))
+    found = prefixes.take(pc.index_in(last, distinct, skip_nulls=True)).fill_null(b"")
+    return pc.binary_join_element_wise(found, column, pa.scalar(b""))
 
 
 class Rows:
     """Converts the records of one topic to rows. The constructor blocks to determine the columns.
 
-    The columns are the fields of the latest schema of the subject `TOPIC-value`. Without such a subject, they are
-    those of the schemas or JSON objects in a sample. Any other value is the single column `value`.
+    The columns are the fields of the latest schema of the subject `TOPIC-value`, and of the topic's other kinds of
+    records. Without schemas, they are those of the JSON objects in a sample. Any other value is the column `value`.
 
     Args:
         topic: The topic's name.
         schemas: The registry, if there is one.
-        sample: Returns some of the topic's values. It is called only if necessary.
+        sample: Returns a few batches of the topic's records with values.
+        records: Yields all records. It is called only if the topic may have several kinds of records.
         columns: An Arrow schema that replaces the columns of the value.
         is_registry_assumed: Query the registry only if the sample is in Confluent's wire format.
 
@@ -123,89 +161,75 @@ class Rows:
         self,
         topic: str,
         schemas: Schemas | None,
-        sample: Callable[[], list[Sampled]],
+        sample: list[Any],
+        records: Batches,
         columns: Any = None,
         *,
         is_registry_assumed: bool = False,
     ) -> None:
-        pa, sample = load_pyarrow(), cache(sample)
-        self._topic = topic
-        self._envelope: tuple[Any, Type] = None, ANY
-        """The schema of the last envelope, and its type."""
-        self._schemas = None if is_registry_assumed and not _are_framed(sample()) else schemas
+        self._topic, self._records, self._sample = topic, records, sample
+        values = [value for batch in sample for value in _with_ids(batch).to_pylist()]
+        self._schemas = None if is_registry_assumed and not _are_framed(values) else schemas
         try:
-            type_, self._read = self._find_type(sample)
+            self._type, self._decode_plain = self._find_type(values)
         except RegistryUnavailable as error:
-            place = sample()[0][0] if sample() else topic
-            raise RegistryUnavailable(f"{place} cannot be decoded now: {error}") from None
-        self._type_name = type_.name if columns is None else None
+            raise self._unavailable(sample[0], error) if sample else error from None
         if columns is not None:
-            type_ = type_of_arrow(pa.struct(columns))
-        self._is_record = type_.kind == "record" and not is_json_column(type_)
-        self._fields = [
-            replace(field, name=f"value{field.name}", aliases=(field.name,))
-            if columns is None and field.name.lower() in METADATA | RAW
-            else field
-            for field in (type_.fields if self._is_record else [Field("value", type_)])
-        ]
-        self._names = {name for field in self._fields for name in (field.name, *field.aliases)}
-        self._columns = pa.schema([(f.name, arrow_type(f.type)) for f in self._fields]) if columns is None else columns
+            self._type = type_of_arrow(pa.struct(columns))
+        self._fields = {
+            f"value{field.name}" if columns is None and field.name.lower() in METADATA | RAW else field.name: field
+            for field in row_type(self._type).fields
+        }
+        self._columns = columns or pa.schema([(name, arrow_type(f.type)) for name, f in self._fields.items()])
 
-    def _find_type(self, sample: Callable[[], list[Sampled]]) -> tuple[Type, Callable[[bytes], Any]]:
-        if (schemas := self._schemas) is not None:
-            if (latest_id := schemas.latest_id(subject_for(self._topic))) is not None:
-                latest = schemas.codec(latest_id)
-                if latest.format == "PROTOBUF" and sample():  # the records say which message of the file is used
-                    with suppress(ValueError):
-                        return latest.type_of(split_id(sample()[-1][1])[1]), self._read_framed
-                return latest.type, self._read_framed
-            if _are_framed(sample()):
-                return _merged(schemas, [value for _, value in sample()]), self._read_framed
-        values, objects = [value for _, value in sample()], list[Any]()
+    def _find_type(self, values: list[bytes]) -> tuple[Type, Callable[..., Any]]:
+        """Also return the function that decodes values without a schema id, like `decode` without its codec."""
+        if self._schemas is not None:
+            latest_id = self._schemas.latest_id(subject_for(self._topic))
+            if latest_id is not None or _are_framed(values):
+                return self._registered(self._schemas, latest_id), _reject
+        objects, envelopes = [], []
         for value in values:
-            with suppress(ValueError, RecursionError):
-                objects += [found] if isinstance(found := fast_json.loads(value), dict) else []
-        if 2 * len(envelopes := list(filter(is_envelope, objects))) >= len(values) > 0:
-            type_ = ANY
-            for schema, _ in groupby(envelope["schema"] for envelope in envelopes):
-                newest = type_of_envelope(schema, Expansion())
-                type_ = merged if width_of(merged := widened(type_, newest)) <= NODES_MAX else newest
-            return type_, self._read_envelope
+            with suppress(ValueError, ArithmeticError, RecursionError):
+                if (schema := _schema_of(value)) is not None:
+                    envelopes.append(schema)
+                else:
+                    objects += [found] if isinstance(found := _json(value), dict) else []
+        if 2 * len(envelopes) >= len(values) > 0:
+            return _merged(map(_envelope_type, dict.fromkeys(envelopes))), _decode_envelopes
         if 2 * len(objects) >= len(values) > 0:
-            return inferred(objects, Expansion()), self._read_json
-        is_text = not _are_framed(sample()) and all(
-            value.decode(errors="replace").encode() == value for value in values
+            return _without_nulls(inferred(objects)), partial(decode, None)
+        is_text = not _are_framed(values) and all(value.decode(errors="replace").encode() == value for value in values)
+        return Type("string" if is_text else "bytes"), _decode_whole
+
+    def _registered(self, schemas: Schemas, latest_id: int | None) -> Type:
+        """Return the latest version of each kind of record. Without a subject, it has the fields of all versions."""
+        found = _writers(schemas, self._sample)
+        latest = [] if latest_id is None else list(schemas.codec(latest_id).types)
+        inner = {
+            name for type_ in latest for field in type_.fields for name in _names(field.type) if name != type_.name
+        }
+        roots = [type_ for type_ in latest if type_.name not in inner]
+        is_whole = (
+            sum(map(len, self._sample)) < SAMPLE_RECORDS // 2 and sum(b.nbytes for b in self._sample) < SAMPLE_BYTES_MAX
         )
-        return (Type("string"), bytes.decode) if is_text else (Type("bytes"), bytes)
-
-    def _read_framed(self, data: bytes) -> Any:
-        assert self._schemas is not None
-        value = self._schemas.read(data)
-        if self._is_record and type(value) is dict and value and self._names.isdisjoint(value):
-            schema_id, payload = split_id(data)
-            if self._type_name not in (None, self._schemas.codec(schema_id).type_of(payload).name):
-                raise ValueError(f"its schema, with id {schema_id}, has none of the table's columns")
-        return value
-
-    def _read_json(self, data: bytes) -> Any:
-        if self._schemas is not None and is_framed(data):
-            return self._read_framed(data)
-        try:
-            return fast_json.loads(data)
-        except (ValueError, RecursionError) as error:
-            raise ValueError(f"the value is not JSON, unlike most in the topic: {error}") from None
-
-    def _read_envelope(self, data: bytes) -> Any:
-        if not is_envelope(found := self._read_json(data)):
-            raise ValueError('the value has no "schema" and "payload", unlike most in the topic')
-        schema, type_ = self._envelope
-        if found["schema"] != schema:  # a decimal has the scale of its own record's schema
-            _, type_ = self._envelope = found["schema"], type_of_envelope(found["schema"], Expansion())
-        return {} if found["payload"] is None and self._is_record else mapped(found["payload"], type_, from_connect)
+        if not is_whole and (len(roots) != 1 or len({type_.name for type_ in found if type_.wire}) > 1):
+            with closing(self._records()) as batches:  # type: ignore[type-var]
+                found = _writers(schemas, batches) + found
+        if not latest or not found:
+            return latest[0] if latest else _merged(found)
+        if not has_columns(latest[0]) or not (latest[0].wire or latest[1:]):
+            return latest[0]
+        versions = tuple(branch for type_ in latest for branch in branches_of(type_))
+        kinds = latest[:1] if latest[0].wire != "message" else []
+        for type_ in (branch for one in found for branch in branches_of(one) if branch.wire in ("record", "message")):
+            at = branch_for(type_, versions)
+            kinds += [type_] if at is None else [versions[at]] if type_.wire == "message" else []
+        return _merged(kinds or latest[:1])
 
     def schema(self, metadata: Iterable[str]) -> Any:
         """Return the Arrow schema with the value's columns, and these of `METADATA` and `RAW`."""
-        pa, raw = load_pyarrow(), record_batch(RecordSlice([])).schema
+        raw = record_batch(RecordSlice([])).schema
         added = [(name, pa.string() if name == "_key" else raw.field((METADATA | RAW)[name]).type) for name in metadata]
         return pa.schema([*self._columns, *added])
 
@@ -218,90 +242,196 @@ class Rows:
         Raises:
             RegistryUnavailable: The registry does not respond.
         """
-        fields = tuple(field for field in self._fields if field.name in schema.names)
-        type_ = Type("record", fields=fields)
-        convert, width_bytes, read, is_record = RowConverter(type_), 8 * width_of(type_), self._read, self._is_record
-        is_decoded = bool(fields) or "_value" not in schema.names
-        rows: dict[int, Any] = {}
-        size_bytes = 0
-        for index, data in enumerate(batch["value"].to_pylist()):
-            try:
-                if data is None or not is_decoded:
-                    rows[index] = {}
-                else:
-                    rows[index] = convert(read(data) if is_record else {"value": read(data)})
-            except ValueError as error:
-                on_error(self._record(batch, index), error)
-            except RegistryUnavailable as error:
-                raise self._unavailable(batch, index, error) from None
-            size_bytes += width_bytes + convert.size_bytes
-            if size_bytes > BATCH_BYTES or index == batch.num_rows - 1:
-                yield self._batch(batch, rows, schema, fields, on_error)
-                rows, size_bytes = {}, 0
-
-    def _batch(
-        self, batch: Any, rows: dict[int, Any], schema: Any, fields: Collection[Field], on_error: OnError
-    ) -> Any:
-        pa = load_pyarrow()
-        kind = pa.struct([schema.field(field.name) for field in fields])
         try:
-            values = pa.array(rows.values(), kind, size=len(rows))
-        except (ValueError, TypeError, OverflowError):
-            for index, row in list(rows.items()):
-                try:
-                    pa.array([row], kind)
-                except (ValueError, TypeError, OverflowError) as error:
-                    del rows[index]
-                    on_error(self._record(batch, index), ValueError(f"a field does not fit its column: {error}"))
-            values = pa.array(list(rows.values()), kind)
-        kept = batch if len(rows) == batch.num_rows else batch.take(pa.array(list(rows), pa.int32()))
-        columns = {field.name: values.field(field.name) for field in fields}
+            rows = self._batch(batch, schema)
+        except RegistryUnavailable as error:
+            raise self._unavailable(batch, error) from None
+        except ValueError as error:
+            if batch.num_rows == 1:
+                on_error(self._record(batch), error)
+                return
+            step = -(-batch.num_rows // (2 if isinstance(error, TooLarge) else 8))
+        else:
+            yield rows
+            return
+        for start in range(0, batch.num_rows, step):
+            yield from self.batches(batch.slice(start, step), schema, on_error)
+
+    def _batch(self, batch: Any, schema: Any) -> Any:
+        names = {name: self._fields[name].name for name in schema.names if name in self._fields}
+        columns = {}
+        if names or "_value" not in schema.names:
+            rows = self._values(_with_ids(batch), set(names.values()))
+            columns = {name: _cast(rows[field], schema.field(name)) for name, field in names.items()}
         for name in schema.names:
             if name not in columns:
-                columns[name] = self._keys(kept) if name == "_key" else kept[(METADATA | RAW)[name]]
+                columns[name] = self._keys(batch) if name == "_key" else batch[(METADATA | RAW)[name]]
         return pa.record_batch([columns[name] for name in schema.names], schema=schema)
 
-    def _keys(self, batch: Any) -> Any:
-        texts = []
-        for index, key in enumerate(batch["key"].to_pylist()):
-            try:
-                text = key if key is None or self._schemas is None else self._schemas.key_text(key)
-            except RegistryUnavailable as error:
-                raise self._unavailable(batch, index, error) from None
-            if text is not None and text.startswith(b'{"schema"'):
-                with suppress(ValueError, RecursionError):
-                    text = to_text(found["payload"]) if is_envelope(found := fast_json.loads(text)) else text
-            texts.append(None if text is None else text.decode(errors="backslashreplace"))
-        pa = load_pyarrow()
-        return pa.array(texts, pa.string())
+    def _values(self, values: Any, names: set[str]) -> Any:
+        """Return the columns of these fields, by name."""
+        is_plain = self._schemas is None or self._decode_plain is _decode_whole
+        parts = []
+        for schema_id, positions, payloads in [(None, None, values)] if is_plain else by_schema(values):
+            if schema_id is None or self._schemas is None:
+                rows = self._decode_plain(payloads, self._type, columns=names)
+            else:
+                rows = decode(self._schemas.codec(schema_id), payloads, self._type, columns=names)
+            parts.append((positions, rows))
+        return _gathered(parts, len(values), self._type, names)
 
-    def _unavailable(self, batch: Any, index: int, error: Exception) -> RegistryUnavailable:
-        at = self._record(batch, index)
+    def _keys(self, batch: Any) -> Any:
+        keys = _with_ids(batch, is_key=True)
+        with suppress(pa.ArrowInvalid):
+            if not any(pc.starts_with(keys, start).true_count for start in ("\0", "\1", '{"schema"')):
+                return keys.cast(pa.string())
+        distinct, parts = pc.unique(keys).drop_null(), []
+        for schema_id, positions, payloads in (
+            by_schema(distinct) if self._may_have_ids(distinct) else [(None, None, distinct)]
+        ):
+            whole = distinct if positions is None else distinct.take(positions)
+            texts = self._key_texts(schema_id, payloads, whole)
+            parts.append((positions, pa.array([text.decode(errors="backslashreplace") for text in texts], pa.string())))
+        return gathered(parts, len(distinct), pa.string()).take(pc.index_in(keys, distinct))
+
+    def _may_have_ids(self, keys: Any) -> bool:
+        """Binary numbers also begin with zeros, and then look like any number of schema ids."""
+        return self._schemas is not None and pc.count_distinct(pc.binary_slice(keys, 0, 5)).as_py() <= SCHEMAS_MAX
+
+    def _key_texts(self, schema_id: SchemaId | None, payloads: Any, keys: Any) -> list[bytes]:
+        """A key with a schema is JSON with the values of its columns. One that cannot be decoded stays as it is."""
+        first = keys[0].as_py()
+        with suppress(ValueError):
+            if schema_id is not None and self._schemas is not None and self._schemas.key_text(first) != first:
+                codec = self._schemas.codec(schema_id)
+                (reader,) = writer_types(codec, payloads)
+                return _texts(decode(codec, payloads, reader), reader)
+            if schema_id is None and (schemas := set(map(_schema_of, keys.to_pylist()))) != {None}:
+                (reader,) = map(_envelope_type, filter(None, schemas))
+                return _texts(_decode_envelopes(keys, reader), reader)
+            return [key if self._schemas is None else self._schemas.key_text(key) for key in keys.to_pylist()]
+        if half := len(keys) // 2:
+            halves = (slice(half), slice(half, None))
+            return [text for part in halves for text in self._key_texts(schema_id, payloads[part], keys[part])]
+        return [first if self._schemas is None else self._schemas.key_text(first)]
+
+    def _unavailable(self, batch: Any, error: Exception) -> RegistryUnavailable:
+        at = self._record(batch)
         return RegistryUnavailable(f"{at.topic}-{at.partition} at offset {at.offset} cannot be decoded now: {error}")
 
-    def _record(self, batch: Any, index: int) -> ConsumerRecord:
-        (row,) = batch.slice(index, 1).drop_columns("timestamp").to_pylist()
+    def _record(self, batch: Any) -> ConsumerRecord:
+        (row,) = batch.slice(0, 1).drop_columns("timestamp").to_pylist()
         headers = [(header["key"], header["value"]) for header in row.pop("headers") or ()]
-        timestamp_ms = batch["timestamp"][index].value
-        return ConsumerRecord(topic=self._topic, timestamp_ms=timestamp_ms or -1, headers=headers, **row)
+        return ConsumerRecord(topic=self._topic, timestamp_ms=batch["timestamp"][0].value or -1, headers=headers, **row)
 
 
-def _are_framed(sample: list[Sampled]) -> bool:
-    return 2 * sum(is_framed(value) for _, value in sample) >= len(sample) > 0
+def _are_framed(values: list[bytes]) -> bool:
+    return 2 * sum(map(is_framed, values)) >= len(values) > 0
 
 
-def _merged(schemas: Schemas, values: list[bytes]) -> Type:
-    """Return a record with the fields of all schemas of these values. The newest schema decides a field's type."""
-    payloads, types = dict(split_id(value) for value in values if is_framed(value)), list[Type]()
-    for schema_id in sorted(payloads, reverse=True)[:SAMPLE_SCHEMAS_MAX]:
-        with suppress(ValueError):  # reported when the record is decoded
-            types.append(schemas.codec(schema_id).type_of(payloads[schema_id]))
-    if not types or any(type_.kind != "record" for type_ in types):
-        return types[0] if len(types) == 1 else ANY
-    fields: dict[str, Field] = {}
+def _writers(schemas: Schemas, batches: Iterable[Any]) -> list[Type]:
+    """Return the types of the values with schema ids, oldest schema first."""
+    found: dict[SchemaId, dict[str, Type]] = {}
+    size_bytes = 0
+    for batch in batches:
+        for schema_id, _, payloads in islice(by_schema(_with_ids(batch)), SCHEMAS_MAX):
+            with suppress(ValueError):  # reported when the record is decoded
+                if schema_id is not None and (schema_id in found or len(found) < SCHEMAS_MAX):
+                    types = found.setdefault(schema_id, {})
+                    types |= {type_.name: type_ for type_ in writer_types(schemas.codec(schema_id), payloads)}
+        if (size_bytes := size_bytes + batch.nbytes) > SURVEY_BYTES_MAX:
+            break
+    ids = sorted(found, key=lambda schema_id: schema_id if isinstance(schema_id, int) else 2**32)
+    return [type_ for schema_id in ids for type_ in found[schema_id].values()]
+
+
+def _names(type_: Type) -> list[str]:
+    return [type_.name, *(part.name for part in type_.parts)]
+
+
+def _merged(types: Iterable[Type]) -> Type:
+    """Return a type for values of all these types. Avro records and Protobuf messages with other names are branches."""
+    found = NULL
     for type_ in types:
-        fields |= {field.name: field for field in type_.fields if field.name not in fields}
-    return Type("record", fields=tuple(fields.values()))
+        is_other = found.wire and type_.wire in ("record", "message") and branch_for(type_, (found,)) is None
+        wider = merged(Type("union", parts=branches_of(found), wire="union") if is_other else found, type_)
+        found = wider if width_of(wider) <= NODES_MAX else type_
+    return _without_nulls(found)
+
+
+def _without_nulls(type_: Type) -> Type:
+    """What is only null in a sample may be anything in other records."""
+    fields = tuple(replace(field, type=_without_nulls(field.type)) for field in type_.fields)
+    return ANY if type_.kind == "null" else replace(type_, fields=fields, parts=tuple(map(_without_nulls, type_.parts)))
+
+
+def _json(value: bytes) -> Any:
+    try:
+        return _sampled_json(value)
+    except msgspec.DecodeError:
+        return fast_json.loads(value)
+
+
+def _split_envelope(value: bytes) -> tuple[bytes, bytes] | None:
+    with suppress(msgspec.DecodeError, RecursionError):
+        if (schema := bytes((found := _envelope(value)).schema)).startswith(b"{") and b'"type"' in schema:
+            return schema, bytes(found.payload)
+    return None
+
+
+def _schema_of(value: bytes) -> bytes | None:
+    return found[0] if (found := _split_envelope(value)) else None
+
+
+@lru_cache(maxsize=64)
+def _envelope_type(schema: bytes) -> Type:
+    return type_of_envelope(exact_json(schema))
+
+
+def _decode_envelopes(values: Any, reader: Type, *, columns: Any = None) -> Any:
+    groups: dict[bytes, dict[int, bytes | None]] = {}
+    for position, value in enumerate(values.to_pylist()):
+        if value is not None:
+            if (found := _split_envelope(value)) is None:
+                raise ValueError('the value has no "schema" and "payload", unlike most in the topic')
+            groups.setdefault(found[0], {})[position] = None if found[1] == b"null" else found[1]
+    parts = [
+        (
+            pa.array(list(group), pa.uint64()),
+            decode(_envelope_type(schema), pa.array(list(group.values()), pa.binary()), reader, columns=columns),
+        )
+        for schema, group in groups.items()
+    ]
+    return _gathered(parts, len(values), reader, columns)
+
+
+def _decode_whole(values: Any, reader: Type, **_: Any) -> Any:
+    if has_columns(reader):
+        return decode(None, values, reader, **_)
+    return pa.record_batch({"value": values.cast(arrow_type(reader))})
+
+
+def _reject(values: Any, *_: Any, **__: Any) -> Any:
+    return split_id(values[0].as_py())  # which raises the error
+
+
+def _gathered(parts: list[tuple[Any, Any]], length: int, reader: Type, names: Any) -> dict[str, Any]:
+    fields = [field for field in row_type(reader).fields if names is None or field.name in names]
+    return {f.name: gathered([(at, rows[f.name]) for at, rows in parts], length, arrow_type(f.type)) for f in fields}
+
+
+def _cast(column: Any, field: Any) -> Any:
+    try:
+        return column if column.type == field.type else column.cast(field.type)
+    except pa.ArrowException as error:
+        raise ValueError(f"the field {field.name!r} does not fit its column: {error}") from None
+
+
+def _texts(columns: Any, type_: Type) -> list[bytes]:
+    values = {field.name: values_of(columns[field.name], field.type) for field in row_type(type_).fields}
+    if not has_columns(type_):
+        return list(map(to_text, values["value"]))
+    return [to_text(dict(zip(values, row, strict=True))) for row in zip(*values.values(), strict=True)]
 
 
 class Decoding:
@@ -321,10 +451,10 @@ class Decoding:
 
     @cached_property
     def _rows(self) -> Rows:
-        topic, sample = self._source, cache(lambda: sample_of(self._records()))
+        topic, sample = self._source, sample_of(self._records())
         if "/" in topic or Path(topic).is_dir():  # the records name their topic
-            topic = sample()[0][0].rpartition("-")[0] if sample() else Path(topic).name
-        return Rows(topic, self._schemas, sample, self._columns)
+            topic = sample[0].schema.metadata[b"topic"].decode() if sample else Path(topic).name
+        return Rows(topic, self._schemas, sample, self._records, self._columns)
 
     @property
     def schema(self) -> Any:

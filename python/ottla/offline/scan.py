@@ -336,6 +336,7 @@ class DecodedScan(Scan):
         on_decode_error: OnDecodeError,
         dead_letter_topic: str | None,
     ) -> None:
+        load_pyarrow()
         from ottla._schemas.lookup import Schemas
         from ottla.offline.decoded import BadRecords, Decoding
 

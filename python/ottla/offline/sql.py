@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+import warnings
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from difflib import get_close_matches
-from functools import cached_property
+from functools import cached_property, partial
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -21,7 +22,7 @@ from ottla._schemas.values import to_json
 from ottla.client import EARLIEST, LATEST
 from ottla.client._consumer.arrow import record_batch
 from ottla.client.sync import Admin
-from ottla.offline.decoded import METADATA, RAW, SAMPLE_RECORDS, OnError, Rows, Sampled, sample_of
+from ottla.offline.decoded import METADATA, RAW, SAMPLE_RECORDS, OnError, Rows, sample_of
 from ottla.offline.pushdown import ALL_TIMES_MS, Bounds
 from ottla.offline.scan import Scan
 
@@ -62,7 +63,9 @@ class Result:
 
     def arrow(self) -> Any:
         """Return a `pyarrow.RecordBatchReader`."""
-        return self._cursor.to_arrow_reader(ROWS_PER_BATCH)
+        with warnings.catch_warnings():  # DuckDB advises a relation, which not every statement has
+            warnings.filterwarnings("ignore", "Arrow output on a DB-API result")
+            return self._cursor.to_arrow_reader(ROWS_PER_BATCH)
 
 
 class _Topic(ds.Dataset):  # type: ignore[misc]
@@ -76,7 +79,10 @@ class _Topic(ds.Dataset):  # type: ignore[misc]
         starts = offsets.list_offsets(dict.fromkeys(partitions, EARLIEST))
         ends = offsets.list_offsets(dict.fromkeys(partitions, LATEST), read_committed=True)
         self._offsets = {at.partition: range(starts[at].offset, ends[at].offset) for at in partitions}
-        self._rows = Rows(name, session.schemas, self._sample, is_registry_assumed=session.is_registry_assumed)
+        records = partial(self._read, self._offsets)
+        self._rows = Rows(
+            name, session.schemas, self._sample(), records, is_registry_assumed=session.is_registry_assumed
+        )
         self._schema = self._rows.schema([*METADATA, *raw_columns])
 
     @property
@@ -94,7 +100,7 @@ class _Topic(ds.Dataset):  # type: ignore[misc]
         with closing(scan._from_brokers(self._name)) as chunks:  # type: ignore[type-var]
             yield from map(record_batch, filter(None, chunks))
 
-    def _sample(self) -> list[Sampled]:
+    def _sample(self) -> list[Any]:
         """Return the oldest values, and the newest of a few partitions."""
         count = SAMPLE_RECORDS // SAMPLE_PARTITIONS
         longest = sorted(self._offsets.items(), key=lambda item: -len(item[1]))[:SAMPLE_PARTITIONS]

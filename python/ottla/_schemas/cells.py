@@ -1,0 +1,229 @@
+"""Checks Python values, and converts them to what pyarrow takes for the column of their type."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import date, datetime, time
+from decimal import Context, Decimal, Inexact, InvalidOperation
+from typing import Any, Final
+from uuid import UUID
+
+from msgspec import UNSET
+
+from ottla._schemas.logical import DAY, INFINITE, logical_type, nanoseconds_of, parse_moment
+from ottla._schemas.resolution import is_tagged
+from ottla._schemas.types import US, Field, Type, branch_names, decimal_of
+from ottla._schemas.values import (
+    EXACT_MAX,
+    EXPANDED_BYTES_MAX,
+    Convert,
+    Converter,
+    Mismatch,
+    is_json_column,
+    of_class,
+    to_decimal,
+    to_json,
+    to_text,
+)
+
+TIMES: Final = ("date", "time", "timestamp", "local-timestamp")
+_CLASSES: Final[Mapping[type, tuple[str, ...]]] = {
+    bytes: ("bytes",),
+    date: ("date",),
+    datetime: ("timestamp", "local-timestamp"),
+    Decimal: ("decimal",),
+    float: ("double", "float"),
+    int: ("int", "long"),
+    str: ("enum", "string"),
+    UUID: ("uuid",),
+}
+_BYTES: Final = Converter(Type("bytes"))
+
+
+def is_text_decimal(type_: Type) -> bool:
+    """Return whether a decimal is too wide for DuckDB, Polars and Iceberg, or has no fixed scale."""
+    return type_.kind == "decimal" and (not 0 < type_.precision <= 38 or type_.scale > 38)
+
+
+def is_json_text(type_: Type) -> bool:
+    """Return whether the column of a type holds JSON text."""
+    return type_.kind != "decimal" and not is_tagged(type_) and is_json_column(type_)
+
+
+def column_unit_ns(type_: Type) -> int:
+    return DAY if type_.kind == "date" else min(type_.unit_ns, US)
+
+
+def row_bytes(type_: Type) -> int:
+    """Return the most that a value takes in its column, without lists and the text that a record itself holds."""
+    size_bytes = 16 + type_.size + max(map(len, type_.symbols), default=0)
+    for field in type_.fields:
+        size_bytes += row_bytes(field.type) + (0 if field.default in (UNSET, None) else len(to_json(field.default)))
+    return size_bytes + (sum(map(row_bytes, type_.parts)) if type_.kind == "union" else 0)
+
+
+class TooLarge(Mismatch):
+    """Values expand to more than their budget. Fewer of them may fit."""
+
+
+class Budget:
+    """The bytes that values may expand to. Nulls, defaults and symbols take space in a column, but not in a record."""
+
+    def __init__(self, size_bytes: int = EXPANDED_BYTES_MAX) -> None:
+        self._limit = self._left = size_bytes
+
+    def spend(self, size_bytes: int) -> None:
+        self._left -= size_bytes
+        if self._left < 0:
+            raise TooLarge(f"expands to more than {self._limit} bytes")
+
+
+class Cells(Converter):
+    """Takes a value in its Python, JSON or stored form. A missing field has its default, or is null."""
+
+    def __init__(self, type_: Type, budget: Budget, *, strict: bool = False) -> None:
+        self._budget, self._strict = budget, strict
+        super().__init__(type_)
+
+    def _allows_null(self, type_: Type) -> bool:
+        return True
+
+    def _build(self, type_: Type) -> Convert:
+        return super()._build(logical_type(type_))
+
+    def _not_null(self, type_: Type) -> Convert:
+        if is_json_text(type_):
+            return self._json
+        if type_.kind in TIMES:
+            return _moment(type_)
+        match type_.kind:
+            case "string" | "enum" | "uuid" | "json":
+                return lambda value: value if type(value) is str else _text(value)
+            case "decimal":
+                return _decimal(type_)
+            case "double" | "float":
+                number = super()._not_null(type_)
+                return lambda value: value if type(value) is float else _unrounded(value, number(value))
+            case "null":
+                return lambda value: of_class(value, ())
+            case "array" | "map":
+                return self._collection(type_)
+        return super()._not_null(type_)
+
+    def _json(self, value: Any) -> str:
+        self._budget.spend(len(text := to_text(value).decode()))
+        return text
+
+    def _collection(self, type_: Type) -> Convert:
+        element, key = self._build(type_.parts[0]), self._build(type_.key) if type_.key else _key_text
+        element_bytes, is_map = row_bytes(type_.parts[0]), type_.kind == "map"
+
+        def convert(value: Any) -> Any:
+            self._budget.spend(len(value) * element_bytes)
+            if is_map:
+                return [(key(name), element(part)) for name, part in of_class(value, Mapping).items()]
+            return list(map(element, of_class(value, list | tuple)))
+
+        return convert
+
+    def _union(self, type_: Type) -> Convert:
+        branches = list(zip(branch_names(type_), type_.parts, map(self._build, type_.parts), strict=True))
+        by_tag = {tag: one for one in branches for tag in (one[0], one[1].name or one[1].wire)}
+
+        def convert(value: Any) -> Any:
+            tag, part = value if type(value) is tuple else (getattr(value, "name", None), value)
+            if tag in by_tag:
+                return {by_tag[tag][0]: by_tag[tag][2](part)}
+            for name, _, branch in sorted(branches, key=lambda one: not _is_own(part, one[1])):
+                with suppress(Mismatch):
+                    return {name: branch(part)}
+            raise TypeError
+
+        return convert
+
+    def _record(self, type_: Type) -> Convert:
+        fields = [(field.name, self._build(field.type), field) for field in type_.fields]
+        names = {name for field in type_.fields for name in (field.name, *field.aliases)} if self._strict else None
+
+        def convert(value: Any) -> dict[str, Any]:
+            found, name, value = {}, "", of_class(value, dict)
+            try:
+                if names is not None and not names.issuperset(value):
+                    name = str(next(key for key in value if key not in names))[:100]
+                    raise Mismatch("is not in the schema")
+                for name, convert_field, field in fields:
+                    found[name] = convert_field(value[name] if name in value else _missing(field, value))
+            except Mismatch as error:
+                error.path.insert(0, name)
+                raise
+            return found
+
+        return convert
+
+
+def _is_own(value: Any, branch: Type) -> bool:
+    if isinstance(value, dict):
+        return branch.kind == "record" and value.keys() == {field.name for field in branch.fields}
+    return branch.kind in _CLASSES.get(type(value), ()) and (branch.kind != "enum" or value in branch.symbols)
+
+
+def _missing(field: Field, value: Mapping[str, Any]) -> Any:
+    for alias in field.aliases:
+        if alias in value:
+            return value[alias]
+    return None if field.default is UNSET else field.default
+
+
+def _key_text(key: Any) -> str:
+    return key if type(key) is str else to_text(key).decode().strip('"')
+
+
+def _text(value: Any) -> str:
+    return to_json(of_class(value, UUID | date | time | str)).decode()[1:-1]
+
+
+def _unrounded(value: Any, number: float) -> float:
+    if type(value) is int and abs(value) > EXACT_MAX and number != value:
+        raise Mismatch(f"is {value}, which a double would round")
+    return number
+
+
+def _decimal(type_: Type) -> Convert:
+    unit, exact = Decimal(1).scaleb(-min(38, max(0, type_.scale))), Context(prec=38, traps=[Inexact, InvalidOperation])
+    is_text = is_text_decimal(type_)
+
+    def convert(value: Any) -> Any:
+        if isinstance(value, dict):
+            value = decimal_of(_BYTES(value.get("value")), of_class(value.get("scale"), int))
+        number = decimal_of(value, type_.scale) if isinstance(value, bytes) else to_decimal(value, type_)
+        if not is_text:
+            return number.quantize(unit, context=exact)
+        return f"{number:f}" if abs(number.adjusted()) < 200_000 else str(number)
+
+    return convert
+
+
+def _moment(type_: Type) -> Convert:
+    """Return the conversion to a number in the column's unit, which also holds times outside Python's range."""
+    kind, unit_ns = type_.kind, column_unit_ns(type_)
+    factor = 1 if kind == "date" else type_.unit_ns // unit_ns
+    bits = 31 if kind == "date" else 63
+    bounds = range(DAY // unit_ns) if kind == "time" else range(-(2**bits), 2**bits)
+    infinite = (
+        {"infinity": bounds[-1], "-infinity": bounds[0]} if kind == "date" else {} if kind == "time" else INFINITE
+    )
+    classes = {"date": date, "time": time}.get(kind, datetime)
+
+    def convert(value: Any) -> int:
+        if type(value) is int:
+            number = value if value in infinite.values() else value * factor
+        elif type(value) is str:
+            number = infinite.get(value) or nanoseconds_of(parse_moment(kind, value)) // unit_ns
+        else:
+            number = nanoseconds_of(of_class(value, classes)) // unit_ns
+        if number not in bounds or (kind == "date" and isinstance(value, datetime)):
+            raise TypeError
+        return number
+
+    return convert
