@@ -153,7 +153,7 @@ impl Partition {
         if timestamp == MAX_TIMESTAMP {
             let mut latest: Option<(MaxTimestamp, &TimedSegment)> = None;
             for timed in &plan.segments {
-                let max = timed.max_timestamp(files, plan).map_err(|error| failed(timed, error))?;
+                let max = timed.max_remaining(files, plan).map_err(|error| failed(timed, error))?;
                 if max.timestamp >= 0 && latest.as_ref().is_none_or(|(best, _)| max.timestamp > best.timestamp) {
                     latest = Some((max, timed));
                 }
@@ -266,6 +266,36 @@ impl TimedSegment {
         }
     }
 
+    /// Like `max_timestamp`, without the records below the log start offset. Kafka would return a deleted record.
+    fn max_remaining(&self, files: &Files, plan: &TimePlan) -> io::Result<MaxTimestamp> {
+        let (max, start_offset) = (self.max_timestamp(files, plan)?, plan.log_start_offset);
+        if self.segment.base_offset() >= start_offset
+            || max.timestamp < 0
+            || self.search(files, plan, max.timestamp, Some(max.offset))?.is_some()
+        {
+            return Ok(max);
+        }
+        let (file, mut max) = (self.segment.file(files, false)?, MaxTimestamp::NONE);
+        let mut walk = Walk::new(&*file, 0, self.bound);
+        while let Some((position, header)) = walk.next_header()? {
+            let (offset, mut timestamp) = (header.last_offset(), header.max_timestamp());
+            if (header.base_offset() + 1..=offset).contains(&start_offset) {
+                let mut reached = -1;
+                while reached < timestamp {
+                    let middle = timestamp - (timestamp - (reached + 1)) / 2;
+                    match first_at_or_after(&*file, position, header.size_bytes(), middle, start_offset)? {
+                        Some(found) => reached = found.timestamp.min(timestamp),
+                        None => timestamp = middle - 1,
+                    }
+                }
+            }
+            if offset >= start_offset && timestamp > max.timestamp {
+                max = MaxTimestamp { timestamp, offset };
+            }
+        }
+        Ok(max)
+    }
+
     /// Finds the first record that is at or after both `timestamp` and the log start offset. If `batch_of` is set, the
     /// search starts at the batch whose last offset is `batch_of`.
     fn search(
@@ -280,6 +310,8 @@ impl TimedSegment {
         let interval = plan.index_interval_bytes;
         let offset_of = |entry: Option<TimeEntry>| entry.map_or(0, |entry| i64::from(entry.relative_offset));
         let position = match &self.in_memory {
+            // The position in memory is that of the segment's greatest timestamp, which may have been deleted.
+            Some(memory) if batch_of.is_some_and(|offset| offset != memory.max.offset) => 0,
             Some(TimesInMemory {
                 place: Place::At(position) | Place::From(position),
                 ..
