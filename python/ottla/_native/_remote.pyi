@@ -152,6 +152,23 @@ class RemoteLog:
     def upload(self, from_offset: int, end_offset: int, producers: bytes) -> RemoteUpload:
         """Open the files of these committed offsets, or of their first 64 segments. Blocking."""
 
+    def recall(
+        self,
+        offsets: tuple[int, int],
+        base_offset: int,
+        chunks: Sequence[RemoteChunk],
+        aborted: Sequence[tuple[int, int, int, int]],
+    ) -> bool:
+        """Extend the local log backwards by `offsets`, unless it no longer begins at their end. Blocking.
+
+        Args:
+            chunks: The bucket's batches from `base_offset` to at least that end.
+            aborted: The transactions whose abort markers are among them.
+        """
+
+    def reject_appends(self) -> None:
+        """Reject all further appends, because a restored cluster has replaced this one."""
+
     def compaction(self, token: int) -> RemoteCompaction:
         """Prepare a compaction. `token` has 128 random bits."""
 

@@ -214,7 +214,7 @@ class BrokerServer:
                 plane,
                 publisher,
                 cluster_id=dirs.cluster_id,
-                catch_up=controller.catch_up,
+                controller=controller,
                 on_log_start=self._on_log_start,
             )
             self._replication.manager.before_deletion = self._remote.runtime.before_deletion

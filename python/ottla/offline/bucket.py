@@ -15,6 +15,8 @@ import trio
 from ottla._native import RemoteChunk, RemoteUpload
 from ottla._objects.opening import open_store
 from ottla._objects.store import Listed, ObjectMissing, StoreError
+from ottla.broker.config import ResourceType
+from ottla.broker.config.bucket import tiering_epoch
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage
 from ottla.broker.remote.bucket import HUNG_S, Bucket, ObjectCorrupt, concurrently
 from ottla.broker.remote.core import layout
@@ -79,13 +81,24 @@ async def read_snapshot(bucket: Bucket, at_ms: int | None = None) -> tuple[Metad
     return (await bucket.get(found[-1].key, decode_snapshot), found[-1].modified_ms) if found else (EMPTY_IMAGE, -1)
 
 
-async def read_folders(bucket: Bucket, until_ms: int | None = None) -> tuple[list[tuple[Folder, int]], set[uuid.UUID]]:
+async def read_folders(
+    bucket: Bucket, image: MetadataImage, until_ms: int | None = None
+) -> tuple[list[tuple[Folder, int]], set[uuid.UUID]]:
     """Return each partition with its manifest and that manifest's time, and the ids of the deleted topics.
 
-    Partitions of topics that were deleted by `until_ms`, or at any time, are omitted.
+    Partitions of topics that were deleted by `until_ms`, or at any time, are omitted. So is what a fenced cluster has
+    written after the restore that `image` descends from: each manifest that a restore adopts gets its generation.
     """
+    generation = layout.generation_of(image.configs)
+
+    def is_own(folder: Folder) -> bool:
+        manifest, topic = folder.manifest, image.topics.get(folder.topic_id)
+        is_put_back = topic is not None and folder.index in topic.partitions and bool(manifest.rows or manifest.wal)
+        return manifest.generation >= generation or is_put_back
+
     marks = [mark for mark in await bucket.list("deleted") if until_ms is None or mark.modified_ms <= until_ms]
-    deleted = {uuid.UUID(mark.key.rpartition("/")[2]) for mark in marks}
+    tombstones = (layout.parse_tombstone(mark.key) for mark in marks)
+    deleted = {topic_id for topic_id, by in tombstones if by >= generation or topic_id not in image.topics}
 
     async def read(found: tuple[tuple[uuid.UUID, int], Listed]) -> tuple[Folder, int]:
         folder = Folder(bucket, *found[0])
@@ -99,7 +112,8 @@ async def read_folders(bucket: Bucket, until_ms: int | None = None) -> tuple[lis
         return folder, found[1].modified_ms
 
     listed = ((layout.partition_of_manifest(each.key), each) for each in await bucket.list("topics"))
-    return await concurrently(read, [(at, each) for at, each in listed if at and at[0] not in deleted], 16), deleted
+    folders = await concurrently(read, [(at, each) for at, each in listed if at and at[0] not in deleted], 16)
+    return [each for each in folders if is_own(each[0])], deleted
 
 
 class Part(NamedTuple):
@@ -185,10 +199,13 @@ async def find_topic(bucket: Bucket, name: str | None) -> tuple[str, list[Folder
     Raises:
         ValueError: The bucket has no such topic, or several and `name` is None.
     """
-    topic = (await read_snapshot(bucket))[0].topic(name or "")
+    image, _ = await read_snapshot(bucket)
+    topic = image.topic(name or "")
     folders = [] if topic is None else [Folder(bucket, topic.topic_id, index) for index in sorted(topic.partitions)]
     if not folders or not (await folders[0].read()).counter:
-        everything = [folder for folder, _ in sorted((await read_folders(bucket))[0], key=lambda found: found[1])]
+        everything = [
+            folder for folder, _ in sorted((await read_folders(bucket, image))[0], key=lambda found: found[1])
+        ]
         ids = {folder.manifest.topic: folder.topic_id for folder in everything}
         names = sorted(each for each in ids if not each.startswith("_"))
         name = names[0] if name is None and len(names) == 1 else name
@@ -197,4 +214,6 @@ async def find_topic(bucket: Bucket, name: str | None) -> tuple[str, list[Folder
                 f"scan one of the bucket's topics as {bucket.store.url}/TOPIC: {', '.join(names) or 'none'}"
             )
         folders = sorted((each for each in everything if each.topic_id == ids[name]), key=lambda each: each.index)
+    for folder in folders:
+        folder.limit_to(tiering_epoch(image.config(ResourceType.TOPIC, name or "")) * (folder.topic_id in image.topics))
     return name or "", folders

@@ -34,10 +34,14 @@ from ottla.broker.config.bucket import (
     STORAGE_DEFAULT,
     SYSTEM_ENABLE,
     TIERED,
+    TIERING_STATE,
     URL,
     is_backed_up,
     is_diskless,
     is_in_bucket,
+    is_leaving,
+    tiering_changes,
+    tiering_epoch,
 )
 from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.broker.metadata.core.image import (
@@ -194,7 +198,7 @@ class _Topic:
 async def _read_topics(bucket: Bucket, at_ms: int | None) -> tuple[MetadataImage, dict[str, _Topic], dict[str, str]]:
     """Return the metadata, the topics by name, and the static settings for the new node."""
     image, snapshot_ms = await read_snapshot(bucket, at_ms)
-    found, deleted = await read_folders(bucket, at_ms)
+    found, deleted = await read_folders(bucket, image, at_ms)
     topics = _topics(bucket, image, snapshot_ms, found, deleted, is_past=at_ms is not None)
     stored = (folder for topic in topics.values() if topic.is_stored for folder in topic.folders)
     await concurrently(_check_is_new, [folder for folder in stored if not folder.manifest.counter], 16)
@@ -245,6 +249,11 @@ def _topics(
             raise StoreError(f"{bucket.store.url} is corrupt: {name[:300]!r} is not a topic name")
         if known is not None and is_in_bucket(image.config(ResourceType.TOPIC, name)):
             config = image.config(ResourceType.TOPIC, name)  # a manifest is rewritten for many reasons, and may lag
+        # Whichever knows of the latest change of tiering. One that was not completed is undone, to keep the records.
+        others = [] if known is None else [image.config(ResourceType.TOPIC, name)]
+        others += [] if is_past else [folder.manifest.config for folder in folders.values()]
+        config = max(config, config, *others, key=lambda each: (tiering_changes(each), tiering_epoch(each)))
+        config = {**config, TIERED: "true"} if is_leaving(config) else config
         if name in topics and not is_later:
             continue
         partitions = {} if known is None else known.partitions
@@ -259,7 +268,7 @@ def _topics(
             is_stored=is_in_bucket(config) or is_backed_up(name),
         )
         for folder in topics[name].folders:
-            folder.manifest = replace(folder.manifest, topic=name)
+            folder.manifest = replace(folder.limit_to(tiering_epoch(config)), topic=name)
     return topics
 
 
@@ -273,8 +282,11 @@ async def _fence(generation: int, folder: Folder) -> None:
     """Raise a manifest's generation, so that the old cluster can never write it again."""
     topic = folder.manifest.topic
     while True:
+        epoch = min(folder.manifest.tiering_epoch, folder.tiering_epoch)  # the old cluster may have gone on to another
         try:
-            await folder.write(replace(folder.manifest, generation=generation, writer="", topic=topic))
+            await folder.write(
+                replace(folder.manifest, generation=generation, tiering_epoch=epoch, writer="", topic=topic)
+            )
         except Conflict:
             await folder.read()
         else:
@@ -293,7 +305,9 @@ async def _copy_topics(topics: dict[str, _Topic], directory: Path, at_ms: int) -
                 _has_shrunk(f.manifest, at_ms, *each) for (f, _), each in zip(pairs, copied, strict=True)
             )
             starts += [f"{name} {folder.index} {folder.manifest.start_offset}\n" for folder, _ in pairs]
-            topic.config = {key: value for key, value in topic.config.items() if key not in (TIERED, DISKLESS)}
+            topic.config = {
+                key: value for key, value in topic.config.items() if key not in (TIERED, DISKLESS, *TIERING_STATE)
+            }
         else:
             del topics[name]
             for _, path in pairs:

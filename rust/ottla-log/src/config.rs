@@ -13,13 +13,18 @@ pub struct CleanupPolicy {
 
 /// How a topic uses an object store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(clippy::struct_excessive_bools)] // independent settings
 pub struct RemoteConfig {
     /// `remote.storage.enable`.
     pub is_tiered: bool,
     /// `diskless.enable`.
     pub is_diskless: bool,
-    /// `ottla.remote.keeps.local`, which the broker sets for internal topics: the bucket is only their backup.
+    /// `ottla.remote.keeps.local`, which the broker sets if the bucket is only a backup of what the disks have.
     pub keeps_local: bool,
+    /// `remote.log.copy.disable`.
+    pub is_copy_disabled: bool,
+    /// `ottla.tiering.epoch`. What the bucket holds of an earlier epoch is void.
+    pub tiering_epoch: i32,
     /// `local.retention.ms`; -2 means `retention.ms`.
     pub local_retention_ms: i64,
     /// `local.retention.bytes`; -2 means `retention.bytes`.
@@ -105,6 +110,8 @@ impl Default for LogConfig {
                 is_tiered: false,
                 is_diskless: false,
                 keeps_local: false,
+                is_copy_disabled: false,
+                tiering_epoch: 0,
                 local_retention_ms: -2,
                 local_retention_bytes: -2,
             },
@@ -162,6 +169,8 @@ impl LogConfig {
             "remote.storage.enable" => self.remote.is_tiered = parse(key, value, "true or false")?,
             "diskless.enable" => self.remote.is_diskless = parse(key, value, "true or false")?,
             "ottla.remote.keeps.local" => self.remote.keeps_local = parse(key, value, "true or false")?,
+            "remote.log.copy.disable" => self.remote.is_copy_disabled = parse(key, value, "true or false")?,
+            "ottla.tiering.epoch" => self.remote.tiering_epoch = parse(key, value, "a number")?,
             "local.retention.ms" => self.remote.local_retention_ms = parse(key, value, "milliseconds")?,
             "local.retention.bytes" => self.remote.local_retention_bytes = parse(key, value, "a number of bytes")?,
             _ => return Ok(false),

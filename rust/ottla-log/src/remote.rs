@@ -8,7 +8,9 @@ mod compaction;
 mod upload;
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 pub use chunk::Chunk;
 pub use compaction::Compaction;
@@ -17,9 +19,13 @@ pub use upload::{ChunkSummary, FileRange, ObjectSummary, Upload, whole_batches};
 use crate::epoch_cache::{self, EpochCache};
 use crate::error::{Error, Result};
 use crate::fs::OpenMode;
-use crate::log::{ClosedSegment, read_batch_info};
+use crate::index::{IndexEntries, IndexEntry};
+use crate::log::{ClosedSegment, GAPS_FILE, read_batch_info};
+use crate::offset_index::OffsetEntry;
 use crate::producer_state::ProducerState;
-use crate::segment::{Files, file_name};
+use crate::segment::{Files, Segment, file_name, remove_if_there};
+use crate::time_index::TimeEntry;
+use crate::txn_index::AbortedTxnRow;
 use crate::walk::Walk;
 
 /// Writes the files of a log that is empty at `offset`, into a directory without segments.
@@ -50,6 +56,46 @@ pub fn write_empty_log(
         .and_then(|()| write(epoch_cache::FILE_NAME, epochs.encode().as_bytes()))
         .and_then(|()| write(&file_name(offset, "log"), &[]))
         .map_err(Error::storage("restarting a log"))
+}
+
+/// Writes the batches of `chunks` that end in `offsets` as a durable segment. Its indexes are built on first use.
+///
+/// # Errors
+/// An I/O error, or `InvalidData` if the batches are too far apart for one segment.
+pub fn write_recalled_segment(
+    files: &Files,
+    dir: &Arc<Path>,
+    offsets: Range<i64>,
+    chunks: &[Arc<Chunk>],
+    aborted: &[AbortedTxnRow],
+) -> io::Result<ClosedSegment> {
+    let (fs, segment) = (&*files.fs, Segment::new(Arc::clone(dir), offsets.start));
+    let mut content = Vec::new();
+    for chunk in chunks {
+        let batches = whole_batches(chunk.bytes()).take_while(|(last_offset, _)| *last_offset < offsets.end);
+        if let Some((last_offset, end)) = batches.last() {
+            i32::try_from(last_offset - offsets.start).map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?;
+            content.extend_from_slice(&chunk.bytes()[..end]);
+        }
+    }
+    let mut rows = IndexEntries::default();
+    for row in aborted.iter().filter(|row| offsets.contains(&row.last_offset)) {
+        rows.push(*row);
+    }
+    for suffix in [OffsetEntry::SUFFIX, TimeEntry::SUFFIX, AbortedTxnRow::SUFFIX] {
+        remove_if_there(fs, &segment.path(suffix))?;
+    }
+    fs.open(&dir.join(GAPS_FILE), OpenMode::Create)?;
+    if !rows.is_empty() {
+        fs.replace(&segment.path(AbortedTxnRow::SUFFIX), rows.bytes_from(0), true)?;
+    }
+    fs.replace(&segment.path("log"), &content, true)?;
+    Ok(ClosedSegment {
+        segment,
+        size_bytes: content.len() as u64,
+        has_aborted: !rows.is_empty(),
+        unsettled: None,
+    })
 }
 
 /// Makes the producer snapshot at `end_offset` durable, before the first `segments` of a tiered log, which end there,

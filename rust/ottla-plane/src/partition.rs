@@ -350,6 +350,9 @@ impl Partition {
         let mut state = lock(&self.state);
         self.check_online(&state)?;
         self.check_leader(&state, expected.map_or(-1, |end| end.leader_epoch))?;
+        if state.is_replaced() {
+            return Err(self.not_leader());
+        }
         if is_for_all {
             self.check_enough(&state, Followers::in_sync_count)?;
         }

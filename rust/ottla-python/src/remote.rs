@@ -271,6 +271,24 @@ impl RemoteLog {
         Ok(RemoteUpload::new(upload, Some(Arc::clone(&self.0))))
     }
 
+    fn recall(
+        &self,
+        py: Python<'_>,
+        offsets: (i64, i64),
+        base_offset: i64,
+        chunks: Vec<PyRef<'_, RemoteChunk>>,
+        aborted: Vec<AbortedTuple>,
+    ) -> PyResult<bool> {
+        let chunks: Vec<_> = chunks.iter().map(|chunk| Arc::clone(&chunk.0)).collect();
+        let aborted = aborted_rows(aborted);
+        py.detach(|| self.0.recall(offsets.0..offsets.1, base_offset, &chunks, &aborted))
+            .map_err(|error| into_py(py, &error))
+    }
+
+    fn reject_appends(&self) {
+        self.0.reject_appends();
+    }
+
     fn compaction(&self, token: u128) -> RemoteCompaction {
         RemoteCompaction(Mutex::new(self.0.compaction(token)))
     }

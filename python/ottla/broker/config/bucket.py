@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from ottla._common.topics import is_internal
 from ottla._config.definition import InvalidConfig
-from ottla.broker.config.effective import BrokerConfig, ResourceType
+from ottla.broker.config.effective import BrokerConfig, ResourceType, topic_setting
 from ottla.broker.config.topic import TOPIC_KEYS
 
 URL: Final = "ottla.remote.storage.url"
@@ -16,7 +16,14 @@ STORAGE_DEFAULT: Final = "ottla.topic.storage.default"
 TIERED: Final = "remote.storage.enable"
 DISKLESS: Final = "diskless.enable"
 UNCLEAN: Final = "unclean.leader.election.enable"
+COPY_DISABLE: Final = "remote.log.copy.disable"
 AS_TOTAL: Final = -2
+TIERING_CHANGES: Final = "ottla.tiering.changes"
+"""How often tiering was turned off, or on again."""
+TIERING_EPOCH: Final = "ottla.tiering.epoch"
+"""The change with which the current use of the bucket began, or the last one ended. Earlier manifests are void."""
+TIERING_STATE: Final = (TIERING_CHANGES, TIERING_EPOCH)
+"""The controller keeps these among a topic's settings. Clients neither see nor set them."""
 
 
 def _is_set(name: str, overrides: Mapping[str, str]) -> bool:
@@ -27,9 +34,32 @@ def is_diskless(overrides: Mapping[str, str]) -> bool:
     return _is_set(DISKLESS, overrides)
 
 
+def tiering_changes(overrides: Mapping[str, str]) -> int:
+    return int(overrides.get(TIERING_CHANGES, 0))
+
+
+def tiering_epoch(overrides: Mapping[str, str]) -> int:
+    return int(overrides.get(TIERING_EPOCH, 0))
+
+
+def is_leaving(overrides: Mapping[str, str]) -> bool:
+    """Return whether tiering was turned off, and the replicas have not all confirmed that they can do without it."""
+    return tiering_changes(overrides) > tiering_epoch(overrides) and not _is_set(TIERED, overrides)
+
+
+def tiering_state_after(topic: str, before: Mapping[str, str], after: Mapping[str, str]) -> dict[str, str]:
+    """Return the `TIERING_STATE` of a topic whose settings change."""
+    state, changes = {name: before[name] for name in TIERING_STATE if name in before}, tiering_changes(before)
+    is_on = _is_set(TIERED, after)
+    if is_on == _is_set(TIERED, before) or (is_on and not changes) or is_backed_up(topic) or is_diskless(after):
+        return state
+    is_new_epoch = is_on and not is_leaving(before)
+    return state | dict.fromkeys(TIERING_STATE if is_new_epoch else (TIERING_CHANGES,), str(changes + 1))
+
+
 def is_in_bucket(overrides: Mapping[str, str]) -> bool:
     """Return whether the bucket may have the only copy of a topic's records."""
-    return _is_set(TIERED, overrides) or is_diskless(overrides)
+    return _is_set(TIERED, overrides) or is_diskless(overrides) or is_leaving(overrides)
 
 
 def accepts_loss(overrides: Mapping[str, str]) -> bool:
@@ -42,11 +72,25 @@ def is_backed_up(topic: str) -> bool:
     return is_internal(topic) or topic == "_schemas"
 
 
+def keeps_local(topic: str, overrides: Mapping[str, str], config: BrokerConfig) -> bool:
+    """Return whether a topic uses the bucket, but its replicas must hold its records themselves."""
+    if is_diskless(overrides):
+        return False
+    is_read_only = _is_set(TIERED, overrides) and _is_set(COPY_DISABLE, overrides)
+    if is_read_only and "compact" in topic_setting(TOPIC_KEYS["cleanup.policy"], overrides, config)[0]:
+        return True  # only a whole log can be compacted locally
+    return is_leaving(overrides) or (is_backed_up(topic) and bool(config.text(URL)))
+
+
 def native_settings(topic: str, overrides: Mapping[str, str], config: BrokerConfig) -> dict[str, str]:
     """Return what the data plane needs in addition to a topic's effective configuration."""
     if is_diskless(overrides):
         return {DISKLESS: "true"}
-    return {TIERED: "true", "ottla.remote.keeps.local": "true"} if is_backed_up(topic) and config.text(URL) else {}
+    settings = {TIERING_EPOCH: overrides[TIERING_EPOCH]} if TIERING_EPOCH in overrides else {}
+    settings |= {COPY_DISABLE: "true"} if is_leaving(overrides) else {}
+    if keeps_local(topic, overrides, config):
+        settings |= {TIERED: "true", "ottla.remote.keeps.local": "true"}
+    return settings
 
 
 def check_bucket_settings(config: BrokerConfig) -> None:
@@ -95,8 +139,9 @@ def check_storage_change(before: Mapping[str, str], after: Mapping[str, str]) ->
     """Raise `InvalidConfig` for a change of a topic's settings that would strand its records."""
     if is_diskless(before) != is_diskless(after):
         raise InvalidConfig(f"{DISKLESS} cannot be changed: create another topic, and copy the records.")
-    if is_in_bucket(before) and not is_in_bucket(after) and not _is_set("remote.log.delete.on.disable", after):
+    if _is_set(TIERED, before) and not is_in_bucket(after) and not _is_set("remote.log.delete.on.disable", after):
         raise InvalidConfig(
-            f"Turning {TIERED} off deletes the records in the bucket, and needs remote.log.delete.on.disable=true. To "
-            "keep them readable, set remote.log.copy.disable=true instead."
+            f"Turning {TIERED} off deletes the objects in the bucket, and needs remote.log.delete.on.disable=true. "
+            "Unless the topic is compacted, the records that no disk has are lost. To keep them readable, set "
+            "remote.log.copy.disable=true instead."
         )

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 from ottla._common.backoff import backoff
+from ottla._config.definition import LONG_MAX
 from ottla._objects.store import ConditionFailed, Listed, ObjectMissing, Store, StoreError
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.threads import LowPriorityThreads
@@ -57,6 +58,37 @@ class Usage:
         """Return what is wrong with the store, or ""."""
         waited_s = trio.current_time() - next(iter(self.in_flight.values()), math.inf)
         return self.error or (f"A request has had no response for {waited_s:.0f} s." if waited_s > HUNG_S else "")
+
+
+class RateLimit:
+    """A token bucket for bytes, with a burst of one second. Callers are served in turn."""
+
+    def __init__(self, rate: Callable[[], int]) -> None:
+        """`rate` returns the current limit in bytes per second."""
+        self.rate = rate
+        self._queue = trio.Lock()
+        self._balance_bytes, self._settled_s = 0.0, -math.inf
+
+    @property
+    def is_limiting(self) -> bool:
+        return self._queue.locked()
+
+    async def take(self, size_bytes: int) -> None:
+        """Wait until this many bytes may be transferred."""
+        if self.rate() == LONG_MAX:
+            return
+        async with self._queue:
+            self._settle()
+            self._balance_bytes -= size_bytes
+            while (wait_s := self._settle()) > 0.001:  # noqa: ASYNC110  # the limit may be raised meanwhile
+                await trio.sleep(min(wait_s, 1))
+
+    def _settle(self) -> float:
+        """Add the bytes that have accrued, and return the time until the balance is no longer negative."""
+        rate, now_s = self.rate(), trio.current_time()
+        self._balance_bytes = min(self._balance_bytes + rate * (now_s - self._settled_s), rate)
+        self._settled_s = now_s
+        return -self._balance_bytes / rate
 
 
 class Bucket:

@@ -18,10 +18,11 @@ from typing import Final, NamedTuple
 
 import trio
 
+from ottla._common.topics import is_internal
 from ottla._native import RemoteChunk, RemoteLog
 from ottla._objects.store import ObjectMissing
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.remote.bucket import HUNG_S, Bucket
+from ottla.broker.remote.bucket import HUNG_S, Bucket, RateLimit
 from ottla.broker.remote.core.manifest import Footer, Manifest
 from ottla.broker.remote.folder import Folder
 from ottla.broker.tasks import start_unless_stopped
@@ -74,8 +75,8 @@ class _Run(NamedTuple):
 class Cache:
     """The chunks in memory, of all partitions. The oldest is evicted first."""
 
-    def __init__(self, bucket: Bucket, capacity_bytes: int) -> None:
-        self.bucket = bucket
+    def __init__(self, bucket: Bucket, capacity_bytes: int, limit: RateLimit) -> None:
+        self.bucket, self.limit = bucket, limit
         self.size_bytes = 0
         self.bytes_by_client: Counter[str] = Counter()
         """Downloaded bytes, by the id of the client that caused the download."""
@@ -87,7 +88,8 @@ class Cache:
 
     def ahead_bytes(self) -> int:
         """Return how far a partition may read ahead without evicting the chunks that others have not read yet."""
-        share_bytes = self._capacity_bytes // (2 * max(len(self._readers), 1))
+        # With a rate limit, more would make other readers wait for seconds.
+        share_bytes = min(self._capacity_bytes // 2, self.limit.rate()) // max(len(self._readers), 1)
         return min(share_bytes - share_bytes % CHUNK_BYTES, AHEAD_BYTES)
 
     def has(self, reader: Reader, end_offset: int) -> bool:
@@ -199,7 +201,10 @@ class Reader:
         done, hung_s = self._misses[offset]
         with trio.move_on_at(max(hung_s, trio.current_time() + REJECTION_DELAY_S)):
             await done.wait()
-        if not done.is_set():
+        if not done.is_set() and self._cache.limit.is_limiting:
+            self._misses[offset] = done, trio.current_time() + HUNG_S
+            await in_thread(partial(self.remote.wake_readers, (offset, offset + 1), False))
+        elif not done.is_set():
             url = f"{self._cache.bucket.store.url}/{self._folder.path}"
             self._report(f"the download of offset {offset} from {url} has taken more than {HUNG_S:g} s")
             await in_thread(partial(self.remote.wake_readers, (offset, offset + 1), True))
@@ -238,6 +243,8 @@ class Reader:
     async def _download(self, run: _Run, done: trio.Event) -> None:
         manifest, bucket = run.manifest, self._cache.bucket
         try:
+            if not is_internal(manifest.topic):  # a coordinator is loading
+                await self._cache.limit.take(run.footer.span(run.numbers[-1])[1] - run.footer.span(run.numbers[0])[0])
             chunks = await self._folder.run(bucket, manifest.rows[run.place], run.footer, run.numbers)
             for number, chunk in zip(run.numbers, chunks, strict=True):
                 offsets, (start, end) = run.offsets(number), run.footer.span(number)

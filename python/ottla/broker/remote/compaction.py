@@ -1,17 +1,21 @@
-"""Compaction of a partition's objects, by its leader: download, clean, upload, and replace the rows in one write."""
+"""Compaction and merging of a partition's objects, by its leader: download them, and upload what replaces them."""
 
 from __future__ import annotations
 
 import uuid
+from collections.abc import Sequence
 from functools import partial
+from typing import NamedTuple
 
 import trio
+from msgspec.structs import replace
 
-from ottla._native import RemoteLog
+from ottla._native import RemoteLog, RemoteUpload
 from ottla.broker.clock import wall_ms
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.remote.bucket import concurrently
 from ottla.broker.remote.context import Context
-from ottla.broker.remote.core.manifest import Manifest
+from ottla.broker.remote.core.manifest import Row
 from ottla.broker.remote.folder import Folder
 from ottla.broker.storage.runtime import CLEAN_STEP_BYTES, MaintenanceSettings
 from ottla.broker.threads import in_thread
@@ -19,8 +23,28 @@ from ottla.broker.threads import in_thread
 log = EventLog("bucket")
 
 
-async def compact(context: Context, folder: Folder, remote: RemoteLog, count: int) -> Manifest:
-    """Compact the first `count` rows, and return the manifest that names the result, unwritten."""
+class Rewritten(NamedTuple):
+    """The arguments of `Manifest.rewritten`."""
+
+    old: Sequence[Row]
+    new: Sequence[Row]
+    clean_offset: int
+
+
+async def merge(context: Context, folder: Folder, rows: Sequence[Row]) -> Rewritten:
+    """Copy the batches of consecutive small objects into one."""
+    manifest, bucket = folder.manifest, context.cache.bucket
+    chunks = [chunk for each in await concurrently(partial(folder.chunks, bucket), rows, 4) for chunk in each]
+    aborted = [txn for row in rows for txn in (await folder.footer(bucket, row)).aborted]
+    upload, slots = RemoteUpload.of_chunks(chunks, 0, b""), context.upload_slots
+    written = await folder.put_objects(upload, rows[0].base_offset, manifest.claim, slots, aborted=aborted)
+    uploaded_ms = max(row.uploaded_ms for row in rows)
+    log.info("objects_merged", topic=manifest.topic, partition=folder.index, objects=len(rows))
+    return Rewritten(rows, [replace(row, uploaded_ms=uploaded_ms) for row, _ in written], manifest.clean_offset)
+
+
+async def compact(context: Context, folder: Folder, remote: RemoteLog, count: int) -> Rewritten | None:
+    """Compact the first `count` rows."""
     manifest, bucket = folder.manifest, context.cache.bucket
     settings, rows = MaintenanceSettings.of(context.metadata.config), manifest.rows[:count]
     compaction = remote.compaction(uuid.uuid4().int)
@@ -47,4 +71,4 @@ async def compact(context: Context, folder: Folder, remote: RemoteLog, count: in
         read_bytes=sum(row.size_bytes for row in rows[:count]),
         written_bytes=sum(row.size_bytes for row in cleaned),
     )
-    return manifest.compacted(count, cleaned, clean_offset, wall_ms())
+    return Rewritten(rows[:count], cleaned, clean_offset) if count else None

@@ -11,7 +11,7 @@ import trio
 
 from ottla._objects.store import Store
 from ottla.broker.metadata.runtime import MetadataPublisher
-from ottla.broker.remote.bucket import Bucket
+from ottla.broker.remote.bucket import Bucket, RateLimit
 from ottla.broker.remote.cache import Cache
 from ottla.broker.remote.core.retention import recorded_settings
 from ottla.broker.remote.janitor import Janitor
@@ -21,6 +21,8 @@ from ottla.broker.tasks import start_unless_stopped
 
 UPLOADS_MAX: Final = 4
 """Objects that are in memory for their upload."""
+RECALLS_MAX: Final = 2
+"""Segments that are in memory on their way back to the disks."""
 DOWNLOADS_MAX: Final = 8
 DOWNLOAD_ATTEMPTS: Final = 4
 """After this many attempts, readers get a retriable error."""
@@ -39,11 +41,15 @@ class Context:
         self.delete_delay_ms = config.integer("ottla.remote.delete.delay.ms")
         self.bucket = Bucket(store)
         downloads = Bucket(store, threads=DOWNLOADS_MAX, attempts=DOWNLOAD_ATTEMPTS, like=self.bucket, yields=True)
-        self.cache = Cache(downloads, config.integer("ottla.remote.cache.bytes"))
+        fetch_limit = RateLimit(lambda: metadata.config.integer("remote.log.manager.fetch.max.bytes.per.second"))
+        self.cache = Cache(downloads, config.integer("ottla.remote.cache.bytes"), fetch_limit)
+        self.copy_limit = RateLimit(lambda: metadata.config.integer("remote.log.manager.copy.max.bytes.per.second"))
         self.deletions = Bucket(store, attempts=DELETE_ATTEMPTS, like=self.bucket)
         self.janitor = Janitor(self.bucket, metadata, delete_delay_ms=self.delete_delay_ms)
         self.upload_slots = trio.Semaphore(UPLOADS_MAX)
-        self.is_compacting = False
+        self.recall_slots = trio.Semaphore(RECALLS_MAX)
+        self.compacting, self.merging = trio.Lock(), trio.Lock()
+        """The queues of the partitions whose objects are to be rewritten."""
         self.is_open = trio.Event()
         """Set when the bucket has passed its test and is known to belong to this cluster."""
         self.nursery: trio.Nursery

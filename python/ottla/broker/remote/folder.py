@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -14,9 +15,10 @@ from ottla._native import RemoteChunk, RemoteUpload
 from ottla._objects.buffers import BUFFER_BYTES, take_buffer
 from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
-from ottla.broker.remote.bucket import Bucket, concurrently
-from ottla.broker.remote.core.layout import MANIFEST, partition_folder, seal, unseal
+from ottla.broker.remote.bucket import Bucket, RateLimit, concurrently
+from ottla.broker.remote.core.layout import MANIFEST, claim_of, partition_folder, seal, unseal
 from ottla.broker.remote.core.manifest import PAGE_ROWS, Aborted, Chunk, Footer, Manifest, Row, describe_object
+from ottla.broker.remote.core.policy import SMALL_BYTES
 from ottla.broker.threads import in_thread
 
 OBJECT_BYTES: Final = 32 << 20
@@ -36,9 +38,14 @@ class Built(NamedTuple):
     """Each leader epoch in it, with its first offset there."""
 
 
-def next_object(upload: RemoteUpload) -> Built | None:
-    """Read and verify about `OBJECT_BYTES` of batches, and append the footer. Return None at the end. Blocking."""
-    bytes_max, found = OBJECT_BYTES, None
+def next_object(upload: RemoteUpload, bytes_max: int = 0, known: Sequence[Aborted] | None = None) -> Built | None:
+    """Read and verify some batches, and append the footer. Return None at the end. Blocking.
+
+    Args:
+        bytes_max: The size of the object, if it is not to be `OBJECT_BYTES`.
+        known: The aborted transactions, if the upload lacks the producer state from which to derive them.
+    """
+    bytes_max, found = bytes_max or OBJECT_BYTES, None
     while found is None:
         size_bytes = min(bytes_max, upload.left_bytes())
         buffer = take_buffer(max(size_bytes, BUFFER_BYTES))
@@ -46,6 +53,8 @@ def next_object(upload: RemoteUpload) -> Built | None:
     chunks, aborted, epochs = found
     if not chunks:
         return None
+    if known is not None:
+        aborted = [txn for txn in known if int.from_bytes(buffer[:8]) <= txn[2] < chunks[-1][0]]
     footer = Footer(tuple(map(Chunk._make, chunks)), tuple(aborted))
     sealed, position = seal(footer), footer.chunks[-1].end_position
     if (end := position + len(sealed)) > len(buffer):
@@ -62,6 +71,8 @@ class Folder:
         self.topic_id, self.index = topic_id, index
         self.path = partition_folder(topic_id, index)
         self.manifest = Manifest()
+        self.tiering_epoch = 0
+        """For a reader without a broker: a manifest of an earlier epoch reads as empty."""
         self._tag: str | None = None
         self._footers: dict[str, Footer] = {}
 
@@ -83,12 +94,26 @@ class Folder:
         for page in await concurrently(partial(self.bucket.get, decode=decode), new, 8) if new else ():
             rows += page
         self.manifest, self._tag = stored.with_pages(rows), tag
+        return self.limit_to(self.tiering_epoch)
+
+    def limit_to(self, tiering_epoch: int) -> Manifest:
+        """Set `tiering_epoch`, and apply it to the manifest."""
+        self.tiering_epoch = tiering_epoch
+        if self.manifest.tiering_epoch < tiering_epoch:
+            self.manifest = self.manifest.emptied(0, wall_ms())
         return self.manifest
 
     async def has_records(self) -> bool:
         """Return whether the folder has objects of records, other than those that the manifest is about to delete."""
         garbage = {self.key(name) for name, _ in self.manifest.garbage}
         return any(each.key.endswith(".log") and each.key not in garbage for each in await self.bucket.list(self.path))
+
+    async def orphans(self) -> list[str]:
+        """Return the names of the objects that earlier claims have uploaded, and that no manifest can name again."""
+        manifest = self.manifest
+        named = manifest.names() | {name for name, _ in manifest.garbage}
+        names = (found.key.rpartition("/")[2] for found in await self.bucket.list(self.path))
+        return [name for name in names if name not in named and (claim_of(name) or manifest.claim) < manifest.claim]
 
     async def read_unless_lost(self) -> Manifest:
         """Like `read`, but raise `StoreError` for objects without a manifest, which is always written before them."""
@@ -110,12 +135,21 @@ class Folder:
         return manifest
 
     async def put_objects(
-        self, upload: RemoteUpload, base_offset: int, claim: int, slots: trio.Semaphore, count_max: int | None = None
+        self,
+        upload: RemoteUpload,
+        base_offset: int,
+        claim: int,
+        slots: trio.Semaphore,
+        count_max: int | None = None,
+        *,
+        limit: RateLimit | None = None,
+        aborted: Sequence[Aborted] | None = None,
     ) -> list[tuple[Row, list[tuple[int, int]]]]:
         """Write an upload's batches, or the first `count_max` objects. Return each row with its leader epochs.
 
         Args:
             slots: Limits the objects that are in memory, across partitions.
+            aborted: See `next_object`.
         """
         written: list[tuple[Row, list[tuple[int, int]]]] = []
         reading = trio.Lock()
@@ -124,10 +158,16 @@ class Folder:
         async def worker(_: int) -> None:
             nonlocal is_read
             while not is_read:
-                async with slots:
+                async with AsyncExitStack() as slot:
                     async with reading:
                         is_read = is_read or len(written) == count_max or not upload.left_bytes()
-                        made = None if is_read else await in_thread(partial(next_object, upload))
+                        made, bytes_max = None, OBJECT_BYTES
+                        if not is_read:
+                            if limit is not None:  # without a slot, for which a takeover may be waiting
+                                bytes_max = min(bytes_max, max(limit.rate(), 2 * SMALL_BYTES))
+                                await limit.take(min(bytes_max, upload.left_bytes()))
+                            await slot.enter_async_context(slots)
+                            made = await in_thread(partial(next_object, upload, bytes_max, aborted))
                         if made is None:
                             is_read = True
                             return
@@ -144,10 +184,15 @@ class Folder:
         return written
 
     async def append(
-        self, manifest: Manifest, upload: RemoteUpload, slots: trio.Semaphore, count_max: int | None = None
+        self,
+        manifest: Manifest,
+        upload: RemoteUpload,
+        slots: trio.Semaphore,
+        count_max: int | None = None,
+        limit: RateLimit | None = None,
     ) -> Manifest:
         """Upload the batches that continue `manifest`, and return the manifest that names them, unwritten."""
-        written = await self.put_objects(upload, manifest.end_offset, manifest.claim, slots, count_max)
+        written = await self.put_objects(upload, manifest.end_offset, manifest.claim, slots, count_max, limit=limit)
         if not written:
             return manifest
         for row, epochs in written:

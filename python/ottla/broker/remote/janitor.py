@@ -1,4 +1,4 @@
-"""Work on the bucket that belongs to no partition: metadata snapshots, deleted topics and closed write-ahead logs.
+"""Work on the bucket that belongs to no partition: metadata snapshots, and the deletion of what has ended.
 
 The live broker with the lowest id writes the snapshots and deletes topics. Both are idempotent, so it does no harm if
 two brokers believe that they are that one.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import uuid
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -18,15 +18,18 @@ from msgspec.structs import replace
 
 from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
-from ottla.broker.metadata.core.history import continues, position_of
+from ottla.broker.config import ResourceType
+from ottla.broker.config.bucket import TIERING_EPOCH, is_in_bucket, tiering_epoch
+from ottla.broker.metadata.core.history import TERMS, continues, position_of
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.remote.bucket import Bucket, concurrently
-from ottla.broker.remote.core import layout
+from ottla.broker.remote.bucket import Bucket, Conflict, concurrently
+from ottla.broker.remote.core import layout, takeover
 from ottla.broker.remote.core.manifest import Manifest
 from ottla.broker.remote.core.retention import BROKER_SETTINGS, recorded_settings
 from ottla.broker.remote.core.snapshot import decode_snapshot, encode_snapshot, restorable_state
+from ottla.broker.remote.folder import Folder
 from ottla.broker.remote.wal_reader import READS_MAX, FencedLog, read_object
 from ottla.broker.threads import in_thread
 
@@ -38,6 +41,8 @@ HISTORY_MS: Final = 7 * 24 * 3600 * 1000
 PRUNE_S: Final = 3600.0
 SWEEP_PAUSE_S: Final = 1.0
 """The minimum time between two sweeps."""
+LATE_PUT_S: Final = 5.0
+"""The shortest wait for a cancelled PUT."""
 
 
 def _is_past(key: str, image: MetadataImage) -> bool:
@@ -55,7 +60,11 @@ class Janitor:
         """This broker's open write-ahead log."""
         self.cluster: layout.Cluster | None = None
         """The content of `cluster.json` when this broker opened the bucket."""
+        self.replaced = trio.Event()
         self._bucket, self._metadata = bucket, metadata
+        self._checking = trio.Lock()
+        self._checks_begun = self._last_passed = 0
+        self._reconfigured = trio.Event()
         self._delay_s = max(delete_delay_ms / 1000, SWEEP_PAUSE_S)
         self._delay_ms = delete_delay_ms
         self._published = trio.Event()
@@ -73,6 +82,8 @@ class Janitor:
     def on_published(self, published: Published) -> None:
         self._removed |= dict.fromkeys(published.delta.removed_topics)
         self._published.set()
+        if published.delta.changed_configs or published.delta.changed_brokers:
+            self._reconfigured.set()
 
     def collect_later(self, wal: str) -> None:
         """Delete a closed write-ahead log once no manifest names it."""
@@ -81,16 +92,29 @@ class Janitor:
             self.own_wal = None
         self._has_garbage.set()
 
+    def on_replaced(self) -> None:
+        """Note that a restored cluster has taken the bucket over."""
+        self.replaced.set()
+
     async def check_owner(self) -> None:
-        """Raise `StoreError` if the bucket is no longer the one that was opened, or a restore has taken it over."""
-        if (
-            self.cluster is not None
-            and await self._bucket.get(layout.CLUSTER_KEY, layout.decode_cluster) != self.cluster
-        ):
-            raise StoreError(
-                f"{self._bucket.store.url} now belongs to another history: it was restored, replaced, or mounted after "
-                "startup. Stop this cluster. To continue that history without its disks, use `ottla restore`"
-            )
+        """Raise `StoreError` if the bucket is no longer the one that was opened, or a restore has taken it over.
+
+        The request begins after this call does. Concurrent callers share it.
+        """
+        begun = self._checks_begun
+        async with self._checking:
+            if self.cluster is None or self._last_passed > begun:
+                return
+            self._checks_begun += 1
+            found = await self._bucket.get(layout.CLUSTER_KEY, layout.decode_cluster)
+            if found != self.cluster:
+                if found.cluster_id == self.cluster.cluster_id and found.generation > self.cluster.generation:
+                    self.on_replaced()
+                raise StoreError(
+                    f"{self._bucket.store.url} now belongs to another history: it was restored, replaced, or mounted "
+                    "after startup. Stop this cluster. To continue that history without its disks, use `ottla restore`"
+                )
+            self._last_passed = self._checks_begun
 
     async def mark_position(self) -> None:
         """Record how far the metadata has come, before records depend on it. A snapshot may follow too late."""
@@ -104,6 +128,7 @@ class Janitor:
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_trying, self._sweep)
+            nursery.start_soon(self._keep_trying, self._delete_untiered)
             await self._keep_trying(self._save_changes)
 
     async def _keep_trying(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -154,7 +179,7 @@ class Janitor:
                         )
                         removed |= {topic_id: None for topic_id in before.topics if topic_id not in image.topics}
             for topic_id in removed:
-                await self._bucket.put(layout.tombstone_key(topic_id), b"")
+                await self._bucket.put(layout.tombstone_key(topic_id, layout.generation_of(image.configs)), b"")
                 self._has_garbage.set()
             key = layout.snapshot_key(layout.generation_of(image.configs), position)
             await self._bucket.put(key, await in_thread(partial(encode_snapshot, image, wall_ms())))
@@ -206,13 +231,42 @@ class Janitor:
         await self._bucket.delete(found.key for found in objects)
         return True
 
+    async def _delete_untiered(self) -> None:
+        """Empty the folders of topics whose tiering has ended. The metadata records that, so a crash only delays it."""
+        due_s: dict[tuple[uuid.UUID, int], float] = {}
+        while True:
+            self._reconfigured, image, ended = trio.Event(), self._metadata.image, []
+            for (kind, name), own in image.configs.items() if self._is_in_charge(image) else ():
+                if kind == ResourceType.TOPIC and TIERING_EPOCH in own and not is_in_bucket(own):
+                    ended.append(key := (image.topic_ids[name], tiering_epoch(own)))
+                    if due_s.get(key, -math.inf) <= trio.current_time():
+                        empty = partial(self._empty_folder, key[0], name, own)
+                        await concurrently(empty, image.topics[key[0]].partitions, 8)
+                        # Once more, because a cancelled PUT can still take effect.
+                        due_s[key] = math.inf if key in due_s else trio.current_time() + max(self._delay_s, LATE_PUT_S)
+            due_s = {key: due_s[key] for key in ended}
+            with trio.move_on_at(min(due_s.values(), default=math.inf)):
+                await self._reconfigured.wait()
+
+    async def _empty_folder(self, topic_id: uuid.UUID, topic: str, own: Mapping[str, str], index: int) -> None:
+        folder, configs = Folder(self._bucket, topic_id, index), self._metadata.committed_configs
+        generation, terms = layout.generation_of(configs), configs.get(TERMS, {})
+        history = takeover.History(generation=generation, tiering_epoch=tiering_epoch(own), terms=terms)
+        while takeover.relation(found := await folder.read(), history) is takeover.Relation.VOID:
+            await self.check_owner()
+            empty = takeover.voided(found, history, 0, wall_ms())
+            with suppress(Conflict):
+                await folder.write(replace(empty, topic=topic, config=dict(own), claim=found.counter + 1, garbage=()))
+        if found.counter and takeover.relation(found, history) is takeover.Relation.SHARED:
+            await self._bucket.delete(map(folder.key, await folder.orphans()))
+
     async def _delete_topics(self) -> bool:
         """Delete the objects of topics that were marked long enough ago. Return whether none is left."""
         if not self._is_in_charge(self._metadata.image):
             return True
         is_done = True
         for mark in await self._bucket.list("deleted"):
-            topic_id, age_ms = uuid.UUID(mark.key.rpartition("/")[2]), wall_ms() - mark.modified_ms
+            topic_id, age_ms = layout.parse_tombstone(mark.key)[0], wall_ms() - mark.modified_ms
             if age_ms < self._delay_ms:
                 is_done = False
             elif mark.key not in self._emptied and topic_id not in self._metadata.image.topics:

@@ -15,7 +15,7 @@ from ottla.errors import KafkaError
 
 def lag_s(replica: Replica) -> float:
     """Return how long the oldest committed record that no manifest covers has been waiting."""
-    return 0.0 if replica.pending_since_s is None else round(trio.current_time() - replica.pending_since_s, 3)
+    return 0.0 if replica.tail.since_s is None else round(trio.current_time() - replica.tail.since_s, 3)
 
 
 def remote_families(context: Context, replicas: Iterable[Replica]) -> list[Family]:

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import trio
 
 from ottla._common.backoff import backoff
+from ottla._common.topics import is_internal
 from ottla._native import DataPlane
 from ottla._objects.buffers import release_buffers
 from ottla._objects.probe import probe
 from ottla._objects.store import ConditionFailed, ObjectMissing, Store, StoreError, StoreRejected
 from ottla.broker.config import InvalidConfig, ResourceType
-from ottla.broker.config.bucket import UNCLEAN, URL, accepts_loss, is_backed_up, is_in_bucket
+from ottla.broker.config.bucket import UNCLEAN, URL, accepts_loss, is_in_bucket, tiering_epoch
 from ottla.broker.metadata.core.history import Position, continues, latest_term
 from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.metadata.runtime import Published
@@ -32,7 +33,9 @@ from ottla.broker.remote.core.layout import (
     parse_position,
     seal,
 )
-from ottla.broker.remote.replica import RELEASE_S, Replica
+from ottla.broker.remote.diskless import RELEASE_S
+from ottla.broker.remote.recall import report_holdings
+from ottla.broker.remote.replica import Replica
 from ottla.broker.tasks import start_unless_stopped
 
 log = EventLog("bucket")
@@ -92,13 +95,17 @@ async def _keep_releasing_buffers() -> None:
         release_buffers()
 
 
+class Controller(Protocol):
+    async def catch_up(self) -> bool:
+        """Wait for all committed metadata, or return False without a controller."""
+
+    async def handle(self, request: Any) -> Any: ...
+
+
 class RemoteRuntime:
-    def __init__(
-        self, plane: DataPlane, context: Context, cluster_id: str, catch_up: Callable[[], Awaitable[bool]]
-    ) -> None:
-        """Create the runtime. `catch_up` waits for all committed metadata, or returns False without a controller."""
+    def __init__(self, plane: DataPlane, context: Context, cluster_id: str, controller: Controller) -> None:
         self.replicas: dict[tuple[str, int], Replica] = {}
-        self._plane, self._context, self._cluster_id, self._catch_up = plane, context, cluster_id, catch_up
+        self._plane, self._context, self._cluster_id, self._controller = plane, context, cluster_id, controller
         self._running: dict[Replica, None] = {}
         self._is_late = False
         """Whether startup has continued without a response of the store."""
@@ -107,7 +114,7 @@ class RemoteRuntime:
         self._registered = trio.Event()
         self._earlier_topics: list[uuid.UUID] = []
         """The topics that were tiered or diskless when this broker registered."""
-        self._is_draining = False
+        self._is_draining = self._is_reporting = False
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. The task counts as started when the store has responded, or after a timeout.
@@ -143,7 +150,27 @@ class RemoteRuntime:
             log.info("bucket_opened", url=context.bucket.store.url, generation=context.generation)
             context.nursery.start_soon(context.cache.run)
             context.nursery.start_soon(_keep_releasing_buffers)
+            context.nursery.start_soon(self._stop_writes_once_replaced)
             await context.janitor.run()
+
+    async def _stop_writes_once_replaced(self) -> None:
+        """Check for a restore while tiered topics get records, which could then never be uploaded, and reject them."""
+        janitor, checked = self._context.janitor, 0
+        while not janitor.replaced.is_set():
+            with trio.move_on_after(self._context.interval_s):
+                await janitor.replaced.wait()
+            waiting = (r for r in self.replicas.values() if r.tail.since_s is not None and not r.is_diskless)
+            if (offsets := sum(replica.partition.offsets().high_watermark for replica in waiting)) not in (0, checked):
+                checked = offsets
+                with suppress(StoreError):
+                    await janitor.check_owner()
+        log.error("cluster_replaced", reason="a cluster was restored from the bucket: stop this one, and use that one")
+        for replica in self.replicas.values():
+            self._reject_if_replaced(replica)
+
+    def _reject_if_replaced(self, replica: Replica) -> None:
+        if self._context.janitor.replaced.is_set() and not is_internal(replica.topic):
+            replica.remote.reject_appends()
 
     async def on_replayed(self) -> None:
         """Compare the replayed metadata with the bucket, and test the store. Return early if that is unavailable."""
@@ -159,7 +186,7 @@ class RemoteRuntime:
                 received yet.
         """
         if may_be_ahead and self._conflict_with(owner):
-            while not await self._catch_up():  # noqa: ASYNC110  # each call waits for a controller
+            while not await self._controller.catch_up():  # noqa: ASYNC110  # each call waits for a controller
                 await trio.sleep(RETRY_MAX_S)
         if problem := self._conflict_with(owner):
             raise InvalidConfig(f"{URL}: {self._context.bucket.store.url} {problem}")
@@ -255,7 +282,8 @@ class RemoteRuntime:
         if registration is None or node_id not in registration.replicas:
             partition = None
         replica = self.replicas.get((topic, index))
-        if replica is not None and (partition is None or not replica.remote.is_of(partition)):
+        epoch = tiering_epoch(published.image.config(ResourceType.TOPIC, topic))
+        if replica and (partition is None or not replica.remote.is_of(partition) or replica.tiering_epoch != epoch):
             self.replicas.pop((topic, index)).stop()
             replica = None
         if partition is None or registration is None:
@@ -263,9 +291,18 @@ class RemoteRuntime:
         if replica is None:
             replica = self.replicas[topic, index] = Replica(self._context, partition)
             self._running[replica] = None
+            self._reject_if_replaced(replica)
             start_unless_stopped(self._context.nursery, self._run_replica, replica)
         replica.set_role(registration.leader_epoch if registration.leader == node_id else None)
         replica.wake()
+        replica.start_recall()
+        if replica.is_leaving and not self._is_reporting:
+            self._is_reporting = True
+            start_unless_stopped(self._context.nursery, self._report_holdings)
+
+    async def _report_holdings(self) -> None:
+        await report_holdings(self._context, self.replicas.values(), self._controller.handle)
+        self._is_reporting = False
 
     async def _run_replica(self, replica: Replica) -> None:
         await replica.run()
@@ -298,10 +335,10 @@ class RemoteRuntime:
             await self._context.is_open.wait()  # just after startup, the bucket may lack all of the metadata
         if not self._context.is_open.is_set():
             return
-        backed_up = [r for r in self.replicas.values() if is_backed_up(r.topic) and not r.is_diskless]
+        backed_up = [r for r in self.replicas.values() if r.is_backed_up]
         backed_up = [replica for replica in backed_up if replica.leader_epoch is not None and replica.manifest]
         for replica in backed_up:
-            replica.wants_tail = True
+            replica.tail.is_wanted = True
             replica.wake()
         diskless = [replica for replica in self._running if replica.is_diskless]
         for replica in diskless:
@@ -311,7 +348,7 @@ class RemoteRuntime:
                 await self._context.janitor.save_metadata()
             for replica in diskless:
                 await replica.stopped.wait()
-            while any(replica.wants_tail for replica in backed_up):  # noqa: ASYNC110  # once, and briefly
+            while any(replica.tail.is_wanted for replica in backed_up):  # noqa: ASYNC110  # once, and briefly
                 await trio.sleep(0.01)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 from ottla._common.extras import MissingExtra
 from ottla._native import DataPlane
@@ -14,7 +14,7 @@ from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.observability.metrics import Family
 from ottla.broker.remote.context import Context
 from ottla.broker.remote.metrics import lag_s, remote_families
-from ottla.broker.remote.runtime import RemoteRuntime
+from ottla.broker.remote.runtime import Controller, RemoteRuntime
 from ottla.errors import KafkaError
 
 
@@ -25,7 +25,7 @@ class Remote:
         metadata: MetadataPublisher,
         *,
         cluster_id: str,
-        catch_up: Callable[[], Awaitable[bool]],
+        controller: Controller,
         on_log_start: Callable[[str, int], None],
     ) -> None:
         """Create the components, without a request. Raises `InvalidConfig` if the URL cannot be used."""
@@ -34,7 +34,7 @@ class Remote:
         except (ValueError, MissingExtra) as error:
             raise InvalidConfig(f"{URL}: {error}") from None
         self._context = Context(store, metadata, on_log_start)
-        self.runtime = RemoteRuntime(plane, self._context, cluster_id, catch_up)
+        self.runtime = RemoteRuntime(plane, self._context, cluster_id, controller)
 
     def describe_partition(self, topic: str, index: int) -> tuple[RemotePartition, ...]:
         try:

@@ -192,6 +192,12 @@ impl Partition {
         if state.log.closed.len() < count || !state.log.closed.iter().zip(&closed.segments).take(count).all(is_same) {
             return Ok(0); // the log was truncated or reopened in the meantime
         }
+        if state.log.config.remote.keeps_local != config.remote.keeps_local {
+            return Ok(0); // the replica may already have reported that it keeps them
+        }
+        if state.is_kept_whole() {
+            state.advance_log_start_offset(segments[count - 1].end_offset); // the total retention has expired them
+        }
         state.log.advance_log_start_offset(segments[count - 1].end_offset);
         state.log.remove_segments(count);
         Ok(count)
@@ -207,7 +213,7 @@ impl Partition {
 
     /// Creates the file of an empty segment. If all records were deleted, only the file name preserves the log end
     /// offset across a crash.
-    fn make_file(&self, segment: &Segment) -> io::Result<()> {
+    pub(super) fn make_file(&self, segment: &Segment) -> io::Result<()> {
         let fs = &self.dir.files.fs;
         fs.open(&segment.path("log"), OpenMode::Create)?;
         fs.sync_dir(&self.path)
@@ -414,13 +420,14 @@ impl Partition {
             aborted.extend(rows);
         }
         aborted.retain(|row| row.first_offset < candidate.end_offset);
+        let uploaded_offset = lock(&self.state).uploaded_offset();
         Ok(CleanPlan {
             dir: Arc::clone(&self.path),
             name: self.topic_partition.to_string(),
             segments,
             first_dirty_offset: candidate.first_dirty_offset,
             end_offset: candidate.end_offset,
-            compacted_by_all: self.compacted_by_all(),
+            compacted_by_all: self.compacted_by_all().min(uploaded_offset),
             aborted,
             producers,
             config,

@@ -6,6 +6,7 @@
 //! through `Outcome::Remote`, and then calls `remote_status`.
 
 mod reading;
+mod recalling;
 mod storing;
 
 use std::sync::Arc;
@@ -80,6 +81,9 @@ pub(super) struct Remote {
     /// The log has been reconciled with the bucket since it was opened or recovered.
     is_reconciled: bool,
     must_restart: bool,
+    /// A restored cluster has taken the bucket over, so no new record could ever reach it.
+    is_replaced: bool,
+    tiering_epoch: i32,
     /// Increases with each hold, so that calls that began before it have no effect.
     term: u64,
     /// In a diskless partition, the records below this offset were passed on for write-ahead objects.
@@ -97,6 +101,7 @@ impl Remote {
         config.remote.is_enabled().then(|| {
             Box::new(Self {
                 is_held: config.remote.is_diskless,
+                tiering_epoch: config.remote.tiering_epoch,
                 ..Self::default()
             })
         })
@@ -156,6 +161,10 @@ impl State {
 
     pub(super) fn is_diskless(&self) -> bool {
         self.log.config.remote.is_diskless
+    }
+
+    pub(super) fn is_replaced(&self) -> bool {
+        self.remote.as_ref().is_some_and(|remote| remote.is_replaced)
     }
 
     /// Returns whether the partition must reject clients and followers for now.
@@ -231,14 +240,20 @@ impl State {
     }
 
     /// Returns whether this broker keeps and compacts the whole log, so that its readers never wait for the bucket.
-    fn is_kept_whole(&self) -> bool {
+    pub(super) fn is_kept_whole(&self) -> bool {
         self.log.config.remote.keeps_local && self.log.log_start_offset <= self.log_start_offset()
     }
 
-    /// Returns the offset below which the local log may be compacted. A tombstone must reach the bucket first, and must
-    /// stay in a partial log: the bucket may still hold the values that it deletes.
+    /// Returns the offset from which tombstones and markers must stay, because the bucket lacks them.
+    pub(super) fn uploaded_offset(&self) -> i64 {
+        self.remote.as_ref().map_or(i64::MAX, |remote| remote.end_offset())
+    }
+
+    /// Returns the offset below which the local log may be compacted. Records that will be uploaded wait for that. A
+    /// partial log is never compacted: the bucket may still hold the values that its tombstones delete.
     pub(super) fn compactable_offset(&self) -> i64 {
         match &self.remote {
+            Some(_) if self.is_kept_whole() && self.log.config.remote.is_copy_disabled => i64::MAX,
             Some(remote) if self.is_kept_whole() => remote.end_offset(),
             Some(_) => 0,
             None => i64::MAX,
@@ -269,7 +284,7 @@ impl State {
             config.retention_bytes = 0;
         }
         // Readers get the compacted records from the bucket once the uncompacted segments are gone.
-        let bucket = remote.bucket.filter(|_| policy.compact && !self.is_kept_whole());
+        let bucket = remote.bucket.filter(|_| policy.compact && !settings.keeps_local);
         let obsolete_offset = bucket.map_or(0, |bucket| bucket.clean_offset).max(remote.start_offset);
         (Arc::new(config), obsolete_offset.max(self.log.log_start_offset))
     }
@@ -285,18 +300,22 @@ impl State {
 }
 
 impl Partition {
-    fn not_leader(&self) -> Error {
+    pub(super) fn not_leader(&self) -> Error {
         Error::NotLeader {
             topic_partition: self.topic_partition.clone(),
         }
     }
 
-    /// Adds or drops the remote state after a change of `remote.storage.enable`.
+    /// Adds, drops or resets the remote state after a change of `remote.storage.enable` or of the tiering epoch.
     pub(super) fn configure_remote(&self, state: &mut State) {
-        if state.log.config.remote.is_enabled() == state.remote.is_some() {
+        let config = state.log.config.remote;
+        let wanted_epoch = config.is_enabled().then_some(config.tiering_epoch);
+        if state.remote.as_ref().map(|remote| remote.tiering_epoch) == wanted_epoch {
             return;
         }
+        let start_offset = state.log_start_offset();
         if let Some(mut before) = std::mem::replace(&mut state.remote, Remote::of(&state.log.config)) {
+            state.log.advance_log_start_offset(start_offset); // the local start may have waited for an upload
             for waiter in before.reads.take_waiters(i64::MIN..i64::MAX) {
                 self.dir.readers().submit(Box::new(move || waiter(false)));
             }
@@ -311,6 +330,13 @@ impl Partition {
     /// Returns whether the partition is held, so that its offsets may not be valid yet. Non-blocking.
     pub fn is_held(&self) -> bool {
         lock(&self.state).is_held()
+    }
+
+    /// Rejects all further appends, because a restored cluster has replaced this one. Non-blocking.
+    pub fn reject_appends(&self) {
+        if let Some(remote) = &mut lock(&self.state).remote {
+            remote.is_replaced = true;
+        }
     }
 
     /// Returns the current state, or `None` if the partition is neither tiered nor diskless. Non-blocking.

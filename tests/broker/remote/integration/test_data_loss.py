@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import threading
 from pathlib import Path
+from typing import Any
 
 import pytest
+import trio
 
 import ottla
 from ottla._native import Partition
 from ottla._objects.directory import DirectoryStore
-from ottla._objects.store import Fetched
-from ottla.broker.remote.replica import Replica
+from ottla.broker.remote.janitor import Janitor
 from ottla.client import EARLIEST, NewTopic, ResourceType
 from ottla.offline.restore import restore
 from tests.kit.buckets import (
@@ -73,25 +74,20 @@ def test_a_leader_that_is_alone_in_sync_uploads_only_synced_records(
 def test_a_slow_deletion_spares_the_objects_of_tiering_that_is_on_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    get, delete_all = DirectoryStore.get, Replica._delete_all
+    empty_folder = Janitor._empty_folder
     is_reading, may_read, is_done = threading.Event(), threading.Event(), threading.Event()
 
-    def slow_get(store: DirectoryStore, key: str, span: tuple[int, int] | None = None) -> Fetched:
-        if key.endswith("/manifest") and not is_reading.is_set():
-            is_reading.set()
-            may_read.wait(120)
-        return get(store, key, span)
-
-    async def observed_delete_all(replica: Replica, epoch: int) -> None:
-        await delete_all(replica, epoch)
+    async def slow_empty_folder(*arguments: Any) -> None:
+        is_reading.set()
+        await trio.to_thread.run_sync(may_read.wait, 120)
+        await empty_folder(*arguments)
         is_done.set()
 
     with ottla.embedded(settings=bucket_settings(tmp_path)) as broker:
         admin, servers = broker.admin, broker.bootstrap_servers
         produce(servers, broker.create_topic("t", configs=TIERED), numbered(10))
         wait_offloaded(admin, "t", 9)
-        monkeypatch.setattr(DirectoryStore, "get", slow_get)
-        monkeypatch.setattr(Replica, "_delete_all", observed_delete_all)
+        monkeypatch.setattr(Janitor, "_empty_folder", slow_empty_folder)
         off = {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}
         admin.configs.alter(ResourceType.TOPIC, "t", off)
         assert is_reading.wait(60)

@@ -45,12 +45,12 @@ REMOTE_KEYS: Final[tuple[ConfigKey, ...]] = (
         valid=at_least(1),
         mode=CLUSTER_WIDE,
     ),
-    unused(
+    key(
         "remote.log.manager.copy.max.bytes.per.second",
         LONG,
         "9223372036854775807",
         MEDIUM,
-        "Limit on copying to remote storage.",
+        "Limit on each broker's uploads of tiered topics.",
         valid=at_least(1),
         mode=CLUSTER_WIDE,
     ),
@@ -79,12 +79,12 @@ REMOTE_KEYS: Final[tuple[ConfigKey, ...]] = (
         valid=at_least(1),
         mode=CLUSTER_WIDE,
     ),
-    unused(
+    key(
         "remote.log.manager.fetch.max.bytes.per.second",
         LONG,
         "9223372036854775807",
         MEDIUM,
-        "Limit on reading from remote storage.",
+        "Limit on each broker's downloads for readers.",
         valid=at_least(1),
         mode=CLUSTER_WIDE,
     ),

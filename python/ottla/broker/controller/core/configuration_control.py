@@ -33,7 +33,14 @@ from ottla.broker.config import (
     topic_setting,
     validate_topic_configs,
 )
-from ottla.broker.config.bucket import DISKLESS, check_storage_change, check_topic_storage, with_default_storage
+from ottla.broker.config.bucket import (
+    DISKLESS,
+    TIERING_STATE,
+    check_storage_change,
+    check_topic_storage,
+    tiering_state_after,
+    with_default_storage,
+)
 from ottla.broker.config.dead_letters import dead_letter_fault
 from ottla.broker.config.effective import listener_key
 from ottla.broker.config.group import (
@@ -164,7 +171,7 @@ class ConfigurationControl:
                 self._check_resource(resource, count=counts[resource.type, resource.name])
                 named = {config.name for config in wanted.configs}
                 # The kind of storage may come from the cluster's default, which the client does not know to repeat.
-                named |= {DISKLESS, *with_default_storage({}, self._config)}
+                named |= {DISKLESS, *TIERING_STATE, *with_default_storage({}, self._config)}
                 unnamed = [name for name in self._metadata.config(*resource) if name not in named]
                 changes += [(name, Operation.DELETE, None) for name in unnamed]
                 records += self._altered(resource, changes, records_left=RECORDS_MAX - len(records))
@@ -229,7 +236,8 @@ class ConfigurationControl:
         if len({name for name, _, _ in changes}) != len(changes):
             raise Rejected(ErrorCode.INVALID_REQUEST, "A key is named more than once.")
         before = self._metadata.config(*resource)
-        after = dict(before)
+        hidden = TIERING_STATE if resource.type == ResourceType.TOPIC else ()
+        after = {name: value for name, value in before.items() if name not in hidden}
         for name, operation, value in changes:
             new = self._new_value(resource, name, operation, value, before.get(name))
             if new is None:
@@ -241,9 +249,10 @@ class ConfigurationControl:
             raise Rejected(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {resource.name}.")
         # Broker settings are written even if unchanged, so that the broker reloads the files that they refer to.
         rewrite = resource.type == ResourceType.BROKER
+        after |= tiering_state_after(resource.name, before, after) if hidden else {}
         records = [
             ConfigRecord(resource_type=resource.type, resource_name=resource.name, name=name, value=after.get(name))
-            for name, _, _ in changes
+            for name in dict.fromkeys([*(name for name, _, _ in changes), *hidden])
             if after.get(name) != before.get(name) or (rewrite and name in after)
         ]
         if len(records) > records_left:

@@ -62,6 +62,7 @@ from ottla.broker.controller.core.quota_control import QuotaControl
 from ottla.broker.controller.core.reassignment_control import ReassignmentControl
 from ottla.broker.controller.core.replication_control import ReplicationControl
 from ottla.broker.controller.core.result import ControllerResult, RandomSource
+from ottla.broker.controller.core.tiering_control import HoldingsRequest, TieringControl
 from ottla.broker.controller.core.token_control import ExpireTokensRequest, TokenControl, TokenRequest
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import BrokerRegistration, MetadataImage
@@ -113,6 +114,7 @@ class Controller:
         self.credentials: Final = CredentialControl(self.metadata)
         self.tokens: Final = TokenControl(self.metadata, config, random)
         self.quotas: Final = QuotaControl(self.metadata)
+        self.tiering: Final = TieringControl(self.metadata, self.configuration)
 
     def replay(self, records: Iterable[MetadataRecord]) -> None:
         """Apply records. If this raises `InconsistentMetadata`, the controller must be discarded."""
@@ -363,6 +365,7 @@ _HANDLERS: Final[Mapping[type, _Serve]] = {
     DeleteAclsRequest: lambda c, r, _now, _next: c.acls.delete(r),
     AlterUserScramCredentialsRequest: lambda c, r, _now, _next: c.credentials.alter(r),
     AlterClientQuotasRequest: lambda c, r, _now, _next: c.quotas.alter(r),
+    HoldingsRequest: lambda c, r, _now, _next: c.tiering.report(r),
     TokenRequest: lambda c, r, _now, _next: c.tokens.handle(r),
     ExpireTokensRequest: lambda c, r, _now, _next: c.tokens.expire(r),
 }

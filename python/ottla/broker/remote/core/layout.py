@@ -9,7 +9,7 @@ topics/<topic id>/<partition>/<offset>-<claim>-<random>.log    batches as on dis
 topics/<topic id>/<partition>/page-<claim>-<random>   old rows of the manifest
 wal/<node>-<random>/<number>                          new batches of all diskless partitions of one broker
 fences/<node>-<random>                                empty: that write-ahead log is closed for ever
-deleted/<topic id>                                    empty: the topic was deleted
+deleted/<topic id>[-<generation>]                     empty: that generation, or 0, has deleted the topic
 ```
 """
 
@@ -110,8 +110,14 @@ def node_of(wal: str) -> int:
     return int(wal.partition("-")[0])
 
 
-def tombstone_key(topic_id: uuid.UUID) -> str:
-    return f"deleted/{topic_id.hex}"
+def tombstone_key(topic_id: uuid.UUID, generation: int) -> str:
+    return f"deleted/{topic_id.hex}" + f"-{generation}" * bool(generation)
+
+
+def parse_tombstone(key: str) -> tuple[uuid.UUID, int]:
+    """Return the topic id and the generation. Raises `ValueError` for another key."""
+    topic_id, _, generation = key.rpartition("/")[2].partition("-")
+    return uuid.UUID(topic_id), int(generation or 0)
 
 
 def position_key(generation: int, position: Position) -> str:

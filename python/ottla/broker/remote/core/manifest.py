@@ -86,6 +86,10 @@ class Manifest(Struct, frozen=True, kw_only=True):
     broker_settings: dict[str, str] = {}
     """The writer's `recorded_settings`, which apply where the topic has none."""
     generation: int = 0
+    tiering_epoch: int = 0
+    """The topic's, which rises when tiering is turned off. A manifest of a lower one is void."""
+    term: str = ""
+    """The controller's term at the time of the claim. A cluster that does not know it has another history."""
     leader_epoch: int = -1
     writer: str = ""
     counter: int = 0
@@ -97,6 +101,8 @@ class Manifest(Struct, frozen=True, kw_only=True):
     start_offset: int = 0
     end_offset: int = 0
     clean_offset: int = 0
+    rewrites: int = 0
+    """How often objects were replaced by compaction or merging."""
     epochs: tuple[tuple[int, int], ...] = ()
     """Each leader epoch that has records, with its first offset."""
     producers: bytes = b""
@@ -180,13 +186,23 @@ class Manifest(Struct, frozen=True, kw_only=True):
             garbage=self._without(names, wall_ms),
         )
 
-    def compacted(self, count: int, cleaned: Sequence[Row], clean_offset: int, wall_ms: int) -> Manifest:
-        """Replace the first `count` rows in one change, so that no tombstone goes before the values that it hides."""
-        names = [row.name for row in self.rows[:count]] + [name for name, _ in self.pages]
-        kept = [row for row in cleaned if row.end_offset > self.start_offset]
-        names += [row.name for row in cleaned if row not in kept]
-        rows = (*kept, *self.rows[count:])
-        return replace(self, rows=rows, pages=(), clean_offset=clean_offset, garbage=self._without(names, wall_ms))
+    def rewritten(self, old: Sequence[Row], new: Sequence[Row], clean_offset: int, wall_ms: int) -> Manifest:
+        """Replace consecutive rows in one change, so that no tombstone goes before the values that it hides.
+
+        Rows may have been appended, and the start may have advanced, since `old` was read.
+        """
+        first, after = self.row_number(old[0].base_offset), self.row_number(old[-1].end_offset)
+        pages = tuple(page for page in self.pages if page[1] <= old[0].base_offset)
+        names = [row.name for row in self.rows[first:after]] + [name for name, _ in self.pages[len(pages) :]]
+        names += [row.name for row in new if row.end_offset <= self.start_offset]
+        return replace(
+            self,
+            rows=(*self.rows[:first], *(row for row in new if row.end_offset > self.start_offset), *self.rows[after:]),
+            pages=pages,
+            clean_offset=clean_offset,
+            rewrites=self.rewrites + 1,
+            garbage=self._without(names, wall_ms),
+        )
 
 
 def describe_object(name: str, base_offset: int, footer: Footer, *, footer_bytes: int, wall_ms: int) -> Row:

@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Final, Protocol
 
 from ottla.broker.config import LogConfig
-from ottla.broker.remote.core.manifest import PAGE_ROWS, Manifest
+from ottla.broker.remote.core.manifest import PAGE_ROWS, Manifest, Row
 
 TAIL_BYTES_MAX: Final = 64 << 20
 """A diskless partition uploads at this many bytes in the write-ahead log, which bounds the work of a takeover."""
+SMALL_BYTES: Final = 1 << 20
+"""Objects below this size are merged."""
+MERGED_ROWS_MIN: Final = 32
+MERGED_BYTES_MAX: Final = 16 << 20
+GROWTH_MIN: Final = 4
+"""A merge moves each byte into an object that is this many times as large, so no byte is rewritten often."""
+RETENTION_STEPS: Final = 10
+"""An object expires as a whole, so a merged one spans at most this fraction of the retention."""
+RECALLED_BYTES: Final = 32 << 20
 
 
 class LocalState(Protocol):
@@ -17,6 +28,8 @@ class LocalState(Protocol):
 
     @property
     def log_start_offset(self) -> int: ...
+    @property
+    def local_start_offset(self) -> int: ...
     @property
     def closed_offset(self) -> int: ...
     @property
@@ -80,3 +93,54 @@ def rows_to_compact(manifest: Manifest, config: LogConfig, wall_ms: int) -> int:
     ratio = sum(row.size_bytes for row in dirty) / sum(row.size_bytes for row in rows)
     is_late = wall_ms - dirty[0].newest_ms > config.max_compaction_lag_ms
     return len(rows) if ratio > config.min_cleanable_dirty_ratio or is_late or len(dirty) >= PAGE_ROWS else 0
+
+
+def rows_to_merge(manifest: Manifest, config: LogConfig) -> Sequence[Row]:
+    """Return consecutive small objects that are worth replacing by one, or none."""
+    if len(manifest.rows) < MERGED_ROWS_MIN or config.remote_log_copy_disable:
+        return ()
+    for run in _small_runs(manifest, config):
+        parts = [run]
+        while parts:
+            if len(rows := parts.pop()) >= MERGED_ROWS_MIN:
+                sizes = [row.size_bytes for row in rows]
+                if GROWTH_MIN * max(sizes) <= sum(sizes):
+                    return rows
+                largest = sizes.index(max(sizes))
+                parts += rows[largest + 1 :], rows[:largest]
+    return ()
+
+
+def _small_runs(manifest: Manifest, config: LogConfig) -> Iterator[list[Row]]:
+    """Yield the runs of small objects that retention and compaction can treat as one."""
+    spans_ms: list[float] = [math.inf]
+    bytes_max = MERGED_BYTES_MAX
+    if "delete" in config.cleanup_policy:
+        spans_ms += [config.retention_ms] if config.retention_ms >= 0 else []
+        if config.retention_bytes >= 0:
+            bytes_max = min(bytes_max, config.retention_bytes // RETENTION_STEPS)
+    if "compact" in config.cleanup_policy:
+        spans_ms += config.max_compaction_lag_ms, config.min_compaction_lag_ms or math.inf
+    span_ms, run, size_bytes, oldest_ms, newest_ms = min(spans_ms) / RETENTION_STEPS, list[Row](), 0, 0, 0
+    for row in manifest.rows:
+        oldest_ms, newest_ms = min(oldest_ms, row.newest_ms), max(newest_ms, row.newest_ms)
+        size_bytes += row.size_bytes
+        is_full = size_bytes > bytes_max or newest_ms - oldest_ms > span_ms or len(run) == PAGE_ROWS
+        is_first_dirty = bool(run) and run[-1].end_offset <= manifest.clean_offset < row.end_offset
+        if not run or is_full or is_first_dirty or row.size_bytes >= SMALL_BYTES:
+            yield run
+            run, size_bytes, oldest_ms, newest_ms = [], row.size_bytes, row.newest_ms, row.newest_ms
+        if row.size_bytes < SMALL_BYTES:
+            run.append(row)
+    yield run
+
+
+def rows_to_recall(manifest: Manifest, from_offset: int, end_offset: int) -> tuple[int, Sequence[Row]]:
+    """Return the base offset and the rows of the next segment to put before a log that begins at `end_offset`."""
+    lowest, after = manifest.row_number(from_offset), manifest.row_number(end_offset - 1) + 1
+    rows, size_bytes = manifest.rows[lowest:after], 0
+    for number in range(len(rows) - 1, 0, -1):
+        size_bytes += rows[number].size_bytes
+        if size_bytes >= RECALLED_BYTES or len(rows) - number == PAGE_ROWS:
+            return rows[number - 1].end_offset, rows[number:]
+    return min([from_offset, *(row.base_offset for row in rows[:1])]), rows

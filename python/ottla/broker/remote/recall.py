@@ -1,0 +1,134 @@
+"""Recall: a replica downloads records that only the bucket has, and puts them before its local log.
+
+A replica does that while the bucket is only its backup: for an internal topic, for a compacted topic that uploads no
+more, and while tiering is being turned off. `controller/core/tiering_control.py` decides when the last is complete.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from ottla._common.backoff import backoff
+from ottla._objects.store import ObjectMissing
+from ottla.broker.controller.core.tiering_control import Holding, HoldingsRequest, HoldingsResponse
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.remote.bucket import concurrently
+from ottla.broker.remote.context import Context
+from ottla.broker.remote.core import policy
+from ottla.broker.remote.core.manifest import Manifest
+from ottla.broker.threads import in_thread
+from ottla.errors import KafkaError
+
+if TYPE_CHECKING:
+    from ottla.broker.remote.replica import Replica
+
+log = EventLog("bucket")
+
+RETRY_S: Final = 0.1
+RETRY_MAX_S: Final = 10.0
+REPORT_S: Final = 0.05
+REPORT_MAX_S: Final = 1.0
+
+
+class Recall:
+    """The recall of one replica, whatever its role."""
+
+    def __init__(self, context: Context, replica: Replica) -> None:
+        self.agreed: tuple[int, int] | None = None
+        """For a topic that leaves the bucket: its `tiering_changes`, and the offset from which to keep its records."""
+        self._context, self._replica = context, replica
+        self._is_running = False
+
+    def held_from(self) -> int | None:
+        """Return the offset from which the local log has all records that still exist, if that is known."""
+        status = self._replica.remote.status()
+        if status.is_held or status.must_restart:
+            return None
+        return 0 if status.local_start_offset <= status.log_start_offset else status.local_start_offset
+
+    def _wanted_from(self) -> int | None:
+        """Return the offset from which to recall records now, if any."""
+        replica, held_from = self._replica, self.held_from()
+        wanted_from: float = 0 if replica.keeps_local else math.inf
+        if replica.is_leaving:
+            is_agreed = self.agreed is not None and self.agreed[0] == replica.tiering_changes
+            wanted_from = self.agreed[1] if self.agreed is not None and is_agreed else math.inf
+        return int(wanted_from) if held_from is not None and wanted_from < held_from else None
+
+    def start_if_needed(self, nursery: trio.Nursery) -> None:
+        with suppress(KafkaError):
+            if not self._is_running and self._replica.keeps_local and self._wanted_from() is not None:
+                self._is_running = True
+                nursery.start_soon(self._run)
+
+    async def _run(self) -> None:
+        replica, delays_s, is_suspect = self._replica, backoff(RETRY_S, RETRY_MAX_S), False
+        while True:
+            try:
+                if self._wanted_from() is None:
+                    break
+                if not await self._step(await replica.manifest_for_reads(is_suspect)):
+                    await trio.sleep(next(delays_s))
+                is_suspect = False
+            except (KafkaError, OSError) as error:
+                if is_suspect or not isinstance(error, ObjectMissing):
+                    replica.report(error)
+                is_suspect = True
+                await trio.sleep(next(delays_s))
+        self._is_running = False
+        log.info("records_recalled", topic=replica.topic, partition=replica.index)
+
+    async def _step(self, manifest: Manifest) -> bool:
+        """Add one segment. Each step uses the same manifest as the one before, or a later one."""
+        context, replica, folder = self._context, self._replica, self._replica.folder
+        if (wanted_from := self._wanted_from()) is None:
+            return True
+        end_offset, from_offset = replica.remote.status().local_start_offset, max(wanted_from, manifest.start_offset)
+        if not from_offset < end_offset <= manifest.end_offset:
+            await replica.manifest_for_reads(True)
+            return False
+        base_offset, rows = policy.rows_to_recall(manifest, from_offset, end_offset)
+        if not replica.is_backed_up:
+            await context.cache.limit.take(sum(row.size_bytes for row in rows))
+        async with context.recall_slots:
+            bucket = context.cache.bucket
+            chunks = [chunk for each in await concurrently(partial(folder.chunks, bucket), rows, 4) for chunk in each]
+            aborted = [txn for row in rows for txn in (await folder.footer(bucket, row)).aborted]
+            offsets = max(from_offset, base_offset), end_offset
+            return await in_thread(partial(replica.remote.recall, offsets, base_offset, chunks, aborted))
+
+
+async def report_holdings(
+    context: Context, replicas: Collection[Replica], ask: Callable[[HoldingsRequest], Awaitable[Any]]
+) -> None:
+    """Tell the controller what this broker holds of the topics that are leaving the bucket, until there are none.
+
+    This does not need the store.
+    """
+    delays_s = backoff(REPORT_S, REPORT_MAX_S)
+    while leaving := [replica for replica in replicas if replica.is_leaving]:
+        holdings: dict[Replica, Holding] = {}
+        for replica in leaving:
+            partition = context.metadata.image.partition(replica.topic, replica.index)
+            with suppress(KafkaError):
+                if partition is not None and (offset := replica.recall.held_from()) is not None:
+                    holdings[replica] = Holding(
+                        topic_id=replica.folder.topic_id,
+                        partition=replica.index,
+                        partition_epoch=partition.partition_epoch,
+                        tiering_changes=replica.tiering_changes,
+                        offset=offset,
+                    )
+        with suppress(KafkaError):
+            request = HoldingsRequest(broker_id=context.metadata.node_id, holdings=tuple(holdings.values()))
+            response: HoldingsResponse = await ask(request)
+            for (replica, holding), offset in zip(holdings.items(), response.offsets, strict=True):
+                replica.recall.agreed = None if offset is None else (holding.tiering_changes, offset)
+                replica.start_recall()
+        await trio.sleep(next(delays_s))
