@@ -21,7 +21,7 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 CPU_S_MAX: Final = 15
 
@@ -34,6 +34,7 @@ def main() -> NoReturn:
     parser.add_argument("--harsh", action="store_true", help="more loads, more troubles, and more of them on disks")
     parser.add_argument("--condition", help="begin every run with this function of conditions.py")
     parser.add_argument("--storage", choices=("tiered", "diskless"), help="of all topics, in a faulty object store")
+    parser.add_argument("--operators", action="store_true", help="restore clusters, and turn tiering on and off")
     parser.add_argument("--until-failure", action="store_true")
     options = parser.parse_args()
     if not hasattr(ctypes.CDLL(None), "sim_random"):
@@ -43,11 +44,11 @@ def main() -> NoReturn:
     for seed in range(options.seed, options.seed + (options.count or 1)):
         runs += 1
         if (pid := os.fork()) == 0:
-            is_verbose = options.count is None
-            _live(seed, options.bug, options.condition, options.storage, is_harsh=options.harsh, is_verbose=is_verbose)
+            _live(seed, options)
         if status := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
             failures += 1
             more = f" --bug {options.bug}" * bool(options.bug) + " --harsh" * options.harsh
+            more += " --operators" * options.operators
             more += f" --condition {options.condition}" * bool(options.condition)
             more += f" --storage {options.storage}" * bool(options.storage)
             print(
@@ -81,12 +82,11 @@ def _import_all() -> None:
     gc.disable()  # garbage collection would close the descriptors of killed processes at nondeterministic times
 
 
-def _live(
-    seed: int, bug: str | None, condition: str | None, storage: str | None, *, is_harsh: bool, is_verbose: bool
-) -> NoReturn:
+def _live(seed: int, options: argparse.Namespace) -> NoReturn:
     import trio
 
     from tests.simulation.cluster import bugs
+    from tests.simulation.cluster.operators.world import OperatedWorld
     from tests.simulation.cluster.world import World
 
     def end(failure: str | None) -> NoReturn:
@@ -98,10 +98,21 @@ def _live(
     resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX + 1))
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     # With an injected bug, run no random scenario from `conditions`: it could time out before the bug loses any record.
-    condition = condition or ("" if bug or storage else None)
-    world = World(
-        seed, Path("data"), is_harsh=is_harsh, is_verbose=is_verbose, condition=condition, storage=storage, end=end
-    )
+    bug, storage, is_verbose = options.bug, options.storage, options.count is None
+    condition = options.condition or ("" if bug or storage else None)
+    world: Any
+    if options.operators:
+        world = OperatedWorld(seed, Path(f"data{seed}"), is_verbose=is_verbose, end=end)
+    else:
+        world = World(
+            seed,
+            Path("data"),
+            is_harsh=options.harsh,
+            is_verbose=is_verbose,
+            condition=condition,
+            storage=storage,
+            end=end,
+        )
     if bug:
         world.commits_offsets = False  # unless the bug concerns them: their checks would hide the bug's own symptom
         getattr(bugs, bug)(world)

@@ -7,17 +7,21 @@ from collections.abc import Sequence
 from typing import Any
 
 import trio
+from msgspec.structs import replace
 
 from ottla._native import DataPlane, ReplicatedPlane
 from ottla._objects.store import ConditionFailed
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.controller.core.partition_control import PartitionControl
+from ottla.broker.controller.core.tiering_control import TieringControl
 from ottla.broker.coordinator.delegation import Delegation
 from ottla.broker.groups.heartbeat_cache import HeartbeatCache
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.remote.bucket import Bucket
+from ottla.broker.remote.core import takeover
 from ottla.broker.remote.core.layout import fence_key, wal_key
 from ottla.broker.remote.core.wal import encode_directory
+from ottla.broker.remote.janitor import Janitor
 from ottla.broker.remote.wal import WriteAheadLog
 from ottla.broker.remote.wal_reader import FencedLog
 from ottla.broker.replication.manager import ReplicaManager
@@ -168,11 +172,11 @@ def list_before_fence(_: World) -> None:
 def manifest_without_if_match(_: World) -> None:
     """Manifests are overwritten unconditionally."""
 
-    async def replace(bucket: Bucket, key: str, content: bytes, *_: Any) -> str:
+    async def overwrite(bucket: Bucket, key: str, content: bytes, *_: Any) -> str:
         await bucket.put(key, content)
         return ""
 
-    Bucket.replace = replace
+    Bucket.replace = overwrite
 
 
 def seal_at_next_number(world: World) -> None:
@@ -201,3 +205,30 @@ def seal_at_next_number(world: World) -> None:
     _replace(store, "put", put)
     WriteAheadLog._is_fenced_after = is_fenced_after
     FencedLog.fence_and_list = fence_and_list
+
+
+def unchecked_claims(_: World) -> None:
+    """A leader relies on its manifest to learn of a restore, although a new partition has none."""
+
+    async def check_owner(_: Janitor) -> None:
+        await trio.lowlevel.checkpoint()
+
+    Janitor.check_owner = check_owner
+    Janitor.on_replaced = lambda _: None
+
+
+def manifest_without_tiering_epoch(_: World) -> None:
+    """A manifest counts as current although tiering was off since, and a crash has prevented its deletion."""
+
+    async def never(_: Janitor) -> None:
+        await trio.sleep_forever()
+
+    relation = takeover.relation
+    takeover.relation = lambda found, history: relation(replace(found, tiering_epoch=history.tiering_epoch), history)
+    takeover.loss = lambda *_, **__: takeover.Loss.NO
+    Janitor._delete_untiered = never
+
+
+def tiering_ends_without_recall(_: World) -> None:
+    """The objects are deleted as soon as tiering is off, whatever the replicas have."""
+    TieringControl._is_complete = lambda *_: True

@@ -55,6 +55,10 @@ class TransactionEnded(Exception):
     """The producer must reinitialize."""
 
 
+class OutOfRange(Exception):
+    """A fetch offset is not in the log."""
+
+
 class Client:
     """A client with one request in flight at a time."""
 
@@ -127,6 +131,15 @@ class Client:
     def forget(self, target: Target) -> None:
         self._targets.pop(target, None)
 
+    def forget_epochs(self) -> None:
+        """Accept the lower leader epochs of a recreated topic."""
+        self._targets.clear()
+        self._leader_epochs.clear()
+
+    @property
+    def producer_id(self) -> int:
+        return self._producer_id
+
     async def _find(self, target: Target) -> int:
         if target is None:
             return self.world.random.choice(list(self._peers))
@@ -140,8 +153,8 @@ class Client:
                 topics = (MetadataRequestTopic(name=target[0]),)
                 metadata = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
                 topic = await self.ask(None, ApiKey.METADATA, 9, metadata, lambda all: all.topics[0])
-                found = next(each for each in topic.partitions if each.partition_index == target[1])
-                if found.leader_epoch < self._leader_epochs.get(target, 0):
+                found = next((each for each in topic.partitions if each.partition_index == target[1]), None)
+                if found is None or found.leader_epoch < self._leader_epochs.get(target, 0):
                     return -1
                 self._targets[target], self._leader_epochs[target] = found.leader_id, found.leader_epoch
         return self._targets[target]
@@ -165,10 +178,10 @@ class Client:
             ).error_code is outcomes[1]:
                 await self.rest(0.4)
 
-    async def latest_offset(self, at: At) -> int:
+    async def latest_offset(self, at: At, *, timestamp: int = -1) -> int:
         def request() -> ListOffsetsRequest:
             wanted = ListOffsetsPartition(
-                partition_index=at[1], timestamp=-1, current_leader_epoch=self._leader_epochs[at]
+                partition_index=at[1], timestamp=timestamp, current_leader_epoch=self._leader_epochs[at]
             )
             return ListOffsetsRequest(replica_id=-1, topics=(ListOffsetsTopic(name=at[0], partitions=(wanted,)),))
 
@@ -182,12 +195,15 @@ class Client:
         response = await self.ask(target, ApiKey.INIT_PRODUCER_ID, 4, request)
         self._producer_id, self._epoch, self._sequences = response.producer_id, response.producer_epoch, {}
 
-    async def produce(self, at: At, values: Sequence[str], *, deletes: bool = False) -> None:
-        """Write records whose keys equal their values. With `deletes`, write tombstones for these keys."""
+    async def produce(self, at: At, values: Sequence[str], *, keys: Sequence[str] = (), deletes: bool = False) -> int:
+        """Write records, or with `deletes` tombstones, and return the offset. Without `keys`, keys equal values."""
         sequence = self._sequences.get(at, 0)
         self._sequences[at] = sequence + len(values)
         batch = build_batch(
-            [(value.encode(), None if deletes else value.encode(), wall_ms(), ()) for value in values],
+            [
+                (key.encode(), None if deletes else value.encode(), wall_ms(), ())
+                for key, value in zip(keys or values, values, strict=True)
+            ],
             producer_id=self._producer_id,
             producer_epoch=self._epoch,
             base_sequence=sequence,
@@ -198,6 +214,7 @@ class Client:
         answer = await self.ask(at, ApiKey.PRODUCE, 12, request, lambda all: all.responses[0].partition_responses[0])
         for offset, value in enumerate(values, answer.base_offset):
             self.world.checks.on_told("acknowledged", at, offset, None if deletes else value.encode())
+        return int(answer.base_offset)
 
     async def end_transaction(self, *, commit: bool) -> None:
         request = EndTxnRequest(
@@ -219,9 +236,9 @@ class Client:
             (GROUP, self.name), ApiKey.TXN_OFFSET_COMMIT, 5, request, lambda all: all.topics[0].partitions[0]
         )
 
-    async def committed_offset(self, at: At) -> int:
+    async def committed_offset(self, at: At, *, is_stable: bool = True) -> int:
         topics = (offset_fetch.OffsetFetchRequestTopic(name=at[0], partition_indexes=(at[1],)),)
-        request = offset_fetch.OffsetFetchRequest(group_id=self.name, topics=topics, require_stable=True)
+        request = offset_fetch.OffsetFetchRequest(group_id=self.name, topics=topics, require_stable=is_stable)
 
         def part(response: Any) -> Any:
             return response.topics[0].partitions[0] if response.error_code is ErrorCode.NONE else response
@@ -230,6 +247,12 @@ class Client:
 
     async def fetch(self, at: At, offset: int) -> tuple[dict[int, str], int]:
         """Return committed values by offset, and the next fetch offset."""
+        records, offset = await self.fetch_records(at, offset)
+        values = {record[0]: (record[3] or b"").decode() for record in records}
+        return {place: value for place, value in values.items() if value != FILLER}, offset
+
+    async def fetch_records(self, at: At, offset: int) -> tuple[list[Any], int]:
+        """Return committed records, and the next fetch offset. Raises `OutOfRange`."""
 
         def request() -> FetchRequest:
             wanted = FetchPartition(
@@ -243,9 +266,13 @@ class Client:
                 max_wait_ms=200 if self.world.is_writing else 10, min_bytes=1, isolation_level=1, topics=topics
             )
 
-        data: PartitionData = await self.ask(at, ApiKey.FETCH, 12, request, lambda all: all.responses[0].partitions[0])
+        data: PartitionData = await self.ask(
+            at, ApiKey.FETCH, 12, request, lambda all: all.responses[0].partitions[0], [ErrorCode.OFFSET_OUT_OF_RANGE]
+        )
+        if data.error_code is ErrorCode.OFFSET_OUT_OF_RANGE:
+            raise OutOfRange(f"{self.name} cannot fetch offset {offset} of {at}: {data}")
         aborted = sorted(data.aborted_transactions or (), key=attrgetter("first_offset"))
-        aborting, values = set(), {}
+        aborting, records = set(), []
         for batch in decode_batches(data.records or b""):
             while aborted and aborted[0].first_offset <= batch.last_offset:
                 aborting.add(aborted.pop(0).producer_id)
@@ -253,10 +280,9 @@ class Client:
                 aborting.discard(batch.producer_id)
             for record in [] if batch.control or batch.producer_id in aborting else batch.records:
                 self.world.checks.on_told("read", at, record[0], record[3])
-                if (value := (record[3] or b"").decode()) != FILLER:
-                    values[record[0]] = value
+                records.append(record)
             offset = batch.last_offset + 1
-        return values, offset
+        return records, offset
 
     async def read_all(self, at: At, node_id: int, end_offset: int) -> list[str]:
         """Return one replica's committed values up to `end_offset`, with "" for a tombstone."""

@@ -17,6 +17,7 @@ import trio
 from ottla._native import DataPlane, Quorum, SimulatedDisk
 from ottla.broker import clock
 from ottla.broker import node as server
+from ottla.broker.config import InvalidConfig
 from ottla.broker.controller import quorum as quorum_runtime
 from ottla.broker.foreground import explain
 from ottla.broker.metadata import last_registration
@@ -46,6 +47,8 @@ class Node:
         self.boots = 0
         self.may_fail = False
         """A disk fault was injected, so the process may exit."""
+        self.may_be_rejected = False
+        """Its history is not the bucket's. If it exits for that reason, it is not restarted."""
         self.loses_power = False
         """Whether the next kill is a power failure."""
         self.drops_pages = False
@@ -107,7 +110,9 @@ class ServerProcess(Process):
                 await self._nursery.start(self._serve)
                 self.is_ready = True
         except BaseException as error:
-            if not (self.node.may_fail and _is_of_the_disk(error) and explain(error)):
+            if self.node.may_be_rejected and isinstance(server.unwrap_error(error), InvalidConfig):
+                self.node.is_held = True
+            elif not (self.node.may_fail and _is_of_the_disk(error) and explain(error)):
                 self.node.world.fail(server.unwrap_error(error))
             self.node.world.tell("failed", self.host, repr(server.unwrap_error(error)))
         if not self.is_dead:

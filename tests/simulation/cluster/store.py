@@ -79,6 +79,7 @@ class SimulatedStore:
                 outcome.append(request())
             except StoreError as error:
                 outcome.append(error)
+            self._damages_read = False
 
         delay_s = random.choice((0.002, 0.01, 0.05))
         if self.is_slow and operation == "put" and key.startswith(("wal/", "fences/")):
