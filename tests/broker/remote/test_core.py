@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from ottla.broker.config import BrokerConfig, LogConfig
 from ottla.broker.remote.core.layout import seal, unseal
 from ottla.broker.remote.core.manifest import Chunk, Footer, Manifest, describe_object
-from ottla.broker.remote.core.policy import retained_from, rows_to_compact
+from ottla.broker.remote.core.policy import retained_from, rows_to_compact, rows_to_merge, rows_to_recall
+from ottla.broker.remote.core.takeover import History, Relation, relation
 from ottla.broker.remote.core.wal import (
     Entry,
     MissingRecords,
@@ -107,3 +108,59 @@ def test_a_gap_in_a_write_ahead_log_ends_it_unless_it_hides_acknowledged_records
     assert continuation([piece(40, 30), piece(20, 10), piece(0, 0), piece(10, 0)], 15, "wal") == ([10, 20], 30)
     with pytest.raises(MissingRecords, match="from offset 10"):
         continuation([piece(0, 0), piece(20, 20)], 0, "wal")
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, Relation.SHARED),
+        ({"counter": 0, "generation": 0, "tiering_epoch": 0}, Relation.SHARED),
+        ({"generation": 2}, Relation.REPLACED),
+        ({"generation": 0}, Relation.SHARED),
+        ({"generation": 0, "rows": ()}, Relation.VOID),
+        ({"tiering_epoch": 1}, Relation.VOID),
+        ({"tiering_epoch": 3}, Relation.AHEAD),
+        ({"term": "1.b"}, Relation.FORKED),
+        ({"term": "1.b", "writer": ""}, Relation.SHARED),
+    ],
+)
+def test_a_manifest_is_judged_by_the_history_that_it_names(changes: dict[str, Any], expected: Relation) -> None:
+    own = replace(manifest_of(1), counter=1, generation=1, tiering_epoch=2, term="1.a", writer="1-x")
+    assert relation(replace(own, **changes), History(generation=1, tiering_epoch=2, terms={"1.a", "2.a"})) is expected
+
+
+def test_merging_keeps_few_objects_and_rewrites_each_byte_seldom() -> None:
+    manifest, rewritten_bytes, settings = Manifest(), 0, config()
+    for row in manifest_of(1106).rows:
+        manifest = manifest.appended(row, [])
+        while rows := rows_to_merge(manifest, settings):
+            size_bytes = sum(each.size_bytes for each in rows)
+            merged = replace(rows[-1], base_offset=rows[0].base_offset, size_bytes=size_bytes)
+            manifest, rewritten_bytes = manifest.rewritten(rows, [merged], 0, 0), rewritten_bytes + size_bytes
+        assert len(manifest.rows) <= 40
+    assert manifest.size_bytes == 110_600
+    assert rewritten_bytes <= 4 * manifest.size_bytes
+
+
+@pytest.mark.parametrize(
+    ("overrides", "count"),
+    [({}, 100), ({"retention_ms": 400_000}, 41), ({"retention_ms": 100_000}, 0), ({"retention_bytes": 50_000}, 50)],
+)
+def test_a_merged_object_is_a_small_part_of_the_retention(overrides: dict[str, int], count: int) -> None:
+    assert len(rows_to_merge(manifest_of(100), config(**overrides))) == count
+
+
+@pytest.mark.parametrize(("start_offset", "names"), [(0, "0 new 3"), (25, "new 3"), (30, "3")])
+def test_a_rewrite_applies_although_the_start_has_advanced(start_offset: int, names: str) -> None:
+    before = manifest_of(4)
+    new = replace(before.rows[2], name="new", base_offset=10)
+    after = before.starting_at(start_offset, 0).rewritten(before.rows[1:3], [new], 0, 0)
+    assert [row.name for row in after.rows] == names.split()
+    assert sorted([*after.names(), *(name for name, _ in after.garbage)]) == ["0", "1", "2", "3", "new"]
+
+
+def test_a_recalled_segment_has_whole_objects() -> None:
+    manifest = manifest_of(600)
+    assert rows_to_recall(manifest, 15, 35) == (10, manifest.rows[1:4])
+    assert rows_to_recall(manifest, 0, 6000) == (880, manifest.rows[88:])
+    assert rows_to_recall(replace(manifest, rows=()), 5, 35) == (5, ())
