@@ -7,8 +7,9 @@ parameters, and named functions.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from ottla.streams import (
@@ -445,19 +446,42 @@ VALUES = {
 """The values of settings by their words in cases, or by the names of Kafka's classes."""
 
 
-def config_of(case: Case, *, kafka_exact: bool = True) -> StreamsConfig:
+DIFFERENCES = {
+    "window-close": "Results on window close",
+    "late-session": "Late records of a session",
+    "unmatched": "Unmatched records in left and outer joins",
+    "subscription-hash": "Foreign-key joins with a serde that is not built in",
+    "join-edge": "Stream-stream joins without a grace period",
+    "triggered-headers": "Headers of results that are triggered by time",
+    "store-headers": "`dsl.store.format=HEADERS`",
+    "valid-to": "`VersionedRecord.valid_to`",
+    "versioned-delete": "A delete with the timestamp of a key's only version",
+    "unnamed-materialized": "`filter` and `map_values` of a versioned table, with an unnamed `Materialized`",
+    "dead-letters": "Dead letters",
+    "default-serdes": "Serdes that were not given",
+    "unnamed-cogroup": "An unnamed cogroup of several re-keyed streams",
+    "one-flush": "A cache that is written while another is flushed",
+    "failures": "Valid topologies and records",
+}
+"""The names in `StreamsConfig._kafka_exact`, with their rows under "Differences from Kafka Streams" in the docs."""
+
+
+def config_of(case: Case, *, undone: Collection[str] = DIFFERENCES) -> StreamsConfig:
     settings = {"application.id": "app", "statestore.cache.max.bytes": 0, "default.key.serde": KEYS}
     settings |= {"default.value.serde": ANY}
     settings |= {"__emit.interval.ms.kstreams.windowed.aggregation__": 0}
     settings |= {"__emit.interval.ms.kstreams.outer.join.spurious.results.fix__": 0}
     for key, value in case.get("config", {}).items():
         settings[key] = VALUES.get(as_text(value).rpartition(".")[2], as_text(value))
-    return StreamsConfig.parse(settings, kafka_exact=kafka_exact)
+    return replace(StreamsConfig.parse(settings), _kafka_exact=frozenset(undone))
 
 
-def run(case: Case, *, kafka_exact: bool = True, internal: bool = False) -> Case:
-    """Run a case and return its result with Kafka's fields. With `internal`, return the internal topics' bytes."""
-    config = config_of(case, kafka_exact=kafka_exact)
+def run(case: Case, *, undone: Collection[str] = DIFFERENCES, internal: bool = False) -> Case:
+    """Run a case and return its result with Kafka's fields. With `internal`, return the internal topics' bytes.
+
+    `undone` are the differences from Kafka Streams to switch off. With none, it is the code that users run.
+    """
+    config = config_of(case, undone=undone)
     output: list[Case] = []
     result: Case = {"output": output, "internalTopics": [], "stores": [], "storeContents": {}, "describe": None}
     driver, topology, after = None, None, -1

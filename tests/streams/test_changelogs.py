@@ -71,9 +71,9 @@ def moves_freely(case: Case) -> bool:
 
 @pytest.mark.slow
 def test_results_are_the_same_however_often_a_task_moves(monkeypatch: pytest.MonkeyPatch) -> None:
-    staying = [(case, run(case, kafka_exact=False)["output"]) for case in cases() if moves_freely(case)]
+    staying = [(case, run(case, undone=())["output"]) for case in cases() if moves_freely(case)]
     monkeypatch.setattr("tests.streams.neutral.TopologyTestDriver", MovingDriver)
-    assert [case["case"] for case, output in staying if run(case, kafka_exact=False)["output"] != output] == []
+    assert [case["case"] for case, output in staying if run(case, undone=())["output"] != output] == []
 
 
 def test_a_commit_logs_what_a_later_cache_writes_to_an_earlier_store() -> None:

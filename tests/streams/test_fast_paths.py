@@ -33,6 +33,8 @@ from ottla.streams.records import InputRecord
 from ottla.streams.runtime.disk import DiskKeyValues, TaskDatabase
 from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.stores.memory import MemoryEngines
+from ottla.streams.stores.typed import TimestampedKeyValueStore
+from ottla.streams.stores.windowed import WindowStore
 
 VALUES = [
     10**30,
@@ -163,12 +165,12 @@ def load(kind: str) -> StreamsBuilder:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("kind", ["stateless", "count", "sum", "cogroup", "tumbling", "hopping", "sessions", "join"])
-def test_runs_and_flushed_columns_have_the_results_of_single_records_in_kafkas_cache(
+def test_runs_and_flushed_columns_have_the_results_of_single_records(
     kind: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def results(is_fast: bool) -> Any:
         chance, budget, database = random.Random(seed), CacheBudget(1 << 20), TaskDatabase(tmp_path / str(is_fast))
-        budget.keeps_clean, engines = not is_fast, database if is_fast else None
+        engines = database if is_fast else None
         config = StreamsConfig.parse({"deserialization.exception.handler": "log-and-continue"})
         topology = load(kind).build()
         task = Task(topology, config, now_ms=0, budget=budget, engines=engines, partition_count=lambda _: 3)
@@ -193,6 +195,8 @@ def test_runs_and_flushed_columns_have_the_results_of_single_records_in_kafkas_c
     monkeypatch.setattr("ottla.streams.stores.cache._STEP_ENTRIES", 5)
     fast = results(True)
     monkeypatch.setattr("ottla.streams.serdes.LOSSLESS", ())
+    for store in (TimestampedKeyValueStore, WindowStore):
+        monkeypatch.setattr(store, "cached_aggregator", lambda *_: None)
     assert fast == results(False)
     assert len(fast[0]) > 80
 
@@ -200,7 +204,7 @@ def test_runs_and_flushed_columns_have_the_results_of_single_records_in_kafkas_c
 @pytest.mark.parametrize("handler", ["log-and-fail", "log-and-continue"])
 def test_an_aggregation_counts_its_cache_entries_and_shows_them_to_queries(handler: str) -> None:
     builder, budget = StreamsBuilder(), CacheBudget(1 << 20)
-    budget.keeps_clean, budget.max_entries = False, 3
+    budget.max_entries = 3
     windows = builder.stream("a").group_by_key().windowed_by(TimeWindows(size_ms=10, grace_ms=100))
     windows.aggregate(str, lambda _, n, text: text + "x" * n, Materialized(name="s"))
     config = StreamsConfig.parse({"processing.exception.handler": handler})
@@ -233,7 +237,6 @@ def test_an_error_in_a_run_names_its_node_and_record(node: str) -> None:
     grouped = stream.map_values(lambda n: check("mapper", n), name="mapper").group_by_key()
     grouped.aggregate(int, lambda _, n, total: total + check("sum", n), name="sum")
     budget = CacheBudget(1 << 20)
-    budget.keeps_clean = False
     task = Task(builder.build(), StreamsConfig(), now_ms=0, budget=budget)
     task.inputs.add("a", fetched("a", [InputRecord(n, n, b"k", b"%d" % n) for n in range(10)]))
     with pytest.raises(StreamsError, match=f"^{node} failed for the record at a-0 offset 7"):

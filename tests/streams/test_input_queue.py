@@ -17,7 +17,7 @@ def test_a_few_large_records_fill_a_queue() -> None:
         copies_keys=False,
         timestamp_extractor=None,
         default_timestamp_extractor=None,
-        kafka_exact=False,
+        _kafka_exact=(),
     )
     queue = RecordQueue("t", settings, settings, settings, lambda *_: None)
     queue.add([InputRecord(offset, 0, None, bytes(QUEUE_BYTES_MAX // 4), ()) for offset in range(4)])

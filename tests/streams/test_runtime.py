@@ -29,6 +29,7 @@ from ottla.streams import (
     StreamsError,
     TimeWindows,
     TopologyError,
+    TopologyTestDriver,
     ValueAndTimestamp,
     serdes,
 )
@@ -51,8 +52,7 @@ def test_an_application_runs_alongside_an_event_loop(lab: Lab, backend: str) -> 
     anyio.run(main, backend=backend)
 
 
-@pytest.mark.parametrize("kafka_exact", [False, True])
-def test_records_are_read_on_the_stream_thread(lab: Lab, kafka_exact: bool) -> None:
+def test_records_are_read_on_the_stream_thread(lab: Lab) -> None:
     lines, copies, threads = lab.topic("lines"), lab.topic("copies"), set()
 
     def read(data: bytes) -> int:
@@ -62,7 +62,7 @@ def test_records_are_read_on_the_stream_thread(lab: Lab, kafka_exact: bool) -> N
     builder = StreamsBuilder()
     builder.stream(lines, value_serde=serdes.Serde(bytes, read)).to(copies, value_serde=serdes.LONG)
     lab.write(lines, ("a", "2"), ("b", "1"))
-    with Streams(builder.build(), lab.config(), kafka_exact=kafka_exact) as streams:
+    with Streams(builder.build(), lab.config()) as streams:
         lab.totals(copies, {"a": 2, "b": 1})
         assert threads == {thread["name"] for thread in streams.status()["threads"]}
 
@@ -419,3 +419,30 @@ def test_a_stopped_application_can_change_its_protocol(lab: Lab) -> None:
         lab.write(lines, "a")
         with Streams(word_count(lines, counts), lab.config(group_protocol=protocol)):
             lab.totals(counts, {"a": count})
+
+
+@pytest.mark.parametrize(("retention_ms", "last"), [(None, [None, 1]), (3_600_000, [1, 1])])
+def test_the_driver_and_an_application_agree_on_a_join_with_an_expired_window(
+    lab: Lab, retention_ms: int | None, last: list[int | None]
+) -> None:
+    a, b, out = (lab.topic(name, 1) for name in ("a", "b", "out"))
+    builder, events = StreamsBuilder(), [(a, 1_000), (a, 600_000), (b, 1_000)]
+    one, other = (
+        builder.stream(topic)
+        .group_by_key()
+        .windowed_by(TimeWindows(60_000))
+        .count(Materialized(retention_ms=retention_ms))
+        for topic in (a, b)
+    )
+    one.outer_join(other, lambda *counts: counts).to_stream().to(out)
+    with TopologyTestDriver(builder.build()) as driver:
+        for topic, timestamp in events:
+            driver.create_input_topic(topic).pipe_input("k", 0, timestamp)
+        tested = driver.create_output_topic(out, serdes.BYTES).read_values_to_list()
+    with Streams(builder.build(), lab.config()), Producer(lab.servers) as producer:
+        for number, (topic, timestamp) in enumerate(events, 1):
+            producer.send(topic, b"0", key=b"k", timestamp_ms=timestamp)
+            records = lab.read(out, lambda records: len(records) >= number)  # noqa: B023  # it is called at once
+    assert (
+        [serdes.JSON.deserialize(record.value or b"") for record in records] == tested == [[1, None], [1, None], last]
+    )

@@ -61,8 +61,6 @@ class Streams:
         uncaught_exception_handler: Called, in the failing thread, with an error that would end it. Returns
             "shutdown-client" (the default), "shutdown-application" or "replace-thread", which continues from the last
             commit (KIP-671).
-        kafka_exact: Reproduce Kafka Streams 4.3 even where it loses results. See "Differences from Kafka Streams" in
-            docs/streams.md.
 
     Raises:
         ValueError: A setting is missing, unknown or invalid. The message names it.
@@ -77,9 +75,8 @@ class Streams:
         restore_listener: Callable[[Restoration], object] | None = None,
         standby_listener: Callable[[StandbyEvent, Restoration], object] | None = None,
         uncaught_exception_handler: Callable[[BaseException], Reaction] | None = None,
-        kafka_exact: bool = False,
     ) -> None:
-        self.config = StreamsConfig.parse(config, kafka_exact=kafka_exact)
+        self.config = StreamsConfig.parse(config)
         self.topology = placed(topology, self.config)
         self.settings = RuntimeSettings.parse(config)
         for spec in topology.nodes.values():

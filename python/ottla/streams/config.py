@@ -157,26 +157,25 @@ class StreamsConfig:
     emit_aggregates_ms: int = setting(
         "__emit.interval.ms.kstreams.windowed.aggregation__", LONG, 1000, "", internal=True
     )
-    """Wall-clock interval at which closed windows are emitted. Only used with `kafka_exact`."""
+    """Wall-clock interval at which closed windows are emitted. Only used with `_kafka_exact`."""
     emit_joins_ms: int = setting(
         "__emit.interval.ms.kstreams.outer.join.spurious.results.fix__", LONG, 1000, "", internal=True
     )
-    """Interval at which unmatched records of outer joins are emitted. Only used with `kafka_exact`."""
-    kafka_exact: bool = False
-    """Behave like Kafka Streams 4.3 even where that loses results. See "Differences" in docs/streams.md."""
+    """Interval at which unmatched records of outer joins are emitted. Only used with `_kafka_exact`."""
+    _kafka_exact: frozenset[str] = frozenset()
+    """For tests: the documented differences from Kafka Streams 4.3 to undo, as named in tests/streams/neutral.py."""
 
     @property
     def keeps_headers(self) -> bool:
         """Whether DSL stores keep record headers. Kafka's in-memory stores never do."""
-        return self.store_headers and not (self.kafka_exact and self.in_memory)
+        return self.store_headers and not ("store-headers" in self._kafka_exact and self.in_memory)
 
     @classmethod
-    def parse(cls, settings: Mapping[str, Any], *, kafka_exact: bool = False) -> StreamsConfig:
+    def parse(cls, settings: Mapping[str, Any]) -> StreamsConfig:
         """Read the topology's settings, and ignore those of the runtime and the clients.
 
         Args:
             settings: Values by Kafka's dotted names, as text or as Python objects.
-            kafka_exact: Whether to behave like Kafka Streams 4.3 even where that loses results.
 
         Returns:
             The configuration, with defaults for the settings that were not given.
@@ -184,7 +183,7 @@ class StreamsConfig:
         Raises:
             ValueError: A value is invalid. The message names its key.
         """
-        return cls(**read(KEYS, settings), kafka_exact=kafka_exact)
+        return cls(**read(KEYS, settings))
 
 
 KEYS: Final = keys_of(StreamsConfig)

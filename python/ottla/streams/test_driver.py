@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
 from ottla.streams.config import StreamsConfig
@@ -171,8 +170,8 @@ class TestOutputTopic(Generic[K, V]):
 class TopologyTestDriver:
     """Runs a topology synchronously, without a broker. Kafka's `TopologyTestDriver`.
 
-    Every topic has one partition, stores are in memory, and each record is followed by a commit. Use the driver as a
-    context manager, or call `close`.
+    It runs the same operators and caches as `Streams`. Every topic has one partition, stores are in memory, and each
+    record is followed by a commit. Use the driver as a context manager, or call `close`.
 
     Args:
         topology: The topology to test.
@@ -180,8 +179,6 @@ class TopologyTestDriver:
             ignored.
         initial_wall_clock_time_ms: The initial wall-clock time, in milliseconds since the Unix epoch. Only
             `advance_wall_clock_time` changes it.
-        kafka_exact: Reproduce Kafka Streams 4.3 even where it loses results. See "Differences from Kafka Streams" in
-            docs/streams.md.
 
     Raises:
         ValueError: A setting has an invalid value.
@@ -194,12 +191,9 @@ class TopologyTestDriver:
         config: StreamsConfig | Mapping[str, Any] | None = None,
         *,
         initial_wall_clock_time_ms: int = 0,
-        kafka_exact: bool = False,
     ) -> None:
         if not isinstance(config, StreamsConfig):
-            config = StreamsConfig.parse(config or {}, kafka_exact=kafka_exact)
-        elif kafka_exact:
-            config = replace(config, kafka_exact=True)
+            config = StreamsConfig.parse(config or {})
         self.config = config
         self.topology = topology = placed(topology, config)
         self._now_ms = initial_wall_clock_time_ms
@@ -343,7 +337,7 @@ class TopologyTestDriver:
         task = self._task
         self._collect()
         while task.is_processable():
-            task.process()
+            task.process_many(1)
             task.commit()
             self._collect()
 

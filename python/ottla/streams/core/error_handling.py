@@ -58,7 +58,7 @@ def _dead_letter(context: TaskContext, topic: str, error: Exception) -> OutputRe
         "offset": str(source.offset),
     }
     headers = tuple((_HEADER_PREFIX + key, None if text is None else text.encode()) for key, text in details.items())
-    original = context.headers if context.config.kafka_exact else source.headers
+    original = context.headers if "dead-letters" in context.config._kafka_exact else source.headers
     return OutputRecord(topic, None, source.key, source.value, context.timestamp, original + headers)
 
 

@@ -80,7 +80,7 @@ class RecordQueue:
         """If this fails, `read_head` tries `_value`."""
         self._extractor = spec.timestamp_extractor or config.default_timestamp_extractor
         self._on_error = on_error
-        self._is_exact = config.kafka_exact
+        self._is_exact = "dead-letters" in config._kafka_exact
         self._raw = SourceRecords()
         self._head: Queued | None = None
         self._size = 0.0

@@ -61,11 +61,13 @@ def build_nodes(topology: Topology, names: Collection[str], context: TaskContext
     has_handler = config.processing_handler is not log_and_fail or config.dead_letter_topic is not None
     for node in reversed(nodes.values()):
         node.link(partial(_guard, context) if has_handler else _entry_point)
-        if isinstance(source := topology.nodes[node.name], SourceSpec) and not config.kafka_exact:
+        if isinstance(source := topology.nodes[node.name], SourceSpec) and "dead-letters" not in config._kafka_exact:
             match node.children:
                 case [JoinWindow() as window] if len(topology.nodes[window.name].parents) == 1:
                     window.source_serde = source.value_serde or config.default_value_serde
-        if config.kafka_exact and not (isinstance(node, _FORWARD_SAME_RECORD) and topology.nodes[node.name].parents):
+        if "dead-letters" in config._kafka_exact and not (
+            isinstance(node, _FORWARD_SAME_RECORD) and topology.nodes[node.name].parents
+        ):
             node.forward = _preserve_raw_bytes(context, node.forward)
     return nodes
 
@@ -73,7 +75,12 @@ def build_nodes(topology: Topology, names: Collection[str], context: TaskContext
 def reads_context(topology: Topology, nodes: Iterable[Node], config: StreamsConfig) -> bool:
     """Whether a handler, a function or a store may read the stream time or the current record from the context."""
     has_handler = config.processing_handler is not log_and_fail or config.production_handler is not log_and_fail
-    if config.kafka_exact or config.dead_letter_topic is not None or config.processor_wrapper or has_handler:
+    if (
+        "dead-letters" in config._kafka_exact
+        or config.dead_letter_topic is not None
+        or config.processor_wrapper
+        or has_handler
+    ):
         return True
     for node in nodes:
         if isinstance(spec := topology.nodes[node.name], SinkSpec):
@@ -101,7 +108,11 @@ def _guard(context: TaskContext, node: Node) -> Process:
         except HandledError:
             raise
         except Exception as error:
-            if context.config.kafka_exact and isinstance(error, TypeError) and isinstance(node, SubscriptionSend):
+            if (
+                "failures" in context.config._kafka_exact
+                and isinstance(error, TypeError)
+                and isinstance(node, SubscriptionSend)
+            ):
                 # In Kafka, a foreign key of the wrong type bypasses this node's handler.
                 raise StreamsError(f"{node.name} got a wrong type: {error}", node=node.name) from error
             context.timestamp, context.headers = timestamp, headers

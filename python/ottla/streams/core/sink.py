@@ -50,7 +50,9 @@ class SinkNode(Node):
         self._serdes = spec.key_serde or config.default_key_serde, spec.value_serde or config.default_value_serde
         self._serialize_key, self._serialize_value = self._serializers(self._topic)
         self._chooses_subject = topic is None and any(map(registry_of, self._serdes))
-        self._is_plain = topic is not None and spec.partitioner is None and not context.config.kafka_exact
+        self._is_plain = (
+            topic is not None and spec.partitioner is None and "dead-letters" not in context.config._kafka_exact
+        )
 
     def _serializers(self, topic: str) -> tuple[Callable[[Any], bytes], Callable[[Any], bytes]]:
         keys, values = self._serdes
@@ -83,7 +85,7 @@ class SinkNode(Node):
         topic = topic or self._choose_topic(key, value)
         for partition in self._partitions(topic, key, value):
             collector.rows.append((topic, partition, key_data, value_data, timestamp, headers))
-        if self.context.config.kafka_exact:
+        if "dead-letters" in self.context.config._kafka_exact:
             self.context.source.key = self.context.source.value = None
 
     def process_run(self, records: Run) -> None:
@@ -127,7 +129,7 @@ class SinkNode(Node):
     def process_changes(self, changes: Changes) -> bool:
         spec, config = self._spec, self.context.config
         key_serde, value_serde = self._serdes
-        if config.kafka_exact or not self._topic or changes.key_serde not in serdes.LOSSLESS:
+        if "dead-letters" in config._kafka_exact or not self._topic or changes.key_serde not in serdes.LOSSLESS:
             return False
         partitions: Iterable[int | None] = repeat(None)
         if changes.windows is None:

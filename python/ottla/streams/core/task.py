@@ -106,7 +106,7 @@ class Task:
                     )
         self._reads_context = reads_context(topology, self._nodes.values(), config)
         for cache in self.state.caches:
-            cache.keeps_sources = cache.keeps_clean or self._reads_context
+            cache.keeps_sources = self._reads_context
         self._read_by_key = {
             name: self._stores_read_by_key(node, spec)
             for name, node in self._nodes.items()
@@ -114,7 +114,7 @@ class Task:
         }
         self._buffering = [node for node in self._nodes.values() if isinstance(node, BufferingNode)]
         self._expiring = [store for store in self.state.stores.values() if getattr(store, "expiry", None) is not None]
-        self._reads_context |= bool(self._expiring) or any(cache.keeps_sources for cache in self.state.caches)
+        self._reads_context |= bool(self._expiring)
         if opened:
             self.open()
 
@@ -306,7 +306,9 @@ class Task:
         # Repeat the flush: flushing a cache may forward records to a buffering node, or to a store that has already
         # been flushed.
         state = self.state
-        for _ in range(len(self._buffering) + 1 + (0 if self.context.config.kafka_exact else len(state.stores))):
+        for _ in range(
+            len(self._buffering) + 1 + (0 if "one-flush" in self.context.config._kafka_exact else len(state.stores))
+        ):
             flushes = state.budget.flushes
             self.advance(finish=True)
             state.flush()

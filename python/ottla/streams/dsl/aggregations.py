@@ -161,8 +161,8 @@ class Cogroup:
                 sources |= flow.sources
                 continue
             names = plan.repartition_names(group.name or prefix, given=group.name is not None or store.is_named)
-            if group.name is None and not plan.config.kafka_exact:  # Kafka reuses the name for the next topic and fails
-                prefix = f"{store.name}-{number + 1}"
+            if group.name is None and "unnamed-cogroup" not in plan.config._kafka_exact:
+                prefix = f"{store.name}-{number + 1}"  # Kafka reuses the name for the next topic and fails
             if group not in self._parents:
                 self._parents[group] = Repartition(names, flow.key_serde, flow.value_serde, can_merge=True)
                 plan.add(self._parents[group], flow.step)
@@ -206,7 +206,9 @@ def _key_serde(plan: Plan, windows: AnyWindows | None, store: Store) -> Serde[An
     """The key serde of the result. For windowed keys, Kafka does not fall back on the application's default."""
     if windows is None:
         return store.options.key_serde
-    inner = store.options.key_serde or (None if plan.config.kafka_exact else plan.config.default_key_serde)
+    inner = store.options.key_serde or (
+        None if "default-serdes" in plan.config._kafka_exact else plan.config.default_key_serde
+    )
     if inner is None:
         return None
     if isinstance(windows, SessionWindows):
@@ -246,7 +248,8 @@ def _store_builder(plan: Plan, windows: AnyWindows | None, store: Store, on_clos
             headers=None,
             # Windows that are emitted on close gain nothing from a cache. Kafka still caches them, except for sliding
             # windows.
-            caching=options.caching and (not on_close or (plan.config.kafka_exact and not is_sliding)),
+            caching=options.caching
+            and (not on_close or ("window-close" in plan.config._kafka_exact and not is_sliding)),
             logging=options.logging,
         )
     builder.log_config, builder.in_memory = options.log_config, options.in_memory

@@ -138,13 +138,12 @@ class StreamsBuilder:
 
         Raises:
             TopologyError: `materialized` describes a versioned store.
-            ValueError: With `kafka_exact`, `materialized` has no name.
         """
         plan = self._plan
         store = choose_store(plan, materialized, f"{topic}-", key_serde, value_serde)
         if store.options.versioned:
             raise TopologyError(f"the global table of {topic} cannot be versioned")
-        if plan.config.kafka_exact and materialized is not None and not store.is_named:
+        if "failures" in plan.config._kafka_exact and materialized is not None and not store.is_named:
             raise ValueError(f"Kafka needs a name for the store of the global table of {topic}")
         source = plan.new_name("KSTREAM-SOURCE-", name, "-source")
         table = plan.new_name("KTABLE-SOURCE-", name)

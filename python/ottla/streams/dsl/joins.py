@@ -47,7 +47,7 @@ def join_streams(
     """Join two streams. Unmatched records of `this` have results if `left`, and those of `other` if `outer`."""
     options = joined or _DEFAULTS
     name, plan = options.name, this.plan
-    if not plan.config.kafka_exact:
+    if "default-serdes" not in plan.config._kafka_exact:
         options = replace(
             options,
             key_serde=options.key_serde or this.key_serde or other.key_serde,

@@ -352,7 +352,7 @@ class Plan:
             merged.priority = changer.priority
             for replaced in repartitions:
                 child = _child_towards(changer, replaced)
-                if child is None and self.config.kafka_exact:
+                if child is None and "failures" in self.config._kafka_exact:
                     raise TopologyError(f"Kafka cannot merge the topic of {replaced.name}", node=replaced.name)
                 if child is None:  # an earlier merge has inserted a topic between `changer` and `replaced`
                     continue

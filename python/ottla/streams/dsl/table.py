@@ -103,7 +103,7 @@ def _derive(
     if store is not None:
         step.versioned = store.options.versioned
         key_serde, value_serde = store.options.key_serde or key_serde, store.options.value_serde or value_serde
-    elif materialized is not None and flow.plan.config.kafka_exact:
+    elif materialized is not None and "unnamed-materialized" in flow.plan.config._kafka_exact:
         step.versioned = False  # in Kafka, an unnamed Materialized makes the result unversioned
     return Table(flow.then(step, key_serde=key_serde, value_serde=value_serde), operator, operator.store_name)
 

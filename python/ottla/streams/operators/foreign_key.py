@@ -126,7 +126,7 @@ class _ForeignKeyNode(Node):
         """
         if value is None:
             return _NO_DIGEST
-        if self._value in LOSSLESS or self.context.config.kafka_exact:
+        if self._value in LOSSLESS or "subscription-hash" in self.context.config._kafka_exact:
             return murmur3_128(self._value.serialize(value))
         foreign_key = extractor(key, value)
         return murmur3_128(b"\0" if foreign_key is None else b"\1" + self._foreign_key.serialize(foreign_key))

@@ -253,7 +253,7 @@ class StoredTable(TableNode):
         if self.store_name is not None:
             self.store = context.store(self.store_name, self.name)
             self._cached = self.store.on_flush(self._flushed, send_old=self.sends_old)
-            self._keeps_headers = self.store.keeps_headers and not context.config.kafka_exact
+            self._keeps_headers = self.store.keeps_headers and "store-headers" not in context.config._kafka_exact
             if not self.store.versioned:
                 self.store.on_expired = self._expired
 

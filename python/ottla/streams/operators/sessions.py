@@ -31,6 +31,7 @@ class SessionAggregate(TableNode):
         "_merger",
         "_on_close",
         "_open",
+        "_sees_expired",
         "store",
         "stream_time",
     )
@@ -63,8 +64,9 @@ class SessionAggregate(TableNode):
         super().open(context)
         assert self.store_name is not None
         self.stream_time = NO_TIMESTAMP
-        self._exact = context.config.kafka_exact
-        self._loses_headers = self._exact and context.config.keeps_headers
+        exact = context.config._kafka_exact
+        self._exact, self._sees_expired = "window-close" in exact, "late-session" in exact
+        self._loses_headers = "store-headers" in exact and context.config.keeps_headers
         self._clock = EmitClock(context)
         self._open: dict[bytes, tuple[bytes, int, int]] = {}
         """The cache keys of sessions that are the last of their keys, and have not left the cache yet."""
@@ -130,7 +132,7 @@ class SessionAggregate(TableNode):
         start = end = timestamp
         aggregate = self._initializer()
         earliest_end = timestamp - self._gap
-        if not self._exact and earliest_end <= (expired := self.stream_time - store.retention_ms):
+        if not self._sees_expired and earliest_end <= (expired := self.stream_time - store.retention_ms):
             earliest_end = expired + 1  # the cache may still hold an expired session
         for last, first, stored in store.find_serialized(data, earliest_end, timestamp + self._gap):
             merged.append((first, last, found := store.value_serde.deserialize(stored)))
@@ -164,6 +166,7 @@ class SessionAggregate(TableNode):
             return
         first, last = max(0, clock.closed_until), close_time - 1
         if last >= 0 and first <= last:
+            exact = "triggered-headers" in self.context.config._kafka_exact
             for session, found in self.store.find_ended(first, last):
-                self.forward(session, Change(found), session.window.end, headers if self._exact else ())
+                self.forward(session, Change(found), session.window.end, headers if exact else ())
             clock.closed_until = close_time

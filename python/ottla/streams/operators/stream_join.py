@@ -38,7 +38,8 @@ class JoinWindow(Node):
             store.update(key, timestamp, value, timestamp, (), timestamp, headers)
         else:
             serde = store.value_serde
-            store.append(key, timestamp, content if serde is self.source_serde else serde.serialize(value))
+            is_same = self.source_serde is not None and serde.deserialize is self.source_serde.deserialize
+            store.append(key, timestamp, content if is_same else serde.serialize(value))
 
 
 class StreamJoin(Node):
@@ -87,7 +88,7 @@ class StreamJoin(Node):
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
-        self._exact = context.config.kafka_exact
+        self._exact = "unmatched" in context.config._kafka_exact
         self._interval_ms = context.config.emit_joins_ms if self._exact else 0
         self._other = context.store(self.other_store_name, self.name)
         self._unmatched: UnmatchedRecords | None = None
@@ -144,6 +145,7 @@ class StreamJoin(Node):
         clock.next_ms = self.context.monotonic_ms + self._interval_ms
         clock.earliest = MAX_TIME
         left_open = right_open = False
+        exact = "triggered-headers" in self.context.config._kafka_exact
         for timestamp, is_left, key, waiting in unmatched.all(
             None if self._exact else clock.stream_time - ahead - grace
         ):
@@ -155,7 +157,7 @@ class StreamJoin(Node):
                 continue
             this, other = (waiting.value, None) if is_left == self._is_left else (None, waiting.value)
             unmatched.remove(timestamp, is_left, key)
-            self.forward(key, self._joiner(key, this, other), timestamp, headers if self._exact else waiting.headers)
+            self.forward(key, self._joiner(key, this, other), timestamp, headers if exact else waiting.headers)
         if not self._exact:  # Kafka keeps the time of the last scanned record, so its next scan is too late
             unmatched.refresh_earliest()
 

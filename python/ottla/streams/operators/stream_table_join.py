@@ -58,7 +58,7 @@ class StreamTableJoin(Node):
                 self.forward(key, self._joiner(key, value, row), timestamp, headers)
             return
         if self._buffer is not None and (
-            key is not None or self.context.config.kafka_exact
+            key is not None or "failures" in self.context.config._kafka_exact
         ):  # Kafka fails on null keys
             if self._buffer.put(key, value, timestamp, headers):
                 self._buffer.evict(self._join)

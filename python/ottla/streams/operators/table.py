@@ -273,7 +273,7 @@ class _CogroupView:
         return self._parent.store_names()
 
     def open(self, context: TaskContext, node: str) -> Getter:
-        if context.config.kafka_exact and type(self._parent) is not StoreView:
+        if "failures" in context.config._kafka_exact and type(self._parent) is not StoreView:
             raise StreamsError("Kafka cannot look up values of a windowed table from several streams", node=node)
         return self._parent.open(context, node)
 

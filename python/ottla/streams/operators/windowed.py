@@ -15,12 +15,12 @@ from ottla.streams.windows import SlidingWindows, TimeWindows, UnlimitedWindows,
 
 
 class EmitClock:
-    """Decides when to scan for closed windows. With `kafka_exact`, scans are throttled by the wall clock."""
+    """Decides when to scan for closed windows. Kafka throttles its scans by the wall clock."""
 
     __slots__ = ("_interval_ms", "_next_ms", "closed_until")
 
     def __init__(self, context: TaskContext) -> None:
-        self._interval_ms = context.config.emit_aggregates_ms if context.config.kafka_exact else 0
+        self._interval_ms = context.config.emit_aggregates_ms if "window-close" in context.config._kafka_exact else 0
         self._next_ms = 0
         self.closed_until = NO_TIMESTAMP
         """The window close time at the last emission."""
@@ -36,7 +36,7 @@ class _WindowAggregate(TableNode):
     """The base of windowed aggregations.
 
     With `on_close`, each window emits one result when it closes. Kafka scans for closed windows after it has stored a
-    record, by which time they may have expired. Ottla scans first, unless `kafka_exact` is set.
+    record, by which time they may have expired. Ottla scans first.
     """
 
     __slots__ = (
@@ -74,10 +74,10 @@ class _WindowAggregate(TableNode):
         super().open(context)
         assert self.store_name is not None
         self.stream_time = NO_TIMESTAMP
-        self._exact = context.config.kafka_exact
+        self._exact = "window-close" in context.config._kafka_exact
         self._clock = EmitClock(context)
         self.store = context.store(self.store_name, self.name)
-        self._keeps_headers = self.store.keeps_headers and not self._exact
+        self._keeps_headers = self.store.keeps_headers and "store-headers" not in context.config._kafka_exact
         self._cached = not self._on_close and self.store.on_flush(self._flushed, send_old=self.sends_old)
 
     def times(self) -> dict[str, int]:
@@ -97,8 +97,9 @@ class _WindowAggregate(TableNode):
 
     def _emit(self, first: int, last: int, close_time: int, headers: Headers) -> None:
         """Forward the windows that start from `first` to `last`, which have all closed."""
+        exact = "triggered-headers" in self.context.config._kafka_exact
         for key, found in self.store.fetch_all(first, last):
-            self.forward(key, Change(found.value), found.timestamp, headers if self._exact else found.headers)
+            self.forward(key, Change(found.value), found.timestamp, headers if exact else found.headers)
         self._clock.closed_until = close_time
 
 
@@ -189,7 +190,7 @@ class SlidingAggregate(_WindowAggregate):
         if timestamp + self._difference < close_time:
             self.context.drop(self.name, "expired window")
             return
-        if self._exact and self._difference == 0:
+        if self._difference == 0 and "failures" in self.context.config._kafka_exact:
             raise ValueError("the end of a window must be after its start")  # Kafka rejects zero-length windows
         if timestamp < self._difference:
             self._process_early(key, value, timestamp, headers, close_time)

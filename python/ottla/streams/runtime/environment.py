@@ -148,7 +148,7 @@ class Environment:
     def _check_renumbered(self, layout: Layout, existing: Collection[str]) -> None:
         """Raise StreamsError if a store would start empty only because its generated name has changed."""
         for old, new in renumbered(layout, existing, self.settings.application_id):
-            if layout.internal[new].is_changelog and not self.config.kafka_exact:
+            if layout.internal[new].is_changelog:
                 raise StreamsError(
                     f"the topology has changed: a store without a name would start empty in {new}, and {old} would no "
                     "longer be used. To keep the state, undo the change or give the store its former generated name. "
@@ -249,7 +249,6 @@ class Environment:
         part = self._memory_bytes() // 2 // self.thread_count
         budget.max_bytes = min(self.config.cache_max_bytes // self.thread_count, part // 4)
         budget.max_entries = (part - budget.max_bytes) // ENTRY_MEMORY_BYTES
-        budget.keeps_clean = self.config.kafka_exact
 
     def database_bytes(self) -> int:
         """The memory budget of each open task's database."""

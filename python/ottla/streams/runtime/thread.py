@@ -73,7 +73,7 @@ def _is_corruption(error: BaseException | None) -> bool:
 
 
 def _dirty_entries(tasks: list[StreamTask]) -> int:
-    return sum(cache.dirty_entries for task in tasks for cache in task.task.state.caches)
+    return sum(len(cache.entries) for task in tasks for cache in task.task.state.caches)
 
 
 class StreamThread:
@@ -156,7 +156,6 @@ class StreamThread:
         future: Future[list[list[Row]]] = Future()
 
         def execute() -> None:
-            self._manager.budget.is_frozen = True
             try:
                 future.set_result(
                     [
@@ -169,8 +168,6 @@ class StreamThread:
                 )
             except Exception as error:
                 future.set_exception(error)
-            finally:
-                self._manager.budget.is_frozen = False
 
         if not any(
             store in task.task.state.stores and partition in (None, t.partition)

@@ -62,10 +62,8 @@ def cached_aggregator(
     reject: Reject,
     windows: Tumbling | None = None,
     window_bytes: int = 0,
-) -> Aggregate | None:
-    """Create the loop, unless the cache is Kafka's. `Aggregation` describes the arguments."""
-    if cache.keeps_clean:
-        return None
+) -> Aggregate:
+    """Create the loop. `Aggregation` describes the arguments."""
 
     def put(cache_key: CacheKey, key_bytes: int, value: bytes | None, timestamp: int, headers: Headers) -> None:
         cache.put(cache_key, key_bytes + window_bytes, value, timestamp, headers, context.source)

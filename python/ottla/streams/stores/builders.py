@@ -282,10 +282,12 @@ def versioned_key_value_store(
     def build(setup: StoreSetup) -> StateStore:
         return VersionedKeyValueStore(
             name,
-            setup.engines.versions(name, history_retention_ms, loses_deletes=setup.config.kafka_exact),
+            setup.engines.versions(
+                name, history_retention_ms, loses_deletes="versioned-delete" in setup.config._kafka_exact
+            ),
             setup.key_serde(key_serde),
             setup.value_serde(value_serde),
-            hides_valid_to=setup.config.kafka_exact,
+            hides_valid_to="valid-to" in setup.config._kafka_exact,
             context=setup.context,
             log=setup.log,
         )
@@ -324,8 +326,7 @@ def window_store(
         key_serde: The serde for keys. Defaults to `default.key.serde`.
         value_serde: The serde for values. Defaults to `default.value.serde`.
         duplicates: Keep every value of a key and window, as joins need, instead of only the last. This disables
-            caching. Unless `kafka_exact` is set, it adds 1 ms of retention, because joins read to the very end of their
-            windows.
+            caching. It adds 1 ms of retention, because joins read to the very end of their windows.
         aligned: All keys have the same window starts, as in tumbling and hopping windows. This makes access to single
             windows faster, and `fetch` slower.
         by_time: For windows that are emitted on close. Adds 1 ms of retention on disk, as in Kafka.
@@ -344,7 +345,9 @@ def window_store(
         raise ValueError(f"store {name}: retention_ms ({retention_ms}) must not be below the windows' size ({size_ms})")
 
     def build(setup: StoreSetup) -> StateStore:
-        longer_ms = (by_time and not setup.config.in_memory) + (duplicates and not setup.config.kafka_exact)
+        longer_ms = (by_time and not setup.config.in_memory) + (
+            duplicates and "join-edge" not in setup.config._kafka_exact
+        )
         return WindowStore(
             name,
             setup.engines.windows(
@@ -396,9 +399,8 @@ def session_store(
         retention_ms: A session expires when its end is this many milliseconds before the latest end.
         key_serde: The serde for keys. Defaults to `default.key.serde`.
         value_serde: The serde for values. Defaults to `default.value.serde`.
-        slack_ms: Additional retention in milliseconds. Ignored with `kafka_exact`.
-        by_time: For sessions that are emitted on close. With `kafka_exact`, `find_ended` may then return expired
-            sessions, as Kafka's on-disk store does.
+        slack_ms: Additional retention in milliseconds.
+        by_time: For sessions that are emitted on close. For internal use.
         caching: Buffer writes in the record cache until the next commit.
         logging: Write a changelog topic, from which the store can be restored.
         in_memory: Keep the store in memory instead of on disk.
@@ -408,9 +410,9 @@ def session_store(
     """
 
     def build(setup: StoreSetup) -> StateStore:
-        exact, in_memory = setup.config.kafka_exact, setup.config.in_memory
-        segment_ms = max(retention_ms // 2, _SEGMENT_MS) if exact and by_time and not in_memory else 0
-        kept_ms = retention_ms + (0 if exact else slack_ms)
+        exact, in_memory = setup.config._kafka_exact, setup.config.in_memory
+        segment_ms = max(retention_ms // 2, _SEGMENT_MS) if "window-close" in exact and by_time and not in_memory else 0
+        kept_ms = retention_ms + (0 if "late-session" in exact else slack_ms)
         return SessionStore(
             name,
             setup.engines.sessions(name, kept_ms, ended_by_key=in_memory, segment_ms=segment_ms),

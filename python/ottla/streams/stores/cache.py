@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_left, insort
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import compress
 from typing import Any, Final, TypeAlias, cast
 
 from ottla._native import CacheEntries
-from ottla.streams.records import NO_HEADERS, NO_SOURCE, NO_TIMESTAMP, Headers
+from ottla.streams.records import NO_HEADERS, NO_SOURCE, Headers
 from ottla.streams.stores.changes import Changes, FlushListener
 
 CacheKey: TypeAlias = Any
@@ -36,7 +35,7 @@ _STEP_ENTRIES: Final = 256
 class CacheBudget:
     """The combined size and limits of one thread's caches."""
 
-    __slots__ = ("entries", "flushes", "is_frozen", "keeps_clean", "max_bytes", "max_entries", "used_bytes")
+    __slots__ = ("entries", "flushes", "max_bytes", "max_entries", "used_bytes")
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
@@ -44,13 +43,6 @@ class CacheBudget:
         self.used_bytes = self.entries = 0
         self.flushes = 0
         """The number of cache flushes so far."""
-        self.is_frozen = False
-        """Set during a query: its reads must not evict, since an eviction forwards records."""
-        self.keeps_clean = True
-        """Whether caches also hold entries that their stores already have, as Kafka's do."""
-
-    def create_cache(self, write: Write) -> Cache:
-        return LruCache(self, write) if self.keeps_clean else Cache(self, write)
 
 
 class Cache:
@@ -61,15 +53,13 @@ class Cache:
 
     __slots__ = ("_budget", "_by_key", "_write", "entries", "keeps_sources", "listener")
 
-    keeps_clean = False
-
     def __init__(self, budget: CacheBudget, write: Write) -> None:
         self._budget, self._write = budget, write
         self.listener: FlushListener | None = None
         self.keeps_sources = True
         """Cleared if nothing can ask which input record caused an entry, so that those records are freed early."""
         self.entries: dict[CacheKey, Entry] = {}
-        """Ordered from least to most recently used."""
+        """In the order of their last updates."""
         self._by_key: dict[bytes, list[CacheKey]] | None = None
         """The index of `windows_of`, once that has been called."""
 
@@ -106,7 +96,7 @@ class Cache:
             self.on_resized(None, size - old[4])
 
     def on_resized(self, added: CacheKey | None, grown_bytes: int) -> None:
-        """Count a change of `entries`, and evict if that exceeds the budget. `added` is the key of a new entry."""
+        """Count a change of `entries`, and flush if that exceeds the budget. `added` is the key of a new entry."""
         budget = self._budget
         if added is not None:
             budget.entries += 1
@@ -114,7 +104,7 @@ class Cache:
                 insort(self._by_key.setdefault(added[0], []), added)
         budget.used_bytes += grown_bytes
         if budget.used_bytes > budget.max_bytes or budget.entries > budget.max_entries:
-            self._evict()
+            self.flush()
 
     def pack(self) -> CacheEntries:
         """Move the entries to a native table, which an aggregation updates faster. Sessions cannot use one."""
@@ -132,9 +122,6 @@ class Cache:
         self.entries[new_key] = (value, timestamp, NO_HEADERS, NO_SOURCE, self.entries.pop(old_key)[4])
         self._by_key[new_key[0]][-1] = new_key
 
-    def put_clean(self, cache_key: CacheKey, key_bytes: int, value: bytes) -> None:
-        """Offer a value that was read from the store."""
-
     def remove(self, cache_key: CacheKey) -> Entry:
         """Discard an entry without writing it."""
         entry, budget = self.entries.pop(cache_key), self._budget
@@ -147,27 +134,19 @@ class Cache:
                 del self._by_key[cache_key[0]]
         return entry
 
-    @property
-    def dirty_entries(self) -> int:
-        """The number of entries that the next flush writes."""
-        return len(self.entries)
-
     def flush(self) -> None:
+        """Write all entries before forwarding any, because a downstream node may read the store."""
         if self.entries:
             cache_keys, entries = list(self.entries), list(self.entries.values())
             self._discard(entries)
-            self._write_and_forward(cache_keys, entries)
-
-    def _write_and_forward(self, cache_keys: list[CacheKey], entries: list[Entry]) -> None:
-        """Write all entries before forwarding any, because a downstream node may read the store."""
-        self._budget.flushes += 1
-        steps = [slice(first, first + _STEP_ENTRIES) for first in range(0, len(entries), _STEP_ENTRIES)]
-        for changes in [self._write(cache_keys[step], entries[step]) for step in steps]:
-            if changes is not None and self.listener is not None:
-                self.listener(changes)
+            self._budget.flushes += 1
+            steps = [slice(first, first + _STEP_ENTRIES) for first in range(0, len(entries), _STEP_ENTRIES)]
+            for changes in [self._write(cache_keys[step], entries[step]) for step in steps]:
+                if changes is not None and self.listener is not None:
+                    self.listener(changes)
 
     def clear(self) -> None:
-        """Discard all entries, including dirty ones."""
+        """Discard all entries without writing them."""
         self._discard(self.entries.values())
 
     def _discard(self, entries: Iterable[Entry]) -> None:
@@ -175,73 +154,6 @@ class Cache:
         self._budget.entries -= len(self.entries)
         self.entries.clear()
         self._by_key = None
-
-    def _evict(self) -> None:
-        self.flush()
-
-
-class LruCache(Cache):
-    """Kafka's cache. Above the budget, it evicts its least recently used entry, and flushes if that entry is dirty."""
-
-    __slots__ = ("_dirty",)
-
-    keeps_clean = True
-    entries: OrderedDict[CacheKey, Entry]
-
-    def __init__(self, budget: CacheBudget, write: Write) -> None:
-        super().__init__(budget, write)
-        self.entries = OrderedDict()
-        self._dirty: dict[CacheKey, None] = {}
-
-    def get(self, cache_key: CacheKey) -> Entry | None:
-        entry = self.entries.get(cache_key)
-        if entry is not None:
-            self.entries.move_to_end(cache_key)
-        return entry
-
-    def put(
-        self, cache_key: CacheKey, key_bytes: int, value: bytes | None, timestamp: int, headers: Headers, source: Any
-    ) -> None:
-        self._dirty.pop(cache_key, None)
-        self._dirty[cache_key] = None  # move it to the end
-        super().put(cache_key, key_bytes, value, timestamp, headers, source)
-
-    def put_clean(self, cache_key: CacheKey, key_bytes: int, value: bytes) -> None:
-        if not (budget := self._budget).is_frozen:
-            size = ENTRY_BYTES + key_bytes + len(value)
-            self.entries[cache_key] = (value, NO_TIMESTAMP, NO_HEADERS, None, size)
-            budget.entries += 1
-            budget.used_bytes += size
-            self._evict()
-
-    @property
-    def dirty_entries(self) -> int:
-        return len(self._dirty)
-
-    def flush(self) -> None:
-        if self._dirty:
-            self._write_all([], [])
-
-    def clear(self) -> None:
-        super().clear()
-        self._dirty.clear()
-
-    def _evict(self) -> None:
-        entries, budget = self.entries, self._budget
-        while (budget.used_bytes > budget.max_bytes or budget.entries > budget.max_entries) and entries:
-            cache_key = next(iter(entries))
-            entry = self.remove(cache_key)
-            if cache_key in self._dirty:
-                del self._dirty[cache_key]
-                self._write_all([cache_key], [entry])
-
-    def _write_all(self, evicted_keys: list[CacheKey], evicted: list[Entry]) -> None:
-        """Write the evicted entries, then all dirty ones."""
-        dirty, self._dirty = self._dirty, {}
-        self._write_and_forward([*evicted_keys, *dirty], [*evicted, *map(self.entries.__getitem__, dirty)])
-        for cache_key, kept in zip(dirty, map(self.entries.get, dirty), strict=True):
-            if kept is not None and kept[0] is None and cache_key not in self._dirty:
-                self.remove(cache_key)
 
 
 def without_absent_deletes(

@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from ottla.streams.records import NO_HEADERS, Headers, SourceRecord, ValueAndTimestamp, VersionedRecord, new_tuple
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.aggregating import Aggregate, Reject, cached_aggregator
-from ottla.streams.stores.cache import CacheBudget, Entry, without_absent_deletes
+from ottla.streams.stores.cache import Cache, CacheBudget, Entry, without_absent_deletes
 from ottla.streams.stores.changes import ChangeLog, Changes, FlushListener
 from ottla.streams.stores.engine import LATEST, KeyValueEngine, VersionedEngine
 from ottla.streams.stores.expiry import ExpiryIndex
@@ -70,7 +70,7 @@ class CachingStore(Generic[K]):
         self.key_serde = key_serde
         self._context = context
         self._log = log
-        self._cache = None if budget is None else budget.create_cache(self._flush_entries)
+        self._cache = None if budget is None else Cache(budget, self._flush_entries)
         self._forwards = False
         self._send_old = False
 
@@ -156,15 +156,9 @@ class _KeyValues(CachingStore[K], Generic[K, V]):
 
     def _read(self, key: K) -> bytes | None:
         data = self.key_serde.serialize(key)
-        cache = self._cache
-        if cache is None:
-            return self._engine.get(data)
-        if (entry := cache.get(data)) is not None:
+        if self._cache is not None and (entry := self._cache.get(data)) is not None:
             return entry[0]
-        value = self._engine.get(data)
-        if cache.keeps_clean and value is not None:
-            cache.put_clean(data, len(data), value)
-        return value
+        return self._engine.get(data)
 
     def _put(self, key: K, value: bytes | None, timestamp: int, headers: Headers) -> None:
         data = self.key_serde.serialize(key)

@@ -330,14 +330,14 @@ class SessionStore(_Windows[K, V]):
             self._write(key, start, end, value, timestamp)
             return
         cache_key = (key, end, start)
-        is_buffered = value is None and not cache.keeps_clean and cache_key in cache.entries
+        is_buffered = value is None and cache_key in cache.entries
         if is_buffered and self._forwards and self._engine.get(key, start, end) is None:
             cache.remove(cache_key)  # the session never left the cache, so the flush would skip its delete
         else:
             cache.put(cache_key, len(key) + self._window_bytes, value, timestamp, headers, self._context.source)
 
     def light_cache(self) -> Cache | None:
-        """Return the cache, if it holds only pending updates and not their sources. For internal use."""
+        """Return the cache, if it does not keep the sources of its updates. For internal use."""
         return None if self._cache is None or self._cache.keeps_sources else self._cache
 
     def is_last(self, key: bytes, start: int, end: int) -> bool:
