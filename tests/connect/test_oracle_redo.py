@@ -7,7 +7,7 @@ from decimal import Decimal
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from ottla.connect.connectors.changes.types import Modes
@@ -61,3 +61,66 @@ def test_any_row_round_trips(row: dict[str, str | None], new: str | None, cut: i
 def test_values(kind: tuple[Any, ...], sql: str, expected: Any) -> None:
     _, _, row = parse(f'insert into "S"."T"("C") values ({sql});')
     assert column("C", *kind, "Y", modes=Modes()).convert(row["C"]) == expected
+
+
+def insert(values: str, count: int = 2) -> str:
+    return f'insert into "S"."T"({",".join(f"{chr(34)}{name}{chr(34)}" for name in "ABCD"[:count])}) values ({values});'
+
+
+@pytest.mark.parametrize(
+    ("literal", "expected"),
+    [
+        ("'it's'", "it's"),
+        ("'rock'n'roll'", "rock'n'roll"),
+        ("'the dogs', then the cats'", "the dogs', then the cats"),
+        ("'the dogs''", "the dogs'"),
+        ("''quoted''", "'quoted'"),
+        ("'l''un et l'autre'", "l'un et l'autre"),
+        ("'\"it's\" (so); where it's\nset'", "\"it's\" (so); where it's\nset"),
+        ("'a 'b', 'c' d'", "a 'b', 'c' d"),
+        (r"UNISTR('l'\00E9t\00E9')", "l'été"),
+        ("/* JSON */ '{\"a\":[1,2]}'", '{"a":[1,2]}'),
+        ('/* JSON */ \'{"a":"it\'s","b":[1,2]}\'', '{"a":"it\'s","b":[1,2]}'),
+        ("/* JSON */ HEXTORAW('7b7d')", "7b7d"),
+        ("/* JSON */ EMPTY_BLOB()", None),
+        ("'/* JSON */ x'", "/* JSON */ x"),
+        ("Unsupported", None),
+        ("Unsupported Type", None),
+    ],
+)
+def test_hints_and_unescaped_apostrophes(literal: str, expected: str | None) -> None:
+    day, row = "TO_DATE('2020-01-02', 'YYYY-MM-DD')", {"A": "1", "B": expected, "C": "2020-01-02", "D": None}
+    where = f"""where "A" = '1' and "B" = {literal} and "C" = {day} and "D" IS NULL and ROWID = 'AA'"""
+    assert parse(insert(f"'1',{literal},{day},NULL", 4)) == ("c", None, row)
+    assert parse(insert(f"{literal},{literal}"))[2] == {"A": expected, "B": expected}
+    assert parse(f'delete from "S"."T" {where};') == ("d", row, None)
+    changed = row | {"A": expected, "D": expected}
+    assert parse(f'update "S"."T" a set a."A" = {literal}, a."D" = {literal} {where};') == ("u", row, changed)
+    assert parse(f'update "S"."T" set "A" = {literal}') == ("u", {}, {"A": expected})
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        insert("'a','b','c'"),
+        insert("'it's','b','c'"),
+        insert("'1',UNISTR('it's') || UNISTR('b')"),
+        """update "S"."T" set "A" = 'it's', "A" = 'b' where "C" = '1';""",
+        """update "S"."T" set "A" = 'x'', "B" = ''y', "C" = 'it's';""",
+    ],
+)
+def test_an_apostrophe_with_several_readings_is_named(sql: str) -> None:
+    with pytest.raises(ValueError, match="unescaped apostrophe"):
+        parse(sql)
+
+
+@given(
+    row=st.lists(
+        st.lists(st.sampled_from(["'", ",", " ", "a", ")", "1"]), min_size=1).map("".join), min_size=1, max_size=4
+    )
+)
+def test_unescaped_values_are_read_right_or_not_at_all(row: list[str]) -> None:
+    assume(not any("''" in text for text in row))  # that is an escaped apostrophe
+    sql = insert(",".join(f"'{text}'" for text in row), len(row))
+    with suppress(ValueError):
+        assert parse(sql)[2] == dict(zip("ABCD", row, strict=False))

@@ -26,6 +26,8 @@ def oracle(
 ) -> None:
     """Check login, archive logs, supplemental logging and grants, and print the SQL that fixes each failure.
 
+    The Oracle connector is experimental.
+
     Example: ottla connect doctor oracle --dsn db:1521/ORCLCDB --user ottla
     """
     from ottla.connect.api import ConnectError

@@ -1,4 +1,4 @@
-"""The Oracle source, by LogMiner or by polling, in Debezium's envelope. Requires `ottla[oracle]`.
+"""The experimental Oracle source, by LogMiner or by polling, in Debezium's envelope. Requires `ottla[oracle]`.
 
 It has only contract tests and has not run against a real Oracle Database. `ottla connect doctor oracle` checks it
 against a real one.
@@ -11,7 +11,7 @@ from ottla.connect.connectors.oracle.task import OracleTask
 
 
 class OracleConnector(Connector[OracleConfig]):
-    """Reads Oracle's tables as of an SCN and then their changes with LogMiner, or polls them."""
+    """Experimental. Reads Oracle's tables as of an SCN and then their changes with LogMiner, or polls them."""
 
     config_type = OracleConfig
     task_type = OracleTask

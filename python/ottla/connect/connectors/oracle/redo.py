@@ -9,9 +9,12 @@ from typing import Final, NamedTuple
 
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.changes.envelope import Operation
+from ottla.connect.connectors.oracle.apostrophes import AMBIGUOUS, with_escaped_apostrophes
 
 Values = dict[str, str | None]
-_TOKEN: Final = re.compile(r"""'(?:[^']++|'')*+'|"[^"]*"|[-+]?[\d.]+(?:[eE][-+]?\d+)?|[-+]?\w+|\|\||\S""")
+_TOKEN: Final = re.compile(
+    r"""'(?:[^']++|'')*+'|"[^"]*"|/\*\s*\w+\s*\*/|[-+]?[\d.]+(?:[eE][-+]?\d+)?|[-+]?\w+|\|\||\S"""
+)
 
 
 class LogMissing(ConnectError):
@@ -46,12 +49,28 @@ def parse(sql: str) -> tuple[Operation, Values | None, Values | None]:
     """Return the operation and the row before and after it, with values as text.
 
     Raises:
-        ValueError: The statement cannot be parsed.
+        ValueError: The statement cannot be parsed, or has several readings.
     """
+    try:
+        return _statement(sql)
+    except ValueError:
+        if (repaired := with_escaped_apostrophes(sql, _is_value)) is None:
+            raise
+    try:
+        return _statement(repaired)
+    except ValueError:
+        raise ValueError(AMBIGUOUS) from None
+
+
+def _statement(sql: str) -> tuple[Operation, Values | None, Values | None]:
     try:
         return _Parser(sql).statement()
     except (IndexError, RecursionError):
         raise ValueError("the statement is incomplete") from None
+
+
+def _is_value(text: str) -> bool:
+    return _Parser(text).is_value()
 
 
 class _Parser:
@@ -76,13 +95,20 @@ class _Parser:
 
     def _value(self) -> str | None:
         token = self._tokens.pop()
+        if token.startswith("/*"):  # such as /* JSON */, before the value of a column that has that constraint
+            token = self._tokens.pop()
         value: str | None = token
         if token == "'":
             raise ValueError("a string literal is not terminated")
         if token[0] == "'":
             value = token[1:-1].replace("''", "'")
-        elif token.upper() == "NULL" or self._accept("type"):  # LogMiner writes "Unsupported Type" for some values
+        elif token.upper() == "NULL":
             value = None
+        elif token.upper() == "UNSUPPORTED":
+            self._accept("type")
+            value = None
+        elif not (token[0] == '"' or token[-1].isalnum() or token[-1] in "._"):
+            raise ValueError("a value is missing")
         elif self._accept("("):  # TO_DATE, HEXTORAW and the like: the first argument is the value
             value = next(iter(self._values()), None)
             if token.upper() == "UNISTR" and value:
@@ -90,11 +116,20 @@ class _Parser:
         return (value or "") + (self._value() or "") if self._accept("||") else value
 
     def _values(self) -> list[str | None]:
-        found = []
+        found: list[str | None] = []
         while not self._accept(")"):
+            if found:
+                self._expect(",")
             found.append(self._value())
-            self._accept(",")
         return found
+
+    def is_value(self) -> bool:
+        """Return whether the whole text is one value."""
+        try:
+            self._value()
+        except (ValueError, IndexError, RecursionError):
+            return False
+        return not self._tokens
 
     def _pairs(self, keyword: str) -> Values:
         found: Values = {}
@@ -102,6 +137,8 @@ class _Parser:
             name = self._name()
             if not self._accept("is"):
                 self._expect("=")
+            if name in found:
+                raise ValueError(f"it has the column {name} twice")
             found[name] = _joined(self._value())
         found.pop("ROWID", None)
         return found
