@@ -1,11 +1,17 @@
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
+import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.net.URI;
+import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.List;
 import java.util.Locale;
 import java.util.Properties;
+import org.apache.avro.Schema;
+import org.apache.avro.generic.*;
+import org.apache.avro.io.*;
 import org.apache.kafka.common.serialization.Serde;
 import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.streams.KafkaStreams;
@@ -30,6 +36,60 @@ public class Application {
                 throw new UncheckedIOException(error);
             }
         });
+
+    /** A subject's latest schema in Confluent's wire format. It does less than Confluent's serde, which is not on Maven Central. */
+    record Avro(int id, Schema schema) {
+        static Avro of(String subject) throws IOException {
+            URI uri = URI.create(System.getenv("BENCH_REGISTRY") + "/subjects/" + subject + "/versions/latest");
+            JsonNode found = MAPPER.readTree(uri.toURL().openStream());
+            return new Avro(found.get("id").asInt(), new Schema.Parser().parse(found.get("schema").asText()));
+        }
+
+        Serde<GenericRecord> serde() {
+            byte[] prefix = ByteBuffer.allocate(5).put((byte) 0).putInt(id).array();
+            GenericDatumWriter<GenericRecord> writer = new GenericDatumWriter<>(schema);
+            GenericDatumReader<GenericRecord> reader = new GenericDatumReader<>(schema);
+            return Serdes.serdeFrom(
+                (topic, record) -> {
+                    try {
+                        ByteArrayOutputStream out = new ByteArrayOutputStream();
+                        out.write(prefix);
+                        writer.write(record, EncoderFactory.get().directBinaryEncoder(out, null));
+                        return out.toByteArray();
+                    } catch (IOException error) {
+                        throw new UncheckedIOException(error);
+                    }
+                },
+                (topic, bytes) -> {
+                    try {
+                        return reader.read(null, DecoderFactory.get().binaryDecoder(bytes, 5, bytes.length - 5, null));
+                    } catch (IOException error) {
+                        throw new UncheckedIOException(error);
+                    }
+                });
+        }
+    }
+
+    static void avroLoad(String load, StreamsBuilder builder, String name) throws IOException {
+        KStream<String, GenericRecord> stream = builder.stream(name + "-in", Consumed.with(Serdes.String(), Avro.of("Order").serde()));
+        if (load.equals("avro")) {
+            Avro large = Avro.of("LargeOrder");
+            stream.filter((key, order) -> (Long) order.get("amount") >= 500)
+                .mapValues(order -> {
+                    GenericRecord result = new GenericData.Record(large.schema());
+                    result.put("id", order.get("id"));
+                    result.put("item", order.get("item"));
+                    result.put("price", order.get("price"));
+                    return result;
+                })
+                .to(name + "-out", Produced.with(Serdes.String(), large.serde()));
+        } else {
+            stream.groupByKey()
+                .aggregate(() -> 0L, (key, order, total) -> total + (Long) order.get("amount"),
+                    Materialized.with(Serdes.String(), Serdes.Long()))
+                .toStream().mapValues(total -> total.toString()).to(name + "-out");
+        }
+    }
 
     static void jsonLoad(String load, StreamsBuilder builder, String name) {
         Consumed<String, JsonNode> consumed = Consumed.with(Serdes.String(), JSON);
@@ -74,10 +134,12 @@ public class Application {
         stream.to(name + "-out");
     }
 
-    public static void main(String[] arguments) {
+    public static void main(String[] arguments) throws IOException {
         String load = arguments[0], name = arguments[2];
         StreamsBuilder builder = new StreamsBuilder();
-        if (List.of("json", "tumbling", "sessions", "stream-join", "many-keys").contains(load)) {
+        if (load.startsWith("avro")) {
+            avroLoad(load, builder, name);
+        } else if (List.of("json", "tumbling", "sessions", "stream-join", "many-keys").contains(load)) {
             jsonLoad(load, builder, name);
         } else {
             textLoad(load, builder, name);

@@ -25,14 +25,17 @@ from typing import NamedTuple
 
 import psutil
 
+import ottla
 from bench.servers import Ottla
-from bench.streams.events import KEYS, Events
-from ottla.client import LATEST, NewTopic, TopicPartition
+from bench.streams.events import KEYS, TYPED_KEYS, Events
+from bench.streams.orders import LargeOrder, Order
+from ottla.client import LATEST, NewTopic, TopicPartition, serializers
 from ottla.client.sync import Admin, Consumer, Producer
 
 HERE = Path(__file__).parent
 VALUE, ROW = b"an order of about fifty bytes, as plain text......", b" by a customer"
-GOALS = {"stateless": 0.5, "count": 0.5, "join": 0.5, "count-uncached": 0.25, "join-uncached": 0.25, "arrow": 1.0}
+GOALS = {"avro": 1.0, "avro-sum": 3.0}
+GOALS |= {"stateless": 0.5, "count": 0.5, "join": 0.5, "count-uncached": 0.25, "join-uncached": 0.25, "arrow": 1.0}
 """Ottla's records per CPU second, relative to Kafka Streams."""
 GOALS |= dict.fromkeys(KEYS, 2.0)
 MEAN_GOAL, MEMORY_GOAL, EOS_GOAL = 3.0, 0.5, 1.15
@@ -138,7 +141,7 @@ class Application:
         return Round(*((now - then) / records for now, then in zip(self.clocks(), before, strict=True)))
 
     def check(self) -> None:
-        """Raises RuntimeError unless the last result of each partition is right, or the total of a JSON load."""
+        """Raises RuntimeError unless the last result of each partition is right, or else the total of `events`."""
         if self.events is not None:
             with Consumer(self.servers, auto_offset_reset="earliest", max_poll_records=10_000) as consumer:
                 consumer.assign(self.ends("out"))
@@ -218,6 +221,15 @@ def report(ours: Application, others: list[Application]) -> None:
         print(f"{line}\n{'':26}warm-up {warm_ups}, then {rounds}", flush=True)
 
 
+def typed_events(load: str, stack: ExitStack) -> Events:
+    """Start a registry for the applications. Java's reads its schemas from the subjects `Order` and `LargeOrder`."""
+    url = os.environ["BENCH_REGISTRY"] = stack.enter_context(ottla.embedded(registry=True)).registry_url
+    serializers.avro(url, LargeOrder).serialize(LargeOrder(id=0, item="", price=0))
+    write = serializers.avro(url, Order).serialize
+    write(Order(id=0, item="", amount=0, price=0, country=""))
+    return Events(load, lambda text: write(Order.model_validate_json(text)))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.streams", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=GOALS, default=list(GOALS))
@@ -239,7 +251,7 @@ def main() -> None:
                 directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
                 servers = stack.enter_context(Ottla(directory / "broker")).bootstrap
                 admin, applications = stack.enter_context(Admin(servers)), []
-                events = Events(load) if load in KEYS else None
+                events = typed_events(load, stack) if load in TYPED_KEYS else Events(load) if load in KEYS else None
                 for library in [
                     "ottla",
                     *(each for each in options.against if each in ("kafka", "eos") or load in PYTHON_LOADS),

@@ -5,6 +5,7 @@ Each has one thread, state on disk with a changelog, at least once, and a commit
 
 from __future__ import annotations
 
+import os
 import sys
 from functools import partial
 from typing import Any
@@ -29,11 +30,27 @@ def json_load(load: str, builder: Any, name: str) -> Any:
     return stream.group_by_key().count().to_stream()
 
 
-def run_ottla(load: str, servers: str, name: str, directory: str, guarantee: str = "at_least_once") -> None:
-    from ottla.streams import Streams, StreamsBuilder, serdes
+def avro_load(load: str, builder: Any, name: str) -> None:
+    """Add a typed load, as the tutorial writes it."""
+    from orders import LargeOrder, Order  # type: ignore[import-not-found]  # this file runs as a script
 
-    builder = StreamsBuilder()
-    is_json = load in ("json", "tumbling", "sessions", "stream-join", "many-keys")
+    from ottla.client import serializers
+    from ottla.streams import serdes
+
+    url = os.environ["BENCH_REGISTRY"]
+    stream = builder.stream(f"{name}-in", value_serde=serializers.avro(url, Order))
+    if load == "avro":
+        large = stream.filter(lambda _, order: order.amount >= 500)
+        large = large.map_values(lambda order: LargeOrder(id=order.id, item=order.item, price=order.price))
+        large.to(f"{name}-out", value_serde=serializers.avro(url, LargeOrder))
+    else:
+        totals = stream.group_by_key().aggregate(int, lambda _, order, total: total + order.amount)
+        totals.to_stream().to(f"{name}-out", value_serde=serdes.JSON)
+
+
+def add_load(load: str, builder: Any, name: str, *, is_json: bool) -> None:
+    from ottla.streams import serdes
+
     stream: Any = json_load(load, builder, name) if is_json else builder.stream(f"{name}-in")
     if load.startswith("count"):
         stream = stream.group_by_key().count().to_stream().map_values(str)
@@ -46,6 +63,17 @@ def run_ottla(load: str, servers: str, name: str, directory: str, guarantee: str
     elif not is_json:
         stream = stream.map_values(lambda value: value.upper())
     stream.to(f"{name}-out", value_serde=serdes.JSON if is_json else None)
+
+
+def run_ottla(load: str, servers: str, name: str, directory: str, guarantee: str = "at_least_once") -> None:
+    from ottla.streams import Streams, StreamsBuilder, serdes
+
+    builder = StreamsBuilder()
+    is_json = load in ("avro-sum", "json", "tumbling", "sessions", "stream-join", "many-keys")
+    if load.startswith("avro"):
+        avro_load(load, builder, name)
+    else:
+        add_load(load, builder, name, is_json=is_json)
     settings: dict[str, object] = {
         "application.id": name,
         "bootstrap.servers": servers,

@@ -34,6 +34,17 @@
       <artifactId>connect-file</artifactId>
       <version>${kafka.version}</version>
     </dependency>
+    <dependency> <!-- for bench/streams -->
+      <groupId>org.apache.avro</groupId>
+      <artifactId>avro</artifactId>
+      <version>1.12.1</version>
+      <exclusions> <!-- Kafka's jars keep their own versions -->
+        <exclusion>
+          <groupId>*</groupId>
+          <artifactId>*</artifactId>
+        </exclusion>
+      </exclusions>
+    </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>

@@ -1,0 +1,19 @@
+"""The classes of the typed loads. They have the fields of the JSON loads."""
+
+from __future__ import annotations
+
+import pydantic
+
+
+class Order(pydantic.BaseModel):
+    id: int
+    item: str
+    amount: int
+    price: float
+    country: str
+
+
+class LargeOrder(pydantic.BaseModel):
+    id: int
+    item: str
+    price: float
