@@ -14,6 +14,13 @@ from tests.streams.neutral import KINDS, Case
 
 GENERATED = re.compile(r"[A-Za-z-]*[A-Z]-\d{10}[A-Za-z-]*")
 OWN_WORDS = ("__streams.errors.stacktrace", "__streams.errors.message", "__streams.errors.exception")
+CHANGED_BY_KAFKAS_CACHE = {
+    "q20-cached": "late-session",
+    "q23-replay-cached": "window-close",
+    "sessions-no-grace-1-cached": "late-session",
+    "sessions-no-grace-2-cached": "late-session",
+}
+"""Kafka's cache keeps rows that have expired in its store, so these results differ from Kafka's own without a cache."""
 DIRECTORY = Path(os.environ.get("OTTLA_STREAMS_GOLDEN", Path(__file__).parent))
 
 

@@ -13,7 +13,7 @@ import pytest
 from ottla.streams import Processor, Record, StreamsBuilder, TopologyTestDriver, stores
 from ottla.streams.core.task import Task
 from ottla.streams.records import InputRecord, SourceRecord
-from tests.streams.compare import cases
+from tests.streams.compare import CHANGED_BY_KAFKAS_CACHE, cases
 from tests.streams.neutral import Case, run
 
 RECORDED = Path(__file__).with_name("internal-topics.json.gz")
@@ -34,7 +34,8 @@ def test_changelogs_and_repartition_topics_have_the_bytes_of_kafka_streams() -> 
     recorded = json.loads(gzip.decompress(RECORDED.read_bytes()))
     golden = {case["case"]: case for case in cases(RECORDED.parent)}
     for name, topics in recorded.items():
-        assert by_topic(run(golden[name], internal=True)["output"]) == topics, name
+        if name not in CHANGED_BY_KAFKAS_CACHE:
+            assert by_topic(run(golden[name], internal=True)["output"]) == topics, name
 
 
 class MovingDriver(TopologyTestDriver):

@@ -13,25 +13,24 @@ from ottla.streams.runtime.disk import FILE_NAME, TaskDatabase
 from ottla.streams.runtime.layout import TaskId
 from ottla.streams.runtime.snapshots import Snapshots
 from ottla.streams.runtime.state_directory import StateDirectory
-from tests.streams.compare import cases, differences
-from tests.streams.neutral import run
-
-DRIVER_ONLY = {"r1-156", "g102-2563", "g102-5962"}
-"""Kafka expires sessions by segment, and loses some deletes in versioned stores. Only our in-memory stores do too."""
+from tests.streams.compare import cases
+from tests.streams.neutral import Case, run
 
 
-def test_topologies_have_the_results_of_kafka_streams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_topologies_have_the_results_of_the_test_driver(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     databases: list[TaskDatabase] = []
 
     def make() -> TaskDatabase:
         databases.append(TaskDatabase(tmp_path / str(len(databases))))
         return databases[-1]
 
+    def result(case: Case) -> Case:
+        found = run(case, undone=())
+        return found | {"error": str(found.get("error", {}).get("thrown"))}
+
+    in_memory = [(case, result(case)) for case in cases()]
     monkeypatch.setattr(ottla.streams.core.state_manager, "MemoryEngines", make)
-    for case in cases():
-        if "store" in str(case["topology"]) or case["area"].startswith(("aggregat", "join", "session", "window")):
-            found = differences(case, run(case))
-            assert not found or case["case"] in DRIVER_ONLY, (case["case"], found)
+    assert [case["case"] for case, found in in_memory if found["stores"] and result(case) != found] == []
     for database in databases:
         database.close()
     assert databases

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.streams.compare import cases, differences
+from tests.streams.compare import CHANGED_BY_KAFKAS_CACHE, cases, differences
 from tests.streams.neutral import DIFFERENCES, Case, run
 
 CASES = {case["case"]: case for case in cases()}
@@ -26,7 +26,7 @@ DIFFERING = {
     "store-headers": "q40c q40e q40h q40-cached-c q40-cached-e q40-cached-h r1-248 g102-2422 g102-5962 g102-8008",
     "subscription-hash": "g102-3723 g103-3290",
     "triggered-headers": (
-        "q39b q39f q39-cached-b q39-cached-f q40b q40f q40-cached-b q40-cached-f g102-2563 g102-3039 g102-5526"
+        "q39b q39f q39-cached-b q39-cached-f q40b q40f q40-cached-b q40-cached-f g102-2563 g102-5526"
     ),
     "unmatched": "q02 stream-stream-outerJoin-2 stream-stream-asymmetric-1",
     "unnamed-materialized": "g103-1794 g103-3290 g103-4510",
@@ -35,13 +35,6 @@ DIFFERING = {
     "window-close": "q23 q23-memory q23-minutes q23-minutes-memory q23-replay g1-390",
 }
 """The cases in which each documented difference shows. All others are equal on the code that users run."""
-CHANGED_BY_KAFKAS_CACHE = {
-    "q20-cached": "late-session",
-    "q23-replay-cached": "window-close",
-    "sessions-no-grace-1-cached": "late-session",
-    "sessions-no-grace-2-cached": "late-session",
-}
-"""Kafka's cache keeps rows that have expired in its store, so these results differ from Kafka's own without a cache."""
 IS_OTHER_SET = "OTTLA_STREAMS_GOLDEN" in os.environ
 
 
