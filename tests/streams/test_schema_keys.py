@@ -64,10 +64,10 @@ class Setup:
     def stream(self, builder: StreamsBuilder, topic: str) -> Any:
         return builder.stream(topic, key_serde=serializers.avro(self.url, Key), value_serde=JSON)
 
-    def run(self, builder: StreamsBuilder) -> Streams:
+    def run(self, builder: StreamsBuilder, more: dict[str, str] | None = None) -> Streams:
         settings = {"processing.guarantee": "at_least_once", "commit.interval.ms": 50}
         lenient = {"deserialization.exception.handler": log_and_continue}
-        return Streams(builder.build(), self.lab.config() | settings | lenient)
+        return Streams(builder.build(), self.lab.config() | settings | lenient | (more or {}))
 
     def stops(self, builder: StreamsBuilder, text: str) -> None:
         streams = self.run(builder)
@@ -130,7 +130,7 @@ def test_tables_with_different_key_schemas_and_versions_are_joined(setup: Setup)
     builder.global_table(
         everywhere, Materialized(name="all"), key_serde=serializers.avro(setup.url, Key), value_serde=JSON
     )
-    with setup.run(builder) as streams:
+    with setup.run(builder, {"group.protocol": "streams", "processing.guarantee": "exactly_once_v2"}) as streams:
         until(lambda: rows(streams) == {n: [value, n] for n, value in expected.items()})
         assert rows(streams, "all") == expected
 

@@ -208,7 +208,8 @@ def _place(topology: Topology, config: StreamsConfig, group: list[SourceSpec], s
         and all(type(operator).__module__ in _TIMELESS for operator in users)
         and all((each := topology.stores[store]).kind == "key-value" and each.ttl_ms is None for store in stores)
     ):
-        topology.copartitioned.append({spec.name for spec in inputs})
+        if len(inputs) > 1:
+            topology.copartitioned.append({spec.name for spec in inputs})
         for spec in inputs:
             _repartition_table(topology, spec, placement)
     elif inputs:
@@ -216,9 +217,9 @@ def _place(topology: Topology, config: StreamsConfig, group: list[SourceSpec], s
         assert first.key_serde is not None
         has_plain_keys = any(spec.key_serde and registry_of(spec.key_serde) is None for spec in inputs)
         placement = WritersPlacement(
-            first.topics[0] if first.topics else "",
+            topic := first.topics[0] if first.topics else "",
             first.key_serde,
-            topology.stores[stores[0]].topic(config.application_id),
+            f"{config.application_id}-{topic}-placement",
             is_known=bool(sinks) or has_plain_keys,
         )
         for spec in inputs:
