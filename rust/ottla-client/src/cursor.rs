@@ -103,8 +103,12 @@ impl<B: AsRef<FetchedBatch>, D: AsRef<[u8]>> Cursor<B, D> {
         }
     }
 
-    /// Returns the leader epoch of the last record taken, or -1 before the first.
+    /// Returns the leader epoch of the last batch before `position`, or -1 if there is none.
     pub fn leader_epoch(&self) -> i32 {
-        self.leader_epoch
+        if self.is_empty() {
+            self.fetched.last_epoch
+        } else {
+            self.leader_epoch
+        }
     }
 }

@@ -120,6 +120,8 @@ pub struct Fetched<D> {
     unread: VecDeque<(Range<usize>, i64)>,
     /// The offset of the next fetch.
     pub next_offset: i64,
+    /// The leader epoch of the last valid batch, which may be a skipped one, or -1.
+    pub last_epoch: i32,
     /// Why the batch at `next_offset` is invalid, if it is. When `read_next` fails, it sets this and `next_offset`.
     pub error: Option<String>,
     /// The total bytes that decompressed batches have allocated so far, and that unusually many headers will.
@@ -136,7 +138,7 @@ impl<D: AsRef<[u8]>> Fetched<D> {
         let (mut unread, mut next_offset, mut error) = (VecDeque::new(), fetch_offset, None);
         let mut aborted = aborted.iter().peekable();
         let mut aborting = HashSet::new();
-        let mut position = 0;
+        let (mut position, mut last_epoch) = (0, -1);
         for batch in Batches::new(data.as_ref()) {
             let batch = match batch.and_then(|batch| batch.verify_crc().map(|()| batch)) {
                 Ok(batch) => batch,
@@ -160,6 +162,7 @@ impl<D: AsRef<[u8]>> Fetched<D> {
             position += batch.size_bytes();
             // Compaction removes records, so continue after the batch's last offset rather than its last record.
             next_offset = next_offset.max(batch.next_offset());
+            last_epoch = batch.partition_leader_epoch();
         }
         Self {
             data,
@@ -167,6 +170,7 @@ impl<D: AsRef<[u8]>> Fetched<D> {
             limit_bytes,
             unread,
             next_offset,
+            last_epoch,
             error,
             expanded_bytes: 0,
         }

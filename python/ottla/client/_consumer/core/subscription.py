@@ -194,7 +194,7 @@ class Subscription:
     def seek(self, partition: TopicPartition, offset: int, *, leader_epoch: int = -1) -> None:
         """Set a partition's position and drop its buffered records. Raise `KeyError` if it is not assigned."""
         state = self.state(partition)
-        state.leader_epoch, state.taken_offset = leader_epoch, -1
+        state.leader_epoch, state.validated_epoch, state.taken_offset = leader_epoch, -1, -1
         state.position = state.fetch_offset = state.safe_offset = offset
         state.reset = state.buffered = state.in_doubt = None
         self.mark_uncommitted([partition])
@@ -312,6 +312,7 @@ class Subscription:
             state.buffered = records
         elif state.position != state.fetch_offset:
             state.position, self._uncommitted[partition] = state.fetch_offset, None
+            state.leader_epoch = records.leader_epoch
         self.touch(partition)
 
     def on_validated(self, partition: TopicPartition, leader_epoch: int, end_offset: int, reset: OffsetReset) -> None:
@@ -390,7 +391,7 @@ class Subscription:
             left_bytes -= records.expanded_bytes - before_bytes
             state.position = state.taken_offset = records.position
             self._uncommitted[partition] = None
-            if taken:
+            if records.leader_epoch >= 0:
                 state.leader_epoch = records.leader_epoch
             if records.is_empty and records.error is None:
                 state.buffered, self.is_changed = None, True
