@@ -83,9 +83,9 @@ class Interrupted:
 
 
 def commit_next(commits: Commits, count: int) -> None:
-    numbers = range(first := commits.next_offset or 0, first + count)
+    numbers = range(first := commits.position.offset if commits.position else 0, first + count)
     files = {f"{odd}/{first}+{count}.json": b"".join(b"%d\n" % n for n in numbers[odd::2]) for odd in (0, 1)}
-    commits.commit(files, numbers.stop)
+    commits.commit(files, api.Position(numbers.stop))
 
 
 @pytest.mark.parametrize("event", ["crash", "lost answer", "rival", "fast rival"])
@@ -108,7 +108,9 @@ def test_each_record_is_in_one_file_whichever_step_is_interrupted(
                 with suppress(*([api.RetriableError] if event == "lost answer" else [])):
                     commit_next(commits, 4)
         commit_next(last := Commits(LocalStore(root), ".log"), 3)
-        assert sorted(rows_of({str(f): f.read_bytes() for f in root.glob("*/*.json")})) == list(range(last.next_offset))
+        assert sorted(rows_of({str(f): f.read_bytes() for f in root.glob("*/*.json")})) == list(
+            range(last.position.offset)
+        )
         assert len(list(root.glob(".log/*"))) == 1
     assert store.left > 0, "some steps were never interrupted"
 
@@ -126,11 +128,11 @@ def test_a_new_connector_keeps_the_files_of_a_deleted_topic(tmp_path: Path) -> N
 
 
 def test_a_recreated_topic_is_written_from_its_beginning_under_new_names(tmp_path: Path) -> None:
-    for topic_id, first, resumes_at in (("A", 0, None), ("B", 0, 0), ("B", 2, 2)):
+    for topic_id, first, stored in (("A", 0, None), ("B", 0, (2, -1, "A", None)), ("B", 2, (2, -1, "B", None))):
         task = LocalTask(LocalConfig(directory=str(tmp_path)), context := Context("c", 0))
         context.known_ids["t"] = topic_id
         task.start()
-        assert task.open([PARTITION]).get(PARTITION) == resumes_at
+        assert task.open([PARTITION]).get(PARTITION) == stored
         task.put(records_of([topic_id] * 4)[first : first + 2])
         task.finish([PARTITION])
         task.flush()

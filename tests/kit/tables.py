@@ -20,7 +20,7 @@ from pyiceberg.table import StaticTable
 
 from ottla._objects.directory import DirectoryStore
 from ottla._objects.store import StoreError
-from ottla.connect.api import RetriableError, Schema, SinkRecord, TopicPartition
+from ottla.connect.api import Position, RetriableError, Schema, SinkRecord, TopicPartition
 from ottla.connect.connectors.iceberg.config import IcebergConfig
 from ottla.connect.connectors.iceberg.task import IcebergTask
 from ottla.connect.runtime.sink import Context
@@ -155,7 +155,7 @@ class Writer:
         self.context.assignment = frozenset(self._partitions)
         self.task = IcebergTask(Config(topics=("t",), location=store.url, **settings), self.context)
         self.task.background = Inline()
-        self._positions: dict[TopicPartition, int] | None = None
+        self._positions: dict[TopicPartition, Position] | None = None
 
     def __enter__(self) -> Writer:
         self.task.start()
@@ -167,10 +167,14 @@ class Writer:
     def read(self, count: int = 10**9) -> None:
         """Pass up to `count` records of each partition to the task."""
         if self._positions is None or self.task.must_reopen:
-            self._positions = dict.fromkeys(self._partitions, 0) | dict(self.task.open(self._partitions))
+            self._positions = dict.fromkeys(self._partitions, Position(0, -1, "id")) | dict(
+                self.task.open(self._partitions)
+            )
             self.task.must_reopen = False
             self.task.advance(self._positions)
-        read = [r for p, at in self._positions.items() for r in self._topic.partitions[p.partition][at : at + count]]
+        read = [
+            r for p, at in self._positions.items() for r in self._topic.partitions[p.partition][at.offset :][:count]
+        ]
         place = {"topic": "t", "original_topic": "t", "timestamp_ms": self.timestamp_ms}
         self.task.put(
             [
@@ -191,7 +195,9 @@ class Writer:
             if self.task.must_reopen:
                 return
             self.task.put(self.task.postponed)
-        self._positions |= {TopicPartition("t", record.partition): record.offset + 1 for record in read}
+        self._positions |= {
+            TopicPartition("t", record.partition): Position(record.offset + 1, -1, "id") for record in read
+        }
         self.task.advance(self._positions)
 
     def flush(self) -> None:

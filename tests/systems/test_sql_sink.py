@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from datetime import date, datetime
 from decimal import Decimal
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from ottla.connect.api import (
     STRING,
     ConfigError,
     ConnectError,
+    Position,
     SinkRecord,
     TopicPartition,
     struct,
@@ -187,12 +189,24 @@ def test_the_stored_offsets_of_a_recreated_topic_are_not_used(server: Any) -> No
     with sink(server, **APPEND) as task:
         task.context.known_ids["t"] = "first"
         task.put(records((None, {"n": 1}), (None, {"n": 2})))
-        assert task.open([partition]) == {partition: 2}
+        assert task.open([partition]) == {partition: Position(2, -1, "first")}
         task.context.known_ids["t"] = "second"
-        assert task.open([partition]) == {}
         task.put(records((None, {"n": 3})))
-        assert task.open([partition]) == {partition: 1}
+        assert task.open([partition]) == {partition: Position(1, -1, "second")}
     assert logged(server) == [1, 2, 3]
+
+
+def test_the_records_of_a_restored_log_are_not_skipped_as_duplicates(server: Any) -> None:
+    def in_epoch(epoch: int, *numbers: int) -> list[SinkRecord]:
+        made = records(*((None, {"n": number}) for number in numbers))
+        return [record.derive(consumed=SimpleNamespace(leader_epoch=epoch)) for record in made]
+
+    with sink(server, **APPEND) as task:
+        task.put(in_epoch(0, 1, 2))
+        task.put(in_epoch(0, 1, 2))
+        with pytest.raises(ConnectError, match=r"t-0 was truncated or restored .* next_offset = 0"):
+            task.put(in_epoch(1, 3, 4, 5))
+    assert logged(server) == [1, 2]
 
 
 def test_a_replay_knows_which_records_write_the_same_row(server: Any) -> None:

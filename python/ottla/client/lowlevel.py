@@ -3,7 +3,8 @@
 Applications need only `ottla.client`. This module adds:
 
 - Requests: `Network` (the `network` attribute of an open client) sends any Kafka request. `fetch`, `records_of`,
-  `list_offsets` and `FETCH_VERSION_MAX` read a partition without a consumer.
+  `list_offsets` and `FETCH_VERSION_MAX` read a partition without a consumer. `check_positions` finds
+  the stored positions that belong to another history.
 - Custom group protocols: `ClassicMember` drives the state machine `Membership` (with `MemberState`, `Outcome` and
   the clock `now_ms`). `Assignor`, `Subscriptions`, `MemberSubscription`, `decode_subscription` and
   `MalformedSubscription` cover the embedded consumer protocol.
@@ -27,9 +28,9 @@ from ottla._common.lazy import lazy_exports
 __all__ = [
     "ADMIN", "Assignor", "CONSUMER", "ClassicMember", "Event", "FETCH_VERSION_MAX", "MalformedSubscription",
     "MemberState", "MemberSubscription", "Membership", "Network", "Outcome", "PRODUCER", "Subscriptions", "Table",
-    "Tasks", "block", "check_compacted", "create_service_topic", "discard_cancelled_errors", "decode_subscription",
-    "fetch", "known_timestamp", "list_offsets", "now_ms", "partition_for", "record_batch", "records_of",
-    "submit", "default_security_settings", "wait_for_schema",
+    "Tasks", "block", "check_compacted", "check_positions", "create_service_topic", "discard_cancelled_errors",
+    "decode_subscription", "fetch", "known_timestamp", "list_offsets", "now_ms", "partition_for", "record_batch",
+    "records_of", "submit", "default_security_settings", "wait_for_schema",
 ]  # fmt: skip
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from ottla.client._environment import default_security_settings
     from ottla.client._network.network import Network
     from ottla.client._network.peek import FETCH_VERSION_MAX, fetch, list_offsets, records_of
+    from ottla.client._network.positions import check_positions
     from ottla.client._network.signal import Event, block
     from ottla.client._network.thread import Tasks, submit
     from ottla.client._producer.partitioner import partition_for
@@ -70,6 +72,7 @@ else:
             "ottla.client._environment": "default_security_settings",
             "ottla.client._network.network": "Network",
             "ottla.client._network.peek": "FETCH_VERSION_MAX fetch list_offsets records_of",
+            "ottla.client._network.positions": "check_positions",
             "ottla.client._network.signal": "Event block",
             "ottla.client._network.thread": "Tasks submit",
             "ottla.client._producer.partitioner": "partition_for",

@@ -460,8 +460,14 @@ class Consumer(Generic[K, V]):
         Raises:
             KeyError: The partition is not assigned.
         """
-    def seek(self, partition: TopicPartition, offset: int) -> None:
+    def seek(self, partition: TopicPartition, offset: int, *, leader_epoch: int = -1) -> None:
         """Continue reading a partition at `offset`.
+
+        Args:
+            partition: An assigned partition.
+            offset: The next offset to read.
+            leader_epoch: The leader epoch of the record before it. With that, the consumer detects that the log was
+                truncated or restored since, and handles it as `auto_offset_reset` says (KIP-320).
 
         Raises:
             KeyError: The partition is not assigned.

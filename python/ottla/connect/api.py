@@ -40,6 +40,7 @@ from copy import copy
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar
 
+from ottla._common.position import Position
 from ottla._common.topic_partition import TopicPartition
 from ottla.connect.schema import (
     BOOLEAN,
@@ -68,6 +69,7 @@ from ottla.connect.settings import ConfigError, Secret, Setting
 C = TypeVar("C")
 Json = Mapping[str, Any]
 """A JSON object. Source partitions and offsets are stored in this form."""
+Positions = Mapping[TopicPartition, Position | int]
 
 
 class ConnectError(Exception):
@@ -302,9 +304,11 @@ class SinkContext(TaskContext, Protocol):
     def topic_ids(self) -> Mapping[str, str]:
         """The id of each consumed topic, by name (KIP-516).
 
-        Store it with each offset, because the offsets of a recreated topic start again at 0.
         When a topic is recreated, its partitions are closed and opened again.
         """
+
+    def position_after(self, record: SinkRecord) -> Position:
+        """Return the position to store with a record's data, for `SinkTask.open`."""
 
     def report(self, record: SinkRecord, error: Exception) -> None:
         """Report a record that the target system rejects (KIP-610).
@@ -435,17 +439,19 @@ class SinkTask(Generic[C]):
         """
         return None
 
-    def open(
-        self, partitions: Sequence[TopicPartition]
-    ) -> Awaitable[Mapping[TopicPartition, int] | None] | Mapping[TopicPartition, int] | None:
+    def remedy(self, partition: TopicPartition, shared_offset: int) -> str:
+        """Say how to go on if a stored position is from another history, which differs from this offset on."""
+        return f"remove the target's data from offset {shared_offset} on, and set its stored offset to that"
+
+    def open(self, partitions: Sequence[TopicPartition]) -> Awaitable[Positions | None] | Positions | None:
         """Handle newly assigned partitions.
 
         Args:
             partitions: The partitions added to this task's assignment.
 
         Returns:
-            The offsets to resume from, for exactly-once delivery to a target that stores offsets with the data. `None`
-            resumes from the committed offsets.
+            The positions that the target stores with its data, for exactly-once delivery. `None` resumes from the
+            committed offsets. A recreated topic is read from its start. Another history fails the task.
 
         Raises:
             RetriableError: The call should be retried after a backoff. Any other exception fails the task.
@@ -582,7 +588,7 @@ class Connector(Generic[C]):
 __all__ = [
     "BOOLEAN", "BYTES", "DATE", "DECIMAL", "FLOAT32", "FLOAT64", "INT8", "INT16", "INT32", "INT64", "STRING", "TIME",
     "TIMESTAMP", "ConfigError", "ConnectError", "ConnectRecord", "Connector", "DataError", "Field", "Header",
-    "RetriableError", "Schema", "SchemaType", "Secret", "Setting", "SinkContext", "SinkRecord", "SinkTask",
-    "SourceContext", "SourceRecord", "SourceTask", "SourceValues", "TaskContext", "TopicPartition", "array", "map_of",
-    "optional", "struct",
+    "Position", "RetriableError", "Schema", "SchemaType", "Secret", "Setting", "SinkContext", "SinkRecord",
+    "SinkTask", "SourceContext", "SourceRecord", "SourceTask", "SourceValues", "TaskContext", "TopicPartition", "array",
+    "map_of", "optional", "struct",
 ]  # fmt: skip

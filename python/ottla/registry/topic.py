@@ -91,7 +91,10 @@ class SchemasTopic:
             while True:
                 records = await consumer.poll(timeout_ms=POLL_TIMEOUT_MS if self.ready.is_set() else 10)
                 if topic_id is not None and consumer.network.view.topic_id(self._topic) not in (None, topic_id):
-                    await self._serve_from_memory()
+                    await self._serve_from_memory("deleted and created again")
+                position = records[0].offset if records else consumer.position(self._partition)
+                if position is not None and position < self._next_offset:
+                    await self._serve_from_memory("truncated or restored")
                 for record in records:
                     self._replay(record.key, record.value)
                     self._next_offset = record.offset + 1
@@ -100,10 +103,10 @@ class SchemasTopic:
                 if (consumer.position(self._partition) or 0) >= end:
                     self.ready.set()
 
-    async def _serve_from_memory(self) -> None:
+    async def _serve_from_memory(self, event: str) -> None:
         """Stop replaying a topic that has replaced the original one: its ids may stand for other schemas."""
         self._loss = (
-            f"The topic {self._topic} was deleted and created again, so this registry holds the only copy of its "
+            f"The topic {self._topic} was {event}, so this registry may hold the only copy of its "
             "schemas and accepts no changes. Save GET /schemas?deleted=true before you restart it"
         )
         if not self.ready.is_set():

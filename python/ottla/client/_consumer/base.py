@@ -147,15 +147,21 @@ class ConsumerBase(Client):
         return None if position is None or end_offset < 0 else max(0, end_offset - position)
 
     @locked
-    def seek(self, partition: TopicPartition, offset: int) -> None:
+    def seek(self, partition: TopicPartition, offset: int, *, leader_epoch: int = -1) -> None:
         """Continue reading a partition at `offset`.
+
+        Args:
+            partition: An assigned partition.
+            offset: The next offset to read.
+            leader_epoch: The leader epoch of the record before it. With that, the consumer detects that the log was
+                truncated or restored since, and handles it as `auto_offset_reset` says (KIP-320).
 
         Raises:
             KeyError: The partition is not assigned.
             ValueError: The offset is negative or exceeds 63 bits.
         """
         (partition,) = topic_partitions([partition])
-        self._subscription.seek(partition, checked_offset(offset))
+        self._subscription.seek(partition, checked_offset(offset), leader_epoch=leader_epoch)
         self._subscription.state(partition).topic_id = None  # the offset refers to the topic that exists now
 
     async def seek_to_time(self, timestamp_ms: int, partitions: Collection[TopicPartition] | None = None) -> None:

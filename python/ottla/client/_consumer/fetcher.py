@@ -20,17 +20,13 @@ import anyio
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import FetchedRecords
 from ottla._protocol.messages.fetch import FetchResponse
-from ottla._protocol.messages.offset_for_leader_epoch import (
-    OffsetForLeaderEpochRequest,
-    OffsetForLeaderEpochResponse,
-    OffsetForLeaderPartition,
-    OffsetForLeaderTopic,
-)
+from ottla._protocol.messages.offset_for_leader_epoch import OffsetForLeaderEpochResponse
 from ottla._protocol.versions import ApiKey
 from ottla.client._consumer.core.fetch_session import LOST, FetchPosition, FetchSession
 from ottla.client._consumer.core.subscription import OffsetReset, PartitionState, Subscription
 from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.network import RETRY_BACKOFF_MS, Network
+from ottla.client._network.positions import epoch_request
 from ottla.client._network.thread import Tasks, log
 from ottla.errors import ErrorCode, KafkaError
 
@@ -311,20 +307,10 @@ class Fetcher:
 
     async def _validate(self, leader: int, partitions: list[TopicPartition]) -> None:
         """Check that a new leader's log contains the records read from the previous leader."""
-        topics: dict[str, list[OffsetForLeaderPartition]] = {}
         epochs = {at: self._network.view.leader_epoch(at) for at in partitions}
         states = self._subscription.partitions
         positions = {at: states[at].position for at in partitions if at in states}
-        for at in positions:
-            row = OffsetForLeaderPartition(
-                partition=at.partition,
-                current_leader_epoch=epochs[at],
-                leader_epoch=self._subscription.partitions[at].leader_epoch,
-            )
-            topics.setdefault(at.topic, []).append(row)
-        request = OffsetForLeaderEpochRequest(
-            replica_id=-1, topics=tuple(OffsetForLeaderTopic(topic=t, partitions=tuple(ps)) for t, ps in topics.items())
-        )
+        request = epoch_request({at: (epochs[at], states[at].leader_epoch) for at in positions})
         error: KafkaError | None = None
         try:
             response: OffsetForLeaderEpochResponse = await self._network.send(
@@ -337,6 +323,9 @@ class Fetcher:
                         continue
                     if data.error_code is ErrorCode.NONE:
                         self._subscription.on_validated(at, epochs[at], data.end_offset, self._options.reset)
+                        if data.end_offset < (positions[at] or 0):
+                            text = "%s was truncated or restored: resuming at offset %d instead of %d"
+                            log.warning(text, at, data.end_offset, positions[at])
                     else:
                         self._on_rejected(at, data.error_code)
             if any(data.error_code for topic in response.topics for data in topic.partitions):

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from ottla._common.iso_times import parse_datetime
+from ottla._common.position import restores_of
 from ottla.connect.api import DataError, SinkContext, SinkRecord
 from ottla.connect.convert.text import text_of
 
@@ -39,10 +40,14 @@ def filled(template: str, record: SinkRecord, escape: Callable[[str], str] = str
 
 
 def record_id(record: SinkRecord, context: SinkContext, separator: str) -> str:
-    """Join a record's topic, partition, offset and topic id. Without the id, a recreated topic would repeat them."""
-    topic_id = context.topic_ids.get(record.original_topic)
+    """Join a record's topic, partition, offset and topic id, and its leader epoch after a restore.
+
+    A recreated topic and a restored one repeat the first three.
+    """
+    _, leader_epoch, topic_id, _ = context.position_after(record)
     place = f"{record.original_topic}{separator}{record.original_partition}{separator}{record.offset}"
-    return f"{place}{separator}{topic_id}" if topic_id else place
+    place += f"{separator}{topic_id}" if topic_id else ""
+    return f"{place}{separator}{leader_epoch}" if restores_of(leader_epoch) else place
 
 
 def time_of(record: SinkRecord, field: str | None) -> datetime:

@@ -244,6 +244,12 @@ class _Sink:
         # A target that stores offsets is already past the records' original offsets, so use their offsets in the
         # dead-letter topic instead.
         if kept is not None:
+            ids = self._context.known_ids
+            kept = {
+                at: stored.offset
+                for at, stored in sink.positions_of(kept).items()
+                if stored.is_in_topic(ids.get(at.topic))
+            }
             records = [
                 r.derive(original_topic=read.topic, original_partition=read.partition, offset=read.offset)
                 for r in records

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import logging
 import math
 import time
@@ -12,9 +11,11 @@ from typing import Any, Protocol
 
 import trio
 
+from ottla._common.position import Position, topic_id_text
 from ottla._common.topics import is_valid_name
 from ottla.client import Consumer, OffsetAndMetadata, TopicPartition, TopicView
-from ottla.connect.api import SinkRecord, SinkTask
+from ottla.client.lowlevel import check_positions
+from ottla.connect.api import ConnectError, SinkRecord, SinkTask
 from ottla.connect.pipeline import Converters, StageError, Transforms
 from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
 from ottla.connect.runtime.clients import open_admin
@@ -55,7 +56,12 @@ class Worker(Protocol):
 
 def topic_ids_of(views: Iterable[TopicView]) -> dict[str, str]:
     """Return the topics' ids by name, in the form that Kafka's tools print. Brokers before Kafka 2.8 have none."""
-    return {v.name: base64.urlsafe_b64encode(v.topic_id.bytes).decode().rstrip("=") for v in views if v.topic_id}
+    return {view.name: text for view in views if (text := topic_id_text(view.topic_id))}
+
+
+def positions_of(opened: Mapping[TopicPartition, Position | int] | None) -> dict[TopicPartition, Position]:
+    """Normalize the result of `SinkTask.open`. A target that can store only an offset is not checked."""
+    return {partition: Position(at) if isinstance(at, int) else at for partition, at in (opened or {}).items()}
 
 
 class Context:
@@ -71,6 +77,7 @@ class Context:
         self.deferred: list[SinkRecord] = []
         self.defer_at = math.inf
         self.known_ids: dict[str, str] = {}
+        self.cluster_id: str | None = None
         self.uses_ids = False
         """Whether the task has read `topic_ids`, which must then be right for every record."""
 
@@ -78,6 +85,10 @@ class Context:
     def topic_ids(self) -> Mapping[str, str]:
         self.uses_ids = True
         return self.known_ids
+
+    def position_after(self, record: SinkRecord) -> Position:
+        leader_epoch = getattr(record.consumed, "leader_epoch", -1)  # a replayed dead letter has none
+        return Position(record.offset + 1, leader_epoch, self.topic_ids.get(record.original_topic), self.cluster_id)
 
     def request_commit(self) -> None:
         self.wants_commit = True
@@ -274,10 +285,12 @@ class SinkRunner:
                 await self._call(self._task.put, [])
             await self._call(self._task.close, partitions)
         context.known_ids |= ids
+        context.cluster_id = network.view.cluster_id
         if partitions:
             self._offsets = {p: at for p, at in self._offsets.items() if p.topic not in recreated}
             self._committed = {}
-            self._seek(dict.fromkeys(partitions, 0) | (await self._call(self._task.open, partitions) or {}))
+            self._seek(dict.fromkeys(partitions, 0))
+            await self._resume(partitions)
         return partitions
 
     async def _pause(self, seconds: float) -> None:
@@ -297,9 +310,18 @@ class SinkRunner:
             self._nursery.start_soon(self._hold, partition, self._holds[partition])
         self._context.assignment = frozenset(self._holds)
         await self._worker.on_member(self._consumer.group_id, self._consumer.identity()[1])
-        found: Mapping[TopicPartition, int] = await self._call(self._task.open, new) or {}
-        self._seek(found)
-        return found
+        return await self._resume(new)
+
+    async def _resume(self, partitions: Sequence[TopicPartition]) -> Collection[TopicPartition]:
+        """Open partitions in the task, seek to the positions that its target stores, and return those partitions."""
+        stored = positions_of(await self._call(self._task.open, partitions))
+        for partition, found in (await self._request(partial(check_positions, self._consumer.network, stored))).items():
+            if not found.is_recreated:
+                raise ConnectError(f"{found.reason}: {self._task.remedy(partition, found.shared_offset)}")
+            stored[partition] = Position(0)
+        for partition, position in stored.items():
+            self._seek({partition: position.offset}, position.leader_epoch)
+        return stored
 
     async def _hold(self, partition: TopicPartition, hold: trio.CancelScope) -> None:
         """Delay the partition's reassignment to another task until `_close` cancels the hold."""
@@ -330,10 +352,10 @@ class SinkRunner:
             self._closed.add(partition)
         self._context.assignment = frozenset(self._holds)
 
-    def _seek(self, offsets: Mapping[TopicPartition, int]) -> None:
+    def _seek(self, offsets: Mapping[TopicPartition, int], leader_epoch: int = -1) -> None:
         for partition in offsets.keys() & self._holds.keys() & set(self._consumer.assignment()):
-            self._consumer.seek(partition, offsets[partition])
-            self._offsets[partition] = OffsetAndMetadata(offsets[partition])
+            self._consumer.seek(partition, offsets[partition], leader_epoch=leader_epoch)
+            self._offsets[partition] = OffsetAndMetadata(offsets[partition], leader_epoch)
             if self._merge is not None:
                 self._merge.remove([partition])
 

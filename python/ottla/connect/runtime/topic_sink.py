@@ -13,8 +13,10 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from ottla._common.position import Position
 from ottla._native import RecordSlice
 from ottla.client import EARLIEST, Consumer, OffsetsClient, TopicPartition
+from ottla.client.lowlevel import check_positions
 from ottla.connect.api import ConnectError, SinkRecord, SinkTask
 from ottla.connect.convert.json import JsonConverter
 from ottla.connect.convert.primitive import BytesConverter, StringConverter
@@ -44,8 +46,8 @@ T = TypeVar("T")
 class TopicSinkTask(SinkTask[C]):
     """A sink task for `TopicSinkRunner`.
 
-    `open` receives all partitions of the topic, and returns the stored offsets, or none for a new target. `flush` is
-    called when the task requests a commit. It returns no offsets, because it writes all records.
+    `open` receives all partitions of the topic, and returns the stored positions, or none for a new target. `flush`
+    is called when the task requests a commit. It returns no offsets, because it writes all records.
 
     Attributes:
         stops_at_error: Whether `put` must ignore the records after one that it reports, because the task will fail.
@@ -56,10 +58,6 @@ class TopicSinkTask(SinkTask[C]):
     stops_at_error = False
     must_reopen = False
     postponed: Sequence[SinkRecord] = ()
-
-    def stored_topic_id(self, topic: str) -> str | None:
-        """Return the id of the topic to which the stored offsets refer."""
-        raise NotImplementedError
 
     def on_data_loss(self, problem: str) -> None:
         """Raise `ConnectError`, or return to continue with the records that the topic still has."""
@@ -74,7 +72,7 @@ class TopicSinkTask(SinkTask[C]):
         """
         raise NotImplementedError
 
-    def advance(self, positions: Mapping[TopicPartition, int]) -> None:
+    def advance(self, positions: Mapping[TopicPartition, Position]) -> None:
         """Note that all records before these offsets are handled, also those that did not reach the task."""
         raise NotImplementedError
 
@@ -163,14 +161,15 @@ class TopicSinkRunner:
                 await trio.sleep(LINGER_S)
         await self._commit()
 
-    def _positions(self) -> dict[TopicPartition, int]:
-        return {partition: at.offset for partition, at in self._consumer.positions().items()}
+    def _positions(self) -> dict[TopicPartition, Position]:
+        ids = self._context.known_ids.get(self._topic), self._context.cluster_id
+        return {p: Position(at.offset, at.leader_epoch, *ids) for p, at in self._consumer.positions().items()}
 
     def _is_at(self, ends: Mapping[TopicPartition, int] | None) -> bool:
         if ends is None or not self._partitions:
             return False
         positions = self._positions()
-        return all(positions.get(partition, -1) >= end for partition, end in ends.items())
+        return all(partition in positions and positions[partition].offset >= end for partition, end in ends.items())
 
     async def _read(self) -> int:
         """Pass one batch to the task, and return the number of its records."""
@@ -210,7 +209,7 @@ class TopicSinkRunner:
         partitions = [TopicPartition(topic, number) for number in range(count)]
         if self._partitions and topic_id == known_ids[topic]:
             if added := partitions[len(self._partitions) :]:
-                await self._assign(partitions, dict.fromkeys(added, 0))
+                await self._assign(partitions, dict.fromkeys(added, Position(0)))
             return True
         await self._commit()
         if (known_ids.get(topic) or topic_id) != topic_id:
@@ -222,41 +221,45 @@ class TopicSinkRunner:
         self._partitions = []
         await self._consumer.assign([])
         self._context.known_ids[self._topic] = topic_id
-        stored: dict[TopicPartition, int] = await self._call(self._task.open, partitions) or {}
-        stored_id = self._task.stored_topic_id(self._topic)
-        if stored_id and topic_id and stored_id != topic_id:
-            self._task.on_data_loss(
-                f"the topic {self._topic} was deleted and created again: its id is {topic_id}, and the stored offsets "
-                f"refer to {stored_id}"
-            )
-            stored = {}
-        # A partition that was added after the last commit began at 0, whatever its log start is now.
-        offsets = dict.fromkeys(partitions, 0) | stored if stored else await self._starts(partitions)
-        await self._assign(partitions, offsets)
+        self._context.cluster_id = self._consumer.network.view.cluster_id
+        stored: dict[TopicPartition, Position] = await self._call(self._task.open, partitions) or {}
+        if stored:  # a partition that was added after the last commit began at 0, whatever its log start is now
+            stored = dict.fromkeys(partitions, Position(0)) | stored | await self._after_divergence(stored)
+        if not stored or not all(position.is_in_topic(topic_id) for position in stored.values()):
+            stored = {partition: Position(offset) for partition, offset in (await self._starts(partitions)).items()}
+        await self._assign(partitions, stored)
+
+    async def _after_divergence(self, positions: Mapping[TopicPartition, Position]) -> dict[TopicPartition, Position]:
+        """Report the positions that belong to another history, and return the ends of the shared past instead."""
+        diverged = await check_positions(self._consumer.network, positions)
+        for reason in dict.fromkeys(found.reason for found in diverged.values()):
+            self._task.on_data_loss(reason)
+        return {p: positions[p]._replace(offset=at.shared_offset, leader_epoch=-1) for p, at in diverged.items()}
 
     async def _starts(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int]:
         found = await OffsetsClient(self._consumer.network).list_offsets(dict.fromkeys(partitions, EARLIEST))
         return {partition: listed.offset for partition, listed in found.items()}
 
-    async def _assign(self, partitions: list[TopicPartition], offsets: Mapping[TopicPartition, int]) -> None:
+    async def _assign(self, partitions: list[TopicPartition], positions: Mapping[TopicPartition, Position]) -> None:
         await self._consumer.assign(partitions)
         self._partitions, self._context.assignment = partitions, frozenset(partitions)
-        self._seek(offsets)
-        await self._call(self._task.advance, offsets)
+        self._seek(positions)
+        await self._call(self._task.advance, {p: at for p, at in self._positions().items() if p in positions})
 
-    def _seek(self, offsets: Mapping[TopicPartition, int]) -> None:
-        for partition in offsets.keys() & self._partitions:
-            self._consumer.seek(partition, offsets[partition])
+    def _seek(self, positions: Mapping[TopicPartition, Position]) -> None:
+        for partition in positions.keys() & self._partitions:
+            self._consumer.seek(partition, positions[partition].offset, leader_epoch=positions[partition].leader_epoch)
 
     async def _on_out_of_range(self, error: KafkaError) -> None:
         await self._commit()
         if not await self._follow_topic():
             return
         starts, ends = await self._starts(self._partitions), await self._consumer.end_offsets()
-        positions, resumed = self._positions(), {}
+        positions = self._positions()
         if len(positions) < len(self._partitions):  # the consumer saw another id, which this broker does not know yet
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID, str(error))
-        for partition, at in positions.items():
+        resumed = await self._after_divergence(positions)
+        for partition, (at, *_) in (positions | resumed).items():
             if at < starts[partition]:
                 problem = f"the offsets {at} to {starts[partition] - 1} were deleted before they were read"
             elif at > ends[partition]:
@@ -264,8 +267,8 @@ class TopicSinkRunner:
             else:
                 continue
             self._task.on_data_loss(f"{partition}: {problem}")
-            resumed[partition] = min(max(at, starts[partition]), ends[partition])
-        if not resumed:  # a new leader's log has diverged, and has grown past the position since then
+            resumed[partition] = Position(min(max(at, starts[partition]), ends[partition]))
+        if not resumed:  # the log was truncated, and has grown past a position whose epoch is unknown
             self._task.on_data_loss(str(error))
         self._seek(resumed or positions)
 
@@ -326,7 +329,7 @@ class TopicSinkRunner:
         if self._task.must_reopen:
             self._task.must_reopen, self._partitions = False, []
         elif self._has_group and (stored := await self._call(self._task.open, self._partitions)):
-            self._consumer.commit_nowait(stored)
+            self._consumer.commit_nowait({partition: at.offset for partition, at in stored.items()})
 
     async def _call(self, method: Callable[..., Any], *args: Any) -> Any:
         return await self._retries(partial(self._calls, method, *args), self._pause)

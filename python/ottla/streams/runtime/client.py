@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import anyio
 
+from ottla._common.position import restores_of
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import RecordSlice
 from ottla.client import (
@@ -80,6 +81,8 @@ class Changelog(NamedTuple):
     delete_retention_ms: int
     marker: tuple[str, int] = ("", 0)
     """The result of `changelog_marker`."""
+    restores: int = 0
+    """Changes when the cluster is restored, after which the same offsets hold other records."""
 
 
 class ThreadClient:
@@ -253,8 +256,9 @@ class ThreadClient:
             marker = changelog_marker(self.network.view.cluster_id, topic.name, topic.topic_id)
             for partition, (first, end) in bounds.items():
                 if partition.topic == topic.name:
+                    restores = restores_of(topic.partitions[partition.partition].leader_epoch)
                     found[partition] = Changelog(
-                        first, end, str(topic.topic_id), self._retention_ms[topic.name], marker
+                        first, end, str(topic.topic_id), self._retention_ms[topic.name], marker, restores
                     )
         return found
 

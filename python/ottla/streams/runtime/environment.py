@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
-from ottla.client import NewTopic, TopicPartition
+from ottla._common.position import restores_of
+from ottla.client import NewTopic, TopicPartition, TopicView
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError
 from ottla.streams.node_specs import SourceSpec
@@ -57,6 +58,11 @@ class Restoration:
         return self.elapsed_ms * self.remaining_records // self.restored_records
 
 
+def restores_in(topic: TopicView) -> int:
+    """Return a number that grows with each restore of a topic's cluster."""
+    return restores_of(max((partition.leader_epoch for partition in topic.partitions.values()), default=0))
+
+
 class Environment:
     """The topology, settings, state directory and task layout of one instance."""
 
@@ -87,6 +93,8 @@ class Environment:
         self.assigned: Assigned | None = None
         """The tasks of all members, as of the last rebalance."""
         self.thread_count = settings.threads
+        self.restores: dict[str, int] = {}
+        """By topic, the result of `restores_in` at startup."""
         self.topic_ids: dict[str, uuid.UUID | None] = {}
         """The ids that the input topics and the internal topics had when this instance first used them."""
         self._prototypes: dict[str, Any] = {}
@@ -144,6 +152,7 @@ class Environment:
         for name in {*layout.topics, *layout.internal, *self.topology.global_topics} - matched:
             if name in client.network.view.topics:
                 self.topic_ids.setdefault(name, client.network.view.topic_id(name))
+                self.restores.setdefault(name, restores_in(client.network.view.topics[name]))
 
     def _check_renumbered(self, layout: Layout, existing: Collection[str]) -> None:
         """Raise StreamsError if a store would start empty only because its generated name has changed."""

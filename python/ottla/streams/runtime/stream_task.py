@@ -118,6 +118,7 @@ class StreamTask:
         """Open the local file if it is usable, or else a snapshot, or else an empty database."""
         environment = self._environment
         facts = {f"id of {p.topic}": found.topic_id for p, found in changelogs.items()}
+        facts |= {f"history of {p.topic}": str(found.restores) for p, found in changelogs.items()}
         facts |= {f"format of {store}": environment.store_format(store) for store in environment.stores(self.task_id)}
         database = self._database = TaskDatabase(directory, node=node)
         self._wipe_if_unusable(database, changelogs, facts)

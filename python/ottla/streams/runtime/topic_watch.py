@@ -1,4 +1,4 @@
-"""Detects topics that were deleted, recreated or expanded under a running instance. Runs on the client thread."""
+"""Detects topics that were deleted, recreated, restored or expanded under a running instance, on the client thread."""
 
 from __future__ import annotations
 
@@ -11,16 +11,20 @@ import anyio
 from ottla.errors import ErrorCode, KafkaError
 from ottla.streams.errors import StreamsError
 from ottla.streams.runtime.client import ThreadClient
-from ottla.streams.runtime.environment import Environment
+from ottla.streams.runtime.environment import Environment, restores_in
 
 INTERVAL_MS: Final = 3_000
 CONFIRM_S: Final = 1.0
 CONFIRMATIONS: Final = 6
 """How often in a row, `CONFIRM_S` apart, a topic must be missing or have another id. A broker's metadata may lag."""
+_RESTORED: Final = (
+    "the cluster was restored while the application was running, so its stores may reflect records that are lost: "
+    "restart the application, which rebuilds them from their changelogs"
+)
 
 
 async def watch_topics(environment: Environment, client: ThreadClient, on_resized: Callable[[], None]) -> None:
-    """Stop the instance when one of its topics is deleted. Call `on_resized` when a partition count changes."""
+    """Stop the instance when one of its topics is deleted or restored. Call `on_resized` when one is resized."""
     view, missing = client.network.view, dict[str, int]()
     while True:
         await anyio.sleep(CONFIRM_S if missing else min(INTERVAL_MS, environment.settings.metadata_max_age_ms) / 1000)
@@ -36,8 +40,11 @@ async def watch_topics(environment: Environment, client: ThreadClient, on_resize
             if view.errors.get(topic) is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             or (topic_id is not None and view.topic_id(topic) not in (None, topic_id))
         }
-        if deleted := sorted(topic for topic, count in missing.items() if count >= CONFIRMATIONS):
-            error = _deleted(environment, deleted[0])
+        deleted = sorted(topic for topic, count in missing.items() if count >= CONFIRMATIONS)
+        topics, before = view.topics, dict(environment.restores)
+        is_restored = any(name in topics and restores_in(topics[name]) > count for name, count in before.items())
+        if deleted or is_restored:
+            error = _deleted(environment, deleted[0]) if deleted else StreamsError(_RESTORED)
             # State listeners may block, so they must not run on the client thread.
             threading.Thread(target=environment.on_remote_shutdown, args=(error,), daemon=True).start()
             return

@@ -14,7 +14,7 @@ import uuid
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
-from ottla.connect.api import ConnectError
+from ottla.connect.api import ConnectError, Position
 
 COMMIT: Final = "commit"
 _UPLOAD_NAME: Final = re.compile(r"[0-9a-f]{32}-[0-9]+")
@@ -56,7 +56,7 @@ class Commits:
     """The commits of one partition.
 
     Attributes:
-        next_offset: The offset at which to resume, or None if there is no commit.
+        position: The position of the last commit, or None if there is none.
         name_suffix: What the names of new files must include: the topic id, if the topic has been recreated.
     """
 
@@ -65,13 +65,10 @@ class Commits:
         self._store, self._directory = store, directory
         self._writer = uuid.uuid4().hex
         self._number, last = self._last()
-        self.next_offset: int | None = last.get("next_offset")
-        self._topic_id = topic_id or last.get("topic_id")
-        is_recreated = last.get("topic_id") not in (None, self._topic_id)
+        self.position = Position(**last["position"]) if last else None
+        is_recreated = self.position is not None and not self.position.is_in_topic(topic_id)
         self._has_suffix = is_recreated or not is_first or bool(last.get("has_suffix"))
         self.name_suffix = f"+{topic_id}" if self._has_suffix else ""
-        if is_recreated:
-            self.next_offset = 0
         self._complete(self._number, last)
 
     def _path(self, number: int, name: str) -> str:
@@ -97,7 +94,7 @@ class Commits:
             if entry[0] <= number and entry != (number, COMMIT):
                 self._store.delete(self._path(*entry))
 
-    def commit(self, files: Mapping[str, bytes], next_offset: int) -> None:
+    def commit(self, files: Mapping[str, bytes], position: Position) -> None:
         """Publish the files, given by path. After a RetriableError, repeat the same call.
 
         Raises:
@@ -105,8 +102,12 @@ class Commits:
         """
         number = self._number + 1
         moves = {f"{self._writer}-{index}": path for index, path in enumerate(files)}
-        commit = {"writer": self._writer, "next_offset": next_offset, "moves": moves}
-        commit |= {"topic_id": self._topic_id, "has_suffix": self._has_suffix}
+        commit = {
+            "writer": self._writer,
+            "position": position._asdict(),
+            "moves": moves,
+            "has_suffix": self._has_suffix,
+        }
         if (number, COMMIT) not in self._entries():
             for name, path in moves.items():
                 self._store.write(self._path(number, name), files[path])
@@ -116,4 +117,4 @@ class Commits:
         if self._last() != (number, commit):
             raise Fenced(f"another task has written to {self._directory}: this task restarts after those files")
         self._complete(number, commit)
-        self._number, self.next_offset = number, next_offset
+        self._number, self.position = number, position

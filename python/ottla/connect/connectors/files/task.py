@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 from urllib.parse import quote
 
-from ottla.connect.api import ConnectError, DataError, Schema, SinkRecord, SinkTask, TopicPartition
+from ottla.connect.api import ConnectError, DataError, Position, Schema, SinkRecord, SinkTask, TopicPartition
 from ottla.connect.connectors.files.commits import Commits, Store, is_first_of_its_name
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.formats import Content
@@ -22,6 +22,7 @@ class _Batch:
     """The unfinished files of one partition, by directory."""
 
     first_offset: int
+    last: SinkRecord
     since: float = field(default_factory=time.monotonic)
     contents: dict[str, list[Content]] = field(default_factory=dict)
     count: int = 0
@@ -31,7 +32,7 @@ class _Batch:
 class _Sealed(NamedTuple):
     partition: TopicPartition
     files: dict[str, bytes]
-    next_offset: int
+    position: Position
 
 
 class FilesTask(SinkTask[C]):
@@ -58,15 +59,19 @@ class FilesTask(SinkTask[C]):
     def _directory(self, partition: TopicPartition) -> str:
         return f".ottla/{quote(self.context.connector, safe='')}+{partition.topic}+{partition.partition}"
 
-    def open(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:
+    def open(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, Position]:
         ids = self.context.topic_ids
         topics = {partition.topic for partition in partitions}
         is_first = {t: t not in ids or is_first_of_its_name(self._store, t, ids[t]) for t in topics}
         for p in partitions:
             self._commits[p] = Commits(self._store, self._directory(p), ids.get(p.topic), is_first=is_first[p.topic])
-        found = {p: offset for p in partitions if (offset := self._commits[p].next_offset) is not None}
-        self._next_offsets |= dict.fromkeys(partitions, 0) | found
+        found = {p: position for p in partitions if (position := self._commits[p].position) is not None}
+        self._next_offsets |= dict.fromkeys(partitions, 0)
+        self._next_offsets |= {p: at.offset for p, at in found.items() if at.is_in_topic(ids.get(p.topic))}
         return found
+
+    def remedy(self, partition: TopicPartition, shared_offset: int) -> str:
+        return f"to write it again from its start, move its files and {self._directory(partition)} away"
 
     def put(self, records: Sequence[SinkRecord]) -> None:
         for record in records:
@@ -78,10 +83,11 @@ class FilesTask(SinkTask[C]):
         if record.offset < self._next_offsets[partition]:
             raise ConnectError(
                 f"{partition} is back at offset {record.offset}, and its files reach {self._next_offsets[partition]}: "
-                f"if its log was truncated or restored, move its files and {self._directory(partition)} away"
+                f"its log was truncated or restored; {self.remedy(partition, record.offset)}"
             )
         self._next_offsets[partition] = record.offset + 1
-        batch = self._batches.get(partition) or self._batches.setdefault(partition, _Batch(record.offset))
+        batch = self._batches.get(partition) or self._batches.setdefault(partition, _Batch(record.offset, record))
+        batch.last = record
         try:
             if record.value is not None or self.config.behavior_on_null_values.lower() == "write":
                 self._add(record, batch.contents.setdefault(self.config.directory_of(record), []))
@@ -113,7 +119,7 @@ class FilesTask(SinkTask[C]):
             for directory, contents in batch.contents.items():
                 for content in contents:
                     files |= self._files(directory, content)
-            self._sealed.append(_Sealed(partition, files, self._next_offsets[partition]))
+            self._sealed.append(_Sealed(partition, files, self.context.position_after(batch.last)))
             self.context.request_commit()
 
     def _files(self, directory: str, content: Content) -> dict[str, bytes]:
@@ -146,7 +152,7 @@ class FilesTask(SinkTask[C]):
 
     def flush(self) -> Mapping[TopicPartition, int]:
         while self._sealed:
-            partition, files, next_offset = self._sealed[0]
-            self._commits[partition].commit(files, next_offset)
+            partition, files, position = self._sealed[0]
+            self._commits[partition].commit(files, position)
             self._sealed.popleft()
         return {partition: batch.first_offset for partition, batch in self._batches.items()}

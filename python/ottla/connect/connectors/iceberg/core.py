@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from msgspec import Struct
 
+from ottla._common.position import Position
+
 Metadata = dict[str, Any]
 Offsets = dict[str, dict[str, Any]]
-"""By topic: `{"id": topic id, "offsets": {partition as text: next offset}}`. A replay adds the dead-letter topic."""
+"""By topic: its `id` and `cluster`, and `offsets` and `epochs` by partition. A replay adds the dead-letter topic."""
 
 OFFSETS: Final = "ottla.offsets"
 """The key of the offsets in a snapshot's summary, and in the table's properties."""
@@ -52,6 +54,26 @@ def stored_offsets(metadata: Metadata) -> Offsets:
         snapshot = snapshots.pop(snapshot.get("parent-snapshot-id"), None)
     found: Offsets = json.loads(text or metadata.get("properties", {}).get(OFFSETS, "{}"))
     return found
+
+
+def positions_in(offsets: Offsets, topic: str) -> dict[int, Position]:
+    stored = offsets.get(topic, {})
+    return {
+        int(partition): Position(
+            offset, stored.get("epochs", {}).get(partition, -1), stored["id"], stored.get("cluster")
+        )
+        for partition, offset in stored.get("offsets", {}).items()
+    }
+
+
+def with_positions(offsets: Offsets, topic: str, positions: Mapping[int, Position]) -> Offsets:
+    """Return the offsets with new positions in a topic. Those of an earlier topic with its name are dropped."""
+    _, _, topic_id, cluster_id = next(iter(positions.values()))
+    merged = {n: at for n, at in positions_in(offsets, topic).items() if at.is_in_topic(topic_id)} | dict(positions)
+    entry: dict[str, Any] = {"id": topic_id or "", "cluster": cluster_id}
+    entry["offsets"] = {str(partition): at.offset for partition, at in merged.items()}
+    entry["epochs"] = {str(partition): at.leader_epoch for partition, at in merged.items()}
+    return offsets | {topic: entry}
 
 
 def may_delete(metadata: Metadata) -> bool:

@@ -18,7 +18,16 @@ from pyroaring import BitMap64
 from ottla._native import RecordSlice
 from ottla._objects.store import ObjectMissing, StoreError, StoreRejected
 from ottla._schemas.values import EXPANDED_BYTES_MAX
-from ottla.connect.api import ConnectError, DataError, RetriableError, Schema, SinkContext, SinkRecord, TopicPartition
+from ottla.connect.api import (
+    ConnectError,
+    DataError,
+    Position,
+    RetriableError,
+    Schema,
+    SinkContext,
+    SinkRecord,
+    TopicPartition,
+)
 from ottla.connect.connectors.iceberg import core, rows
 from ottla.connect.connectors.iceberg.catalogs import Conflict, FileCatalog, RestCatalog
 from ottla.connect.connectors.iceberg.cleanup import clean_up
@@ -119,7 +128,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
     def _reset(self) -> None:
         """Discard what is not committed."""
         self._stored = core.stored_offsets(self.table.metadata)
-        self._positions: dict[TopicPartition, int] = {}
+        self._positions: dict[TopicPartition, Position] = {}
         self._buffer, self._records = Buffer(), 0
         self._since_s: float | None = None
         self._lossy: list[Any] = []
@@ -141,18 +150,9 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
 
     # Offsets
 
-    def stored_topic_id(self, topic: str) -> str | None:
-        return self._stored.get(topic, {}).get("id")
-
-    def _offsets_of(self, topic: str) -> dict[str, int]:
-        """Return a topic's stored offsets, unless they belong to an earlier topic of that name."""
-        stored_id, topic_id = self.stored_topic_id(topic), self.context.topic_ids.get(topic)
-        is_other = stored_id and topic_id and stored_id != topic_id
-        return {} if is_other else self._stored.get(topic, {}).get("offsets", {})
-
-    def open(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:
-        found = {partition: self._offsets_of(partition.topic).get(str(partition.partition)) for partition in partitions}
-        return {partition: offset for partition, offset in found.items() if offset is not None}
+    def open(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, Position]:
+        stored = {topic: core.positions_in(self._stored, topic) for topic in {at.topic for at in partitions}}
+        return {at: stored[at.topic][at.partition] for at in partitions if at.partition in stored[at.topic]}
 
     def on_data_loss(self, problem: str) -> None:
         if self.config.on_data_loss == "fail":
@@ -164,15 +164,13 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
 
     def _next_offsets(self) -> core.Offsets:
         """Return the offsets that the table has once the buffer is committed."""
-        found = dict(self._stored)
+        found = self._stored
         for topic in {partition.topic for partition in self._positions}:
-            own = {
-                str(partition.partition): at for partition, at in self._positions.items() if partition.topic == topic
-            }
-            found[topic] = {"id": self.context.topic_ids.get(topic, ""), "offsets": self._offsets_of(topic) | own}
+            own = {partition.partition: at for partition, at in self._positions.items() if partition.topic == topic}
+            found = core.with_positions(found, topic, own)
         return found
 
-    def advance(self, positions: Mapping[TopicPartition, int]) -> None:
+    def advance(self, positions: Mapping[TopicPartition, Position]) -> None:
         self._is_replay = False
         self._positions |= positions
         now_s = time.monotonic()
@@ -279,8 +277,8 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
 
     def _on_handled(self, records: Sequence[SinkRecord]) -> None:
         self._handled.update(map(id, records))
-        ends = {(record.original_topic, record.original_partition): record.offset + 1 for record in records}
-        self._positions |= {TopicPartition(*origin): end for origin, end in ends.items()}
+        lasts = {(record.original_topic, record.original_partition): record for record in records}
+        self._positions |= {last.origin: self.context.position_after(last) for last in lasts.values()}
 
     def _buffer_rows(self, changes: Sequence[Change]) -> None:
         """Buffer all changes, or raise `DataError` and change nothing."""

@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from ottla._common.position import Position
 from ottla.client import (
     EARLIEST,
     LATEST,
@@ -20,7 +21,7 @@ from ottla.client import (
     TopicPartition,
     TopicView,
 )
-from ottla.client.lowlevel import ADMIN, CONSUMER, create_service_topic
+from ottla.client.lowlevel import ADMIN, CONSUMER, check_positions, create_service_topic
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mirror.config import MirrorConfig, matches
 from ottla.connect.connectors.mirror.offsets import OffsetMap, TopicIds
@@ -165,32 +166,36 @@ class Clusters:
             name: text for name, text in settings.items() if not matches(self.config.config_properties_exclude, name)
         }
 
-    async def assign(self, offsets: Mapping[TopicPartition, int | None]) -> dict[TopicPartition, range]:
-        """Assign these partitions, and seek new ones to their offsets (None for the earliest).
+    async def assign(self, positions: Mapping[TopicPartition, Position | None]) -> dict[TopicPartition, range]:
+        """Assign these partitions, and seek new ones to their positions (None for the earliest).
 
         Returns:
             The offsets that are skipped because the source has deleted them.
 
         Raises:
-            ConnectError: An offset is past the end of its source partition.
+            ConnectError: A position is not in the history of its source partition.
         """
         kept = [p for p in self.consumer.positions() if self._assigned_ids[p.topic] == self.ids[p.topic].source]
-        new = offsets.keys() - kept
+        new = {partition: at for partition, at in positions.items() if partition not in kept}
+        remedy = "Exclude the topic, or delete its copy and reset the offsets to copy it again"
+        for found in (await check_positions(self.source.network, {p: at for p, at in new.items() if at})).values():
+            raise ConnectError(f"in the source, {found.reason}. {remedy}")
         starts, ends = await offsets_of(self.source, new, EARLIEST), await offsets_of(self.source, new, LATEST)
         deleted = {}
-        for partition in sorted(new):
-            if (offset := offsets[partition]) is not None and offset > ends[partition]:
+        for partition, offset in sorted((partition, at.offset) for partition, at in new.items() if at):
+            if offset > ends[partition]:
                 raise ConnectError(
                     f"{partition} ends at {ends[partition]} in the source, and was copied up to {offset}: "
-                    "it was truncated or re-created. Exclude the topic, or reset the offsets to copy it again"
+                    f"it was truncated or re-created. {remedy}"
                 )
-            if offset is not None and offset < starts[partition]:
+            if offset < starts[partition]:
                 deleted[partition] = range(offset, starts[partition])
         await self.consumer.assign(kept)  # discards the state of re-created topics
-        await self.consumer.assign(list(offsets))
-        self._assigned_ids = {partition.topic: self.ids[partition.topic].source for partition in offsets}
-        for partition in new:
-            self.consumer.seek(partition, max(offsets[partition] or 0, starts[partition]))
+        await self.consumer.assign(list(positions))
+        self._assigned_ids = {partition.topic: self.ids[partition.topic].source for partition in positions}
+        for partition, stored in new.items():
+            at = Position(starts[partition]) if stored is None or partition in deleted else stored
+            self.consumer.seek(partition, at.offset, leader_epoch=at.leader_epoch)
         return deleted
 
     async def poll(self, records_max: int) -> list[Any]:

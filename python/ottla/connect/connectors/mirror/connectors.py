@@ -19,6 +19,7 @@ from ottla.connect.api import (
     Connector,
     Header,
     Json,
+    Position,
     RetriableError,
     Setting,
     SourceRecord,
@@ -98,7 +99,7 @@ class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
                 if stored.get("topic_id") not in (None, topic_id):
                     log.warning("%s was re-created in the source, and is copied from its beginning", partition)
                     last = None
-                offsets[partition] = None if last is None else last + 1
+                offsets[partition] = None if last is None else Position(last + 1, stored.get("leader_epoch", -1))
         for partition, deleted in (await clusters.assign(offsets)).items():
             log.error("%s", deleted_text(partition, deleted))
         if self.context.client_settings is not None:
@@ -126,13 +127,22 @@ class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
             headers=tuple(Header(*header) for header in record.headers),
             timestamp_ms=record.timestamp_ms if record.timestamp_ms >= 0 else None,
             source_partition=name,
-            source_offset={"offset": record.offset, "topic_id": self._clusters.ids[record.topic].source},
+            source_offset={
+                "offset": record.offset,
+                "leader_epoch": record.leader_epoch,
+                "topic_id": self._clusters.ids[record.topic].source,
+            },
         )
 
     async def on_offsets_assigned(self, written: Sequence[tuple[SourceRecord, int]]) -> None:
         ids = self._clusters.ids
         copied = (
-            (TopicPartition(topic, r.source_partition["partition"]), r.source_offset["offset"], at)
+            (
+                TopicPartition(topic, r.source_partition["partition"]),
+                r.source_offset["offset"],
+                r.source_offset["leader_epoch"],
+                at,
+            )
             for r, at in written
             if r.source_offset is not None
             and r.source_offset["topic_id"] == ids[topic := r.source_partition["topic"]].source

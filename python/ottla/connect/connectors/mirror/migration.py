@@ -97,7 +97,7 @@ class Migration:
 
     async def _assign(self) -> bool:
         """Resume each partition after its last copied record. Return whether the source has deleted later ones."""
-        skipped = await self._clusters.assign({p: self._clusters.runs.next_offset(p) for p in self.partitions})
+        skipped = await self._clusters.assign({p: self._clusters.runs.position(p) for p in self.partitions})
         for partition, deleted in skipped.items():
             self.incomplete.add(partition)
             self._on_notice(deleted_text(partition, deleted))
@@ -107,7 +107,11 @@ class Migration:
         """Record the progress past markers and aborted records, whose later deletion is not a loss."""
         runs, positions = self._clusters.runs, self._clusters.consumer.positions()
         await self._save(
-            [runs.advance(p, at.offset) for p, at in positions.items() if at.offset > (runs.next_offset(p) or 0)]
+            [
+                runs.advance(p, at.offset, at.leader_epoch)
+                for p, at in positions.items()
+                if at.offset > (runs.next_offset(p) or 0)
+            ]
         )
 
     async def _save(self, runs: Sequence[tuple[bytes, bytes]]) -> None:
@@ -238,5 +242,5 @@ class Migration:
             await producer.flush()
             places = [place[0] for delivery in sent if (place := delivery.place())]
             pairs = zip(records, places, strict=True)
-            copied = ((TopicPartition(r.topic, r.partition), r.offset, at) for r, at in pairs)
+            copied = ((TopicPartition(r.topic, r.partition), r.offset, r.leader_epoch, at) for r, at in pairs)
             await producer.send_many(clusters.runs.on_copied(copied, clusters.ids), topic=clusters.config.runs_topic)

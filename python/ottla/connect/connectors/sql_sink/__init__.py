@@ -11,6 +11,7 @@ from ottla.connect.api import (
     ConnectError,
     Connector,
     DataError,
+    Position,
     RetriableError,
     SinkRecord,
     SinkTask,
@@ -21,6 +22,9 @@ from ottla.connect.connectors.sql_sink.moves import Moves
 from ottla.connect.connectors.sql_sink.rows import Cell, Write, write_of
 from ottla.connect.connectors.sql_sink.target import DuplicateColumn, Target
 from ottla.connect.connectors.sql_sink.widening import ColumnType, bit_text, is_outdated, would_change
+
+_POSITION = {"next_offset": "int64", "leader_epoch": "int32", "topic_id": "string", "cluster_id": "string"}
+"""The columns of `offsets.table` that hold a `Position`."""
 
 
 def _typed_names(write: Write) -> list[str]:
@@ -45,41 +49,54 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         if hasattr(self, "_target"):
             self._target.close()
 
-    def open(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int] | None:
+    def open(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, Position] | None:
         if not self.config.offsets_table:
             return None
         self.flush()
-        target, row = self._target, self._offset_row(TopicPartition("", 0), 0)
+        target, row = self._target, self._offset_row(TopicPartition("", 0), Position(0))
         if (columns := target.columns(row.table)) is None:
             target.execute(target.dialect.create(row))
-        elif target.folded("topic_id") not in columns:
-            column = target.dialect.column("topic_id", row.values["topic_id"])
-            target.execute(f"ALTER TABLE {target.dialect.table(row.table)} ADD {column}")
+        for name, cell in row.values.items():
+            if columns is not None and target.folded(name) not in columns:
+                target.execute(f"ALTER TABLE {target.dialect.table(row.table)} ADD {target.dialect.column(name, cell)}")
         self._write([self._offset_row(partition, None) for partition in partitions])
         self._guarded.update(partitions)
-        return {partition: offset for partition in partitions if (offset := self._lock_offset(partition))}
+        return {partition: stored for partition in partitions if (stored := self._lock_position(partition)).offset}
 
-    def _offset_row(self, partition: TopicPartition, offset: int | None) -> Write:
+    def remedy(self, partition: TopicPartition, shared_offset: int) -> str:
+        return (
+            f"decide what becomes of the rows from offset {shared_offset} on, then set next_offset = {shared_offset}, "
+            f"leader_epoch = NULL and topic_id = NULL in its row of {self.config.offsets_table}"
+        )
+
+    def _offset_row(self, partition: TopicPartition, position: Position | None) -> Write:
         key = {
             "connector": Cell("string", self.context.connector),
             "topic": Cell("string", partition.topic),
             "topic_partition": Cell("int32", partition.partition),
         }
-        topic_id = Cell("string", self.context.topic_ids.get(partition.topic))
-        values = {} if offset is None else {"next_offset": Cell("int64", offset), "topic_id": topic_id}
+        values = {name: Cell(kind, part) for (name, kind), part in zip(_POSITION.items(), position or (), strict=False)}
         return Write(self.config.offsets_table or "", "UPSERT", key, values)
 
-    def _lock_offset(self, partition: TopicPartition) -> int:
-        """Lock and return the stored offset. The lock keeps a zombie task from writing the same records.
-
-        The offset is 0 if it belongs to an earlier topic with the same name.
-        """
+    def _lock_position(self, partition: TopicPartition) -> Position:
+        """Lock and return the stored position. The lock keeps a zombie task from writing the same records."""
         row = self._offset_row(partition, None)
-        sql = f"SELECT next_offset, topic_id FROM {self._target.dialect.table(row.table)} "
+        sql = f"SELECT {', '.join(_POSITION)} FROM {self._target.dialect.table(row.table)} "
         sql += "WHERE connector = %s AND topic = %s AND topic_partition = %s FOR UPDATE"
-        current = self.context.topic_ids.get(partition.topic)
-        rows = self._target.execute(sql, *row.parameters)
-        return next((offset or 0 for offset, topic_id in rows if not current or topic_id in (None, current)), 0)
+        for offset, epoch, *ids in self._target.execute(sql, *row.parameters):
+            return Position(offset or 0, -1 if epoch is None else epoch, *ids)
+        return Position(0)
+
+    def _written_up_to(self, partition: TopicPartition, records: Sequence[SinkRecord]) -> int:
+        """Lock a partition's position, and return the offset below which its records are in the database already."""
+        stored = self._lock_position(partition)
+        if not stored.is_in_topic(self.context.topic_ids.get(partition.topic)):
+            return 0
+        for record in (record for record in records if record.offset < stored.offset and record.origin == partition):
+            if stored.contradicts(self.context.position_after(record)):
+                problem = f"{partition} was truncated or restored after it was written up to offset {stored.offset}"
+                raise ConnectError(f"{problem}: {self.remedy(partition, record.offset)}")
+        return stored.offset
 
     def target_key(self, record: SinkRecord) -> Hashable | None:
         with suppress(DataError):
@@ -98,13 +115,14 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
                     writes.append((record, write))
             except DataError as error:
                 rejected.append((record, error))
-        ends = {at: record.offset + 1 for record in records if (at := record.origin) in self._guarded}
+        lasts = {at: record for record in records if (at := record.origin) in self._guarded}
+        ends = {at: self.context.position_after(record) for at, record in lasts.items()}
         self._target.execute("BEGIN")
         memory = self._moves.memory.copy()
         try:
-            stored = {partition: self._lock_offset(partition) for partition in sorted(ends)}
+            stored = {partition: self._written_up_to(partition, records) for partition in sorted(ends)}
             rejected += self._attempt([(r, write) for r, write in writes if r.offset >= stored.get(r.origin, 0)])
-            self._write([self._offset_row(at, end) for at, end in ends.items() if end > stored[at]])
+            self._write([self._offset_row(at, end) for at, end in ends.items() if end.offset > stored[at]])
         except RetriableError:
             self._target.execute("ROLLBACK")
             self._moves.memory = memory
